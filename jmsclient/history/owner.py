@@ -17,15 +17,14 @@ ZOMBIES = ("Z", "X", "x")
 
 def this_process() -> str:
     """`HOST:PID/PLACE.START`, as a claim names its owner; without what is behind the slash where the system does not tell it."""
-    pid = os.getpid()
-    found = _stat(pid)
-    place = _place(pid)
-    return f"{socket.gethostname()}:{pid}" + (f"/{place}.{found[2]}" if found is not None and place else "")
+    return _name(os.getpid())
 
 
 def is_dead(owner: str | None) -> bool:
     """Whether this owner is a process that has ended, and that could be seen from here. A stopped one is alive; a zombie is dead,
     unless threads of it still run."""
+    if owner == this_process():
+        return False
     who, _, where = (owner or "").rpartition("/")
     place, _, started = where.partition(".")
     pid = who.rpartition(":")[2]
@@ -42,6 +41,16 @@ def is_dead(owner: str | None) -> bool:
         return False
     state, threads, since = found
     return since != started or (state in ZOMBIES and threads <= 1)
+
+
+@lru_cache(maxsize=1)
+def _name(pid: int) -> str:
+    """Found out once, so a process keeps its name when its host gets another."""
+    found, place = _stat(pid), _place(pid)
+    return f"{socket.gethostname()}:{pid}" + (f"/{place}.{found[2]}" if found is not None and place else "")
+
+
+os.register_at_fork(after_in_child=_name.cache_clear)  # a descendant may get the number of an ancestor that has ended
 
 
 def _stat(pid: int) -> tuple[str, int, str] | None:

@@ -7,11 +7,15 @@ descriptors away from the worker. It must not know what is served. Source: rule 
 
 from __future__ import annotations
 
+import asyncio
 import os
 import re
 import socket
 import threading
 import weakref
+from concurrent.futures import Future, InvalidStateError
+from contextlib import suppress
+from email.utils import formatdate
 from typing import Any, Self
 
 from uvicorn import Config, Server
@@ -50,7 +54,7 @@ class HttpServer:
             server_header=False,
             timeout_graceful_shutdown=CLOSE_TIMEOUT,
         )
-        self._server = Server(config)
+        self._server = _SleepingServer(config)
         self._thread = threading.Thread(target=self._server.run, args=([self._socket],), name="jmsclient-http", daemon=True)
         _live.add(self)
 
@@ -60,7 +64,7 @@ class HttpServer:
 
     def stop(self) -> None:
         """Answer nobody any more. Idempotent."""
-        self._server.should_exit = True
+        self._server.end()
         if self._thread.ident is not None:
             self._thread.join(CLOSE_TIMEOUT + 2.0)
         self._socket.close()
@@ -77,6 +81,25 @@ class HttpServer:
         self._socket.close()
 
 
+class _SleepingServer(Server):
+    """Sleeps until somebody connects. Uvicorn's own loop wakes ten times a second, and takes the interpreter from the handlers."""
+
+    def __init__(self, config: Config) -> None:
+        super().__init__(config)
+        self._ended: Future[None] = Future()
+
+    async def main_loop(self) -> None:
+        await asyncio.wrap_future(self._ended)
+        for server in self.servers:
+            asyncio.get_running_loop().remove_reader(server.sockets[0])
+        await asyncio.sleep(0.01)  # asyncio leaks a connection that it has accepted, and not yet set up, when its server closes
+
+    def end(self) -> None:
+        """From any thread; idempotent."""
+        with suppress(InvalidStateError):
+            self._ended.set_result(None)
+
+
 class _ImpatientProtocol(H11Protocol):
     """One connection."""
 
@@ -86,6 +109,10 @@ class _ImpatientProtocol(H11Protocol):
         self.loop.call_later(PATIENCE, self._look, None)
         if len(self.connections) > MOST_CONNECTIONS:
             min(self.connections, key=lambda one: one.since).transport.abort()
+
+    def data_received(self, data: bytes) -> None:
+        self.server_state.default_headers = [(b"date", formatdate(usegmt=True).encode())]  # no loop keeps it up to date
+        super().data_received(data)
 
     def _look(self, seen: Any) -> None:
         """End it where no request has come since the last look, and none is being answered. `seen`: the last one then."""

@@ -30,9 +30,8 @@ class Manager:
         """From this question on, so many answers are kept back, and then given in the opposite order."""
         self._holding = 0
         self.answers: dict[str, Any] = {
-            "listQueues": json.dumps({"data": [dict.fromkeys(NUMBERS, "0") | {"name": "q", "address": "q"}]}),
+            "listQueues": json.dumps({"data": [dict.fromkeys(NUMBERS, "0") | {"name": "q", "address": "q", "paused": "false"}]}),
             **dict.fromkeys(("persistentSize", "deliveringSize", "scheduledSize"), 0),
-            "paused": False,
         }
         peer.on[ATTACH] = self._attach
         peer.on[TRANSFER] = self._asked

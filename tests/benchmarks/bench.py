@@ -73,7 +73,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description="Print ratios and write them to bench.jsonl.")
     parser.add_argument("--only", action="append", default=[], metavar="WORDS", help="ratios with this in their name; repeatable")
     parser.add_argument("--without", action="append", default=[], metavar="WORDS", help="none with this in its name; repeatable")
-    parser.add_argument("--pairs", type=int, default=PAIRS, help="interleaved pairs a ratio, at most")
+    parser.add_argument("--pairs", type=int, default=PAIRS, help="interleaved pairs a ratio; slow ratios take fewer")
     parser.add_argument("--messages", type=int, help="messages a measurement")
     parser.add_argument("--quick", action="store_true", help="one small pair each, to see that it runs")
     parser.add_argument("--output", type=Path, default=Path("bench.jsonl"))

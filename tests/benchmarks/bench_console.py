@@ -13,9 +13,12 @@ from contextlib import ExitStack, closing, contextmanager
 from functools import cache, partial
 from importlib.util import find_spec
 
+from artemis_places import broker
 from bench_pairs import LeftOut, Ratio, Size
+from bench_trigger import flushed, redis_port
 
 from jmsclient import Connection, Worker, WorkerOptions, connect, console
+from jmsclient.operations.console.destinations import SHOWN
 from jmsclient.web.serving import HttpServer
 
 URL, TOKEN = "embedded:console?private=yes", "0123456789abcdef"
@@ -33,8 +36,9 @@ while True:
 
 
 @contextmanager
-def shop(*, with_console: bool) -> Iterator[tuple[Connection, str, threading.Event]]:
-    """A worker, the address of its console, and what is set when it has handled the order `last`."""
+def shop(*, with_console: bool, servers: bool = False) -> Iterator[tuple[Connection, str, threading.Event]]:
+    """A worker, the address of its console, and what is set when it has handled the order `last`. With `servers` it works on
+    Artemis, which has a page full of other queues, and claims each order in Redis."""
     done = threading.Event()
 
     def book(order: str) -> None:
@@ -44,10 +48,17 @@ def shop(*, with_console: bool) -> Iterator[tuple[Connection, str, threading.Eve
         if order == "last":
             done.set()
 
-    worker = Worker(URL, history=None, options=WorkerOptions() if with_console else WorkerOptions(heartbeat_interval=None))
-    with tempfile.TemporaryDirectory() as folder, connect(URL) as connection, ExitStack() as stack:
-        worker.trigger("orders")(book)
-        worker.trigger("quiet", history=f"sqlite:{folder}/history.db")(book)  # so that there is a history to ask, and a heartbeat
+    url = broker().url if servers else URL
+    worker = Worker(url, history=None, options=WorkerOptions() if with_console else WorkerOptions(heartbeat_interval=None))
+    with tempfile.TemporaryDirectory() as folder, connect(url) as connection, ExitStack() as stack:
+        if servers:
+            flushed().close()
+            for name in ("orders", *(f"airport-{number}" for number in range(SHOWN))):
+                connection.administration.create_queue(name)
+            worker.trigger("orders", history=f"redis://127.0.0.1:{redis_port()}/0", micro_batch=16, prefetch=1000)(book)
+        else:
+            worker.trigger("orders")(book)
+            worker.trigger("quiet", history=f"sqlite:{folder}/history.db")(book)  # so there is a history to ask, and a heartbeat
         stack.enter_context(worker)
         address = ""
         if with_console:
@@ -57,9 +68,9 @@ def shop(*, with_console: bool) -> Iterator[tuple[Connection, str, threading.Eve
         yield connection, address, done
 
 
-def rate(page: str | None, size: Size) -> float:
+def rate(page: str | None, size: Size, *, servers: bool = False) -> float:
     """Messages a second with the page `open`, `closed`, or without console and heartbeat."""
-    with shop(with_console=page is not None) as (connection, address, done), ExitStack() as stack:
+    with shop(with_console=page is not None, servers=servers) as (connection, address, done), ExitStack() as stack:
         connection.administration.pause_consumption("orders")
         connection.create_session().create_producer("orders").send_many(["x"] * size.messages + ["last"])
         if page == "open":
@@ -120,9 +131,14 @@ USING_THE_PAGE = """async (wanted) => {
 
 _lower = partial(Ratio, better="lower", pairs=1)
 RATIOS = (
-    Ratio(name="console: page open, to no console", ours=partial(rate, "open"), theirs=partial(rate, None), target=0.97, pairs=5),
+    Ratio(name="console: page open, to no console", ours=partial(rate, "open"), theirs=partial(rate, None), target=0.97),
+    Ratio(name="console: page closed, to no console", ours=partial(rate, "closed"), theirs=partial(rate, None), target=0.99),
+    Ratio(name="console: none, to none, which is the noise", ours=partial(rate, None), theirs=partial(rate, None)),
     Ratio(
-        name="console: page closed, to no console", ours=partial(rate, "closed"), theirs=partial(rate, None), target=0.99, pairs=5
+        name="console: page open on Artemis and Redis, to no console",
+        ours=partial(rate, "open", servers=True),
+        theirs=partial(rate, None, servers=True),
+        target=0.97,
     ),
     _lower(
         name="console: seconds to the first of 100,000 dead letters", ours=lambda size: crowded_page(size)[0], target=0.5, unit="s"

@@ -74,7 +74,7 @@ def measure(ratio: Ratio, size: Size, pairs: int) -> dict[str, Any]:
         if side is not None and ratio.pairs == PAIRS:
             side(size)  # to warm up; not counted
     found: list[tuple[float, float]] = []
-    for number in range(min(pairs, ratio.pairs)):
+    for number in range(pairs if ratio.pairs == PAIRS else min(pairs, ratio.pairs)):
         if theirs is None:
             found.append((ratio.ours(size), 1.0))
         elif number % 2:

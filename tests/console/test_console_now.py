@@ -12,10 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from jmsclient import DestinationStatistics, HistoryUnavailableError, Worker
+from jmsclient import DestinationStatistics, HistoryUnavailableError, Worker, connect
 from jmsclient.cli.main import main
 from jmsclient.events import wanted
-from jmsclient.operations.console.destinations import STEP, Chart
+from jmsclient.operations.console.deployment import Deployment
+from jmsclient.operations.console.destinations import IN_TURN, STEP, Chart, DestinationFigures
 from jmsclient.operations.console.problems import problems_of
 from jmsclient.operations.console.service import service_of
 from jmsclient.worker.heartbeat import HEARTBEATS
@@ -180,3 +181,25 @@ def test_op9_top_says_the_sentences_of_the_page(
     for arguments, code, said in (([shop.address], 2, "does not know this token"), (["1"], 1, "--http?"), ([], 2, "ADDRESS")):
         assert main(["top", *arguments]) == code
         assert said in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("meanwhile", "turns"), [("nothing", [1, 2, 3]), ("an act", [3, 3, 3]), ("a long time", [3, 3, 3])], ids=str
+)
+def test_op9_the_queues_of_others_are_asked_about_in_turns_and_ours_each_time(
+    monkeypatch: pytest.MonkeyPatch, meanwhile: str, turns: list[int]
+) -> None:
+    monkeypatch.setattr("jmsclient.operations.console.destinations.LISTED_FOR", 0.0 if meanwhile == "a long time" else 600.0)
+    with closing(Deployment("shop", lambda: connect("embedded:turns?private=yes"), {})) as deployment:
+        figures, session = DestinationFigures(deployment), deployment.connection().create_session()
+        figures.consumed = frozenset({"queue:///ours"})
+        names = ["ours", *(f"other-{number}" for number in range(3 * IN_TURN))]
+        for name in names:
+            deployment.connection().administration.create_queue(name)
+        assert {row["name"] for row in figures.sample().values()} >= set(names)
+        for name in names:
+            session.create_producer(name).send("x")
+        if meanwhile == "an act":
+            figures.expire()
+        seen = [sum(row["messages_current"] for row in figures.sample().values()) for _ in turns]
+    assert seen == [1 + turn * IN_TURN for turn in turns]

@@ -6,6 +6,7 @@ import socket
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -122,3 +123,11 @@ print("free")
 """
     done = run_python("-c", program, folder=tmp_path)
     assert done.stdout == "free\n", done.stderr
+
+
+def test_op9_a_server_that_nobody_asks_sets_no_timer_and_its_answers_still_have_a_date(monkeypatch: pytest.MonkeyPatch) -> None:
+    ticks = AsyncMock(return_value=False)
+    monkeypatch.setattr("uvicorn.Server.on_tick", ticks)
+    with HttpServer("0", says_yes) as server:
+        assert b"\r\ndate: " in answer(server, REQUEST + b"Connection: close\r\n\r\n")
+    ticks.assert_not_called()

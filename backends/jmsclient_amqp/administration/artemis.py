@@ -83,7 +83,7 @@ class ArtemisAdministration(PartialAdministration):
                 UNKNOWN.pending_by_kind, unborn=total("scheduledCount"), unacknowledged=total("deliveringCount"), paused=0
             ),
             insertion_paused=False,
-            consumption_paused=self._is_paused(where),
+            consumption_paused=self._is_paused(where) if isinstance(where, Topic) else lines[0].listed["paused"] == "true",
         )
 
     def messages(self, destination: Place, selector: str | None = None, state: str | None = None) -> list[MessageInfo]:

@@ -1,7 +1,8 @@
 """The figures of destinations, and their last ten minutes.
 
 A broker may have thousands, and each is a question of its own. So only some are asked about: those of the triggers, their error
-destinations, and those that a viewer has on the page. What the broker does not tell is None, never 0. Source: rules OP-9, IF-15.
+destinations, and in turns those that a viewer has on the page. What the broker does not tell is None, never 0. Source: rules OP-9,
+IF-15.
 """
 
 from __future__ import annotations
@@ -27,8 +28,10 @@ POINTS, STEP = 30, 20.0
 """A chart has so many points, so many seconds apart."""
 SHOWN = 20
 """Destinations on a page, besides those of the triggers."""
+IN_TURN = 4
+"""Of those, a sample asks about so many, for on a real broker each costs round trips that the handlers pay for."""
 LISTED_FOR = 5.0
-"""Seconds for which the list of all destinations holds, and for which a filter is asked about after its last use."""
+"""Seconds for which the list of all destinations holds, and a row at most; a filter is asked about so long after its last use."""
 PAUSES = ("consumption", "production", "insertion")
 _FIGURES = ("messages_current", "messages_pending", "consumers_current", "blocked_senders", *(f"{one}_paused" for one in PAUSES))
 _KINDS = [one.name for one in fields(PendingByKind)]
@@ -84,6 +87,13 @@ class DestinationFigures:
         self._listed_at = -math.inf
         self._filters: dict[str, float] = {}
         self._charts: dict[str, Chart] = {}
+        self._rows: dict[str, Json] = {}
+        self._asked: dict[str, float] = {}
+        self._changed_at = -math.inf
+
+    def expire(self) -> None:
+        """Somebody has changed something: the next sample asks about all that is wanted."""
+        self._changed_at = time.monotonic()
 
     def learn(self, statuses: Iterable[ProcessStatus]) -> bool:
         """Note the destinations of these processes. True: some are new."""
@@ -122,7 +132,18 @@ class DestinationFigures:
             self._listed_at = now
         wanted = {address for text in {"", *self._filters} for address in self.matching(text)[1]}
         self._charts = {address: self._charts.get(address) or Chart() for address in wanted}
-        return {address: self._row(address, _if_told(partial(_statistics, connection, address))) for address in wanted}
+        new = {
+            address: self._row(address, _if_told(partial(_statistics, connection, address))) for address in self._due(wanted, now)
+        }
+        self._asked = {address: now if address in new else self._asked[address] for address in wanted}
+        self._rows = {address: new.get(address) or self._rows[address] for address in wanted}
+        return self._rows
+
+    def _due(self, wanted: set[str], now: float) -> set[str]:
+        """All but the destinations of others whose row still holds, and whose turn has not come."""
+        since = max(now - LISTED_FOR, self._changed_at)
+        others = sorted((self._asked.get(one, -math.inf), one) for one in wanted - self.consumed - self.errors)
+        return wanted - {address for asked, address in others[IN_TURN:] if asked > since}
 
     def _row(self, address: str, statistics: DestinationStatistics | None) -> Json:
         row: Json = {"key": address, "name": short(address), **{name: getattr(statistics, name, None) for name in _FIGURES}}

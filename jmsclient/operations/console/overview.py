@@ -93,6 +93,7 @@ class Overview:
 
     def expire(self) -> None:
         """Somebody has changed something: the next view asks everybody again."""
+        self._destinations.expire()
         for polled in (self._direct, self._beating, self._history, self._broker):
             polled.expire()
 

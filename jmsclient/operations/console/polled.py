@@ -15,8 +15,9 @@ from jmsclient.operations.asking import ask
 T = TypeVar("T")
 LASTS = 0.9
 """Seconds for which an answer holds at least."""
-THRIFT = 100
-"""An answer holds for this many times the processor time that it cost, so that a large one takes one percent from the worker."""
+THRIFT = 200
+"""An answer holds for this many times the processor time of the thread that asked. The threads that carry the question take about
+as much again, so a large answer takes one percent from the worker."""
 LASTS_AT_MOST = 30.0
 SILENCE = 3.0
 """Seconds after which a question that is still open makes the last answer worthless."""
