@@ -18,7 +18,7 @@ from jmsclient.errors import (
     MessageFormatError,
 )
 from jmsclient.events import emit
-from jmsclient.history.commands import DEAD_LETTERED
+from jmsclient.history.commands import DEAD_LETTERED, FAILED_ONCE
 from jmsclient.history.contract import new_token, stored_id
 from jmsclient.history.entries import Reply, State
 from jmsclient.jms.failures import wait_after
@@ -81,7 +81,7 @@ class Disposal:
             refused = yield from self._copy(work, self._error_destination, reason, error)
             if refused is not None:
                 return refused
-            return Done(DEAD_LETTERED)
+            return Done(FAILED_ONCE if _stays_without_token(work) else DEAD_LETTERED)
         return (yield from self._without_copy(work, reason, error))
 
     def dead_letter_in_doubt(self, work: Work, reason: str) -> Way:
@@ -139,7 +139,7 @@ class Disposal:
     def _run_of(self, work: Work) -> str | None:
         """The token that the history has for the run of this message which failed, or which nobody knows the end of."""
         if work.claimed or work.unrecorded:
-            return work.token
+            return None if _stays_without_token(work) else work.token
         entry = work.entry
         if entry is None or entry.state is not State.PROCESSING or entry.lease_alive:
             return None
@@ -224,6 +224,11 @@ def _keep_failed_run(work: Work) -> None:
     one, so a copy that named a new run would be a Duplicate when it is put back in turn (TR-70)."""
     if work.unrecorded and not work.claimed and work.failed_run and _TOKEN.fullmatch(work.failed_run):
         work.token = work.failed_run
+
+
+def _stays_without_token(work: Work) -> bool:
+    """A dead letter that comes without a token while the history is away gets none, for its entry could not learn it (TR-70)."""
+    return work.unrecorded and not work.claimed and work.failed_run == ""
 
 
 def _digest(work: Work) -> str:

@@ -96,13 +96,14 @@ def test_tr70_a_dead_letter_that_is_put_back_while_the_history_is_away_runs_when
 
 @pytest.mark.parametrize("policy", ["in_doubt", "run"])
 @pytest.mark.parametrize("known", [True, False], ids=["the entry is there", "the entry has expired"])
+@pytest.mark.parametrize("named_run", [{FAILED_RUN: "failed"}, {}], ids=["with a token", "of an older version"])
 def test_tr70_what_becomes_a_dead_letter_again_while_the_history_is_away_can_still_be_put_back(
-    switchable: Any, events: list[Event], until: Until, policy: Any, known: bool
+    switchable: Any, events: list[Event], until: Until, *, policy: Any, known: bool, named_run: dict[str, str]
 ) -> None:
     """The second copy named a run that the history never heard of, and was acknowledged as a Duplicate."""
     with switchable(open_history("memory:")) as history:
         if known:
-            history.complete(Q, "1", source="uuid", token="failed", outcome="dead_lettered")
+            history.complete(Q, "1", source="uuid", token="failed", outcome="dead_lettered" if named_run else "failed")
         history.off = Claim
         ran: list[int] = []
         worker = Worker(history=history)
@@ -112,7 +113,7 @@ def test_tr70_what_becomes_a_dead_letter_again_while_the_history_is_away_can_sti
             ran.append(int(body))
 
         with TestBroker(worker) as broker:
-            broker.send(Q, Message("seven", properties={"uuid": "1", FAILED_AT: 1.0, FAILED_RUN: "failed"}))
+            broker.send(Q, Message("seven", properties={"uuid": "1", FAILED_AT: 1.0, **named_run}))
             dead = broker.receive(DLQ, 30)
             assert dead is not None
             history.off = None
