@@ -33,12 +33,13 @@ class Signals:
 
     def __init__(self, stop: Callable[[int], None]) -> None:
         self._stop = stop
-        self._process = os.getpid()
+        self._forking = threading.local()
         self._received = 0
         self._handed_on = 0
 
     def __enter__(self) -> Self:
         self._before = {number: signal.signal(number, self._handle) for number in (signal.SIGINT, signal.SIGTERM)}
+        os.register_at_fork(before=self._hold_back, after_in_parent=self._let_through, after_in_child=self._leave_to_the_system)
         if lifeline := os.environ.pop(LIFELINE, None):
             threading.Thread(target=self._follow, args=[int(lifeline)], name="jmsclient-lifeline", daemon=True).start()
         return self
@@ -62,13 +63,28 @@ class Signals:
         return INTERRUPTED if self.requests > GENTLY else int(not clean)
 
     def _handle(self, number: int, frame: FrameType | None) -> None:
-        forked = os.getpid() != self._process  # a child that a handler forked, such as a pool's, has inherited this and is to end
-        if not forked:
-            self._received += 1
-            self.tell()
-        if forked or self._received >= KILL:
+        self._received += 1
+        self.tell()
+        if self._received >= KILL:
             signal.signal(number, signal.SIG_DFL)
             os.kill(os.getpid(), number)
+
+    def _handled(self) -> set[signal.Signals]:
+        return {number for number in self._before if signal.getsignal(number) == self._handle}
+
+    def _hold_back(self) -> None:
+        """Signals wait while this thread forks, for Python forgets those that a new child gets in its first moments."""
+        handled = self._handled()
+        self._forking.held = handled - signal.pthread_sigmask(signal.SIG_BLOCK, handled)
+
+    def _let_through(self) -> None:
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, self._forking.held)
+
+    def _leave_to_the_system(self) -> None:
+        """A child that a handler forked, such as a pool's, is to end at its first signal, wherever it stands."""
+        for number in self._handled():
+            signal.signal(number, signal.SIG_DFL)
+        self._let_through()
 
     def _follow(self, lifeline: int) -> None:
         said = None
@@ -88,8 +104,7 @@ def run_with_signals(worker: Worker) -> int:
 
     with Signals(stop) as signals:
         report = worker.run_listening(signals.tell)
-    for line in report.lines():
-        print(f"jmsclient: {printable(line)}", file=sys.stderr)
-    for error in report.errors:
-        print(f"jmsclient: {type(error).__name__}: {in_words(error)}", file=sys.stderr)
+    lines = [*map(printable, report.lines()), *(f"{type(error).__name__}: {in_words(error)}" for error in report.errors)]
+    for line in lines:
+        print(f"jmsclient: {line}\n", end="", file=sys.stderr)  # in one piece, for the other workers write there too
     return signals.exit_code(clean=report.clean)

@@ -9,6 +9,8 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import pytest
+
 from jmsclient import connect
 
 if TYPE_CHECKING:
@@ -96,11 +98,13 @@ def test_second_signal_ends_the_drain_with_130(jmsclient: CommandLine) -> None:
     assert "1 unfinished" in running.text()
 
 
-def test_o01_what_a_handler_forks_ends_when_it_is_told_to(jmsclient: CommandLine) -> None:
-    """It inherits the worker's signal handlers, which only count; whoever told it to end waits for that."""
+@pytest.mark.parametrize("when", ["at once", "inside a long call"])
+def test_o01_what_a_handler_forks_ends_when_it_is_told_to(jmsclient: CommandLine, when: str) -> None:
+    """A signal handler in Python would not do: it waits for the next bytecode, and a new child forgets what is pending."""
     jmsclient.write(
         "app.py",
         """
+import hashlib
 import multiprocessing
 import os
 import time
@@ -112,24 +116,28 @@ begun, say = os.pipe()
 
 def wait() -> None:
     os.write(say, b".")
-    time.sleep(600)
+    hashlib.pbkdf2_hmac("sha512", b"", b"", 2**31 - 1)
 
 
 @worker.trigger("orders")
 def book(body: str) -> None:
     child = multiprocessing.get_context("fork").Process(target=wait, daemon=True)
     child.start()
-    os.read(begun, 1)
+    if body != "at once":
+        os.read(begun, 1)
+        time.sleep(0.05)
     child.terminate()
-    child.join(60)
+    child.join(20)
     print("ended with", child.exitcode, flush=True)
+    child.kill()
 """,
     )
-    send(jmsclient, "tea")
+    send(jmsclient, when)
     running = jmsclient.start("run", "app:worker")
-    running.wait_for(f"ended with {-signal.SIGTERM}")
+    running.wait_for("ended with")
     running.signal(signal.SIGTERM)
     assert running.end() == 0, running.text()
+    assert f"ended with {-signal.SIGTERM}" in running.text()
 
 
 AHEAD = """
