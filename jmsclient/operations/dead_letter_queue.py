@@ -35,8 +35,8 @@ SILENCE = 1.0
 class DeadLetterQueue:
     """A context manager: what was looked at and not settled goes back when it is left."""
 
-    def __init__(self, connection: Connection, queue: Destination, *, only_looks: bool = False) -> None:
-        """Raises what opening a receiver does, and UnsupportedFeatureError where one who `only_looks` could lose messages."""
+    def __init__(self, connection: Connection, queue: Destination) -> None:
+        """Raises what opening a receiver does, and UnsupportedFeatureError where the broker may delete what is given back."""
         transport = connection.transport
         self._connection = connection
         self._clock = connection.clock
@@ -51,10 +51,11 @@ class DeadLetterQueue:
         with ExitStack() as undoing:
             undoing.callback(lambda: self._session.close(self._deadline()))
             receiver = self._session.open_receiver(ReceiverSpec(destination=queue), self._intake, self._deadline())
-            if only_looks and receiver.may_drop_released:
+            if receiver.may_drop_released:
                 raise UnsupportedFeatureError(
                     f"each look at {queue.name!r} counts towards its delivery limit, at which the broker may delete the messages; "
-                    "use jmsclient destinations move to put them on a queue without a limit, such as a DLQ that jmsclient has made"
+                    "use jmsclient destinations move to put all of them back where they came from, or on a queue without a limit, "
+                    "such as a DLQ that jmsclient has made"
                 )
             undoing.pop_all()
         self._intake.attach(receiver)

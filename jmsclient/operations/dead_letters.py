@@ -56,7 +56,7 @@ def look_at(connection: Connection, queue: Destination, most_taken: int) -> Iter
         with connection.create_session() as session:
             yield from session.create_browser(queue.name)
         return
-    with DeadLetterQueue(connection, queue, only_looks=True) as taken:
+    with DeadLetterQueue(connection, queue) as taken:
         found = taken.find(lambda _: True, None, looks_at=most_taken)
     yield from found
 

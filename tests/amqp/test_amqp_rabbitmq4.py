@@ -12,6 +12,7 @@ import pytest
 
 import jmsclient
 from jmsclient import AcknowledgeMode, Connection, Worker, events
+from jmsclient.cli.main import main
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.errors import (
     ConfigurationError,
@@ -123,6 +124,23 @@ def test_op9_a_look_is_refused_where_it_could_delete_messages(connection: Connec
         with pytest.raises(UnsupportedFeatureError, match="delivery limit"):
             list(look_at(connection, queue, 10))
     assert receive(connection, name).text == "a"
+
+
+@pytest.mark.parametrize("act", [["retry", "--to", "elsewhere"], ["drop", "--yes"]], ids=["retry", "drop"])
+def test_tr70_an_act_on_one_dead_letter_never_costs_the_others(
+    connection: Connection, rabbitmq4_url: str, capsys: pytest.CaptureFixture[str], act: list[str]
+) -> None:
+    """What was passed over went back counted, and the broker deleted it. The way out that the refusal names keeps both."""
+    limited, safe = secrets.token_hex(6), secrets.token_hex(6)
+    ask(
+        pair_of(connection), "PUT", path(limited), {"durable": True, "arguments": {"x-queue-type": "quorum", "x-delivery-limit": 0}}
+    )
+    connection.create_session().create_producer(limited).send_many(["a", "b"])
+    connection.administration.create_queue(safe)
+    assert main(["dead-letters", *act, "--all", "--limit", "1", "--queue", limited, "--url", rabbitmq4_url]) != 0
+    assert "jmsclient destinations move" in capsys.readouterr().err
+    assert main(["destinations", "move", limited, safe, "--url", rabbitmq4_url]) == 0
+    assert {receive(connection, safe).text for _ in "ab"} == {"a", "b"}
 
 
 def test_op9_a_look_uses_up_one_delivery_and_no_more(connection: Connection, name: str) -> None:
