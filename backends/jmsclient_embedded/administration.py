@@ -7,9 +7,9 @@ transport/administration.py; api.md "Administration"; rules IF-15, IF-31 to IF-3
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import fields, replace
-from typing import TYPE_CHECKING, Literal, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from jmsclient.destination import Destination, Queue, Topic, parse_destination
 from jmsclient.errors import ConfigurationError, DestinationPausedError, IllegalStateError, InvalidDestinationError
@@ -18,12 +18,12 @@ from jmsclient.selector import Selector, compile_selector
 from jmsclient.transport.administration import (
     Administration,
     DestinationStatistics,
-    ExpirationPolicy,
     ManagementResult,
     MessageHolder,
     MessageInfo,
     PendingByKind,
     QuotaPolicy,
+    checked_ids,
     longest_first,
 )
 from jmsclient.transport.contract import Outcome, Verb
@@ -265,59 +265,12 @@ class EmbeddedAdministration(Administration):
 
     # -- making -----------------------------------------------------------------------------------------------------
 
-    def create_queue(
-        self,
-        name: str,
-        *,
-        bytes_maximum: int = -1,
-        messages_maximum: int = -1,
-        quota: str | None = None,
-        bytes_threshold_high: int = -1,
-        bytes_threshold_low: int = -1,
-        messages_threshold_high: int = -1,
-        messages_threshold_low: int = -1,
-        redelivery_delay: float = -1.0,
-        redelivery_multiplier: float = 1.0,
-        redelivery_delay_maximum: float | None = None,
-        redelivery_limit: int | None = None,
-        error_destination: str | None = "DLQ",
-        expiration_policy: ExpirationPolicy = "discard",
-        time_to_deliver_override: float = -1.0,
-        time_to_live_override: float = -1.0,
-        priority_override: int = -1,
-        delivery_mode_override: Literal["persistent", "non_persistent"] | None = None,
-        unit_of_order: str | None = None,
-        production_paused_at_startup: bool | None = None,
-        insertion_paused_at_startup: bool | None = None,
-        consumption_paused_at_startup: bool | None = None,
-        default_read_ahead: DefaultReadAhead | str = DefaultReadAhead.NO,
-    ) -> None:
-        given = {key: value for key, value in locals().items() if key not in ("self", "name")}
-        where, settings = _queue_name(name), _settings(given)
-        self._done(lambda: self._broker.catalogue.define_queue(where, settings))
-
-    def create_topic(
-        self,
-        name: str,
-        *,
-        bytes_maximum: int = -1,
-        messages_maximum: int = -1,
-        quota: str | None = None,
-        redelivery_delay: float = -1.0,
-        redelivery_multiplier: float = 1.0,
-        redelivery_delay_maximum: float | None = None,
-        redelivery_limit: int | None = None,
-        error_destination: str | None = "DLQ",
-        expiration_policy: ExpirationPolicy = "discard",
-        time_to_deliver_override: float = -1.0,
-        time_to_live_override: float = -1.0,
-        priority_override: int = -1,
-        delivery_mode_override: Literal["persistent", "non_persistent"] | None = None,
-        default_read_ahead: DefaultReadAhead | str = DefaultReadAhead.NO,
-    ) -> None:
-        given = {key: value for key, value in locals().items() if key not in ("self", "name")}
-        where, settings = _queue_name(name), _settings(given)
-        self._done(lambda: self._broker.catalogue.define_topic(where, settings))
+    def _define(self, where: Queue | Topic, settings: dict[str, object]) -> None:
+        if where.name.startswith(TEMPORARY):
+            raise InvalidDestinationError(f"{where.address}: names that begin with {TEMPORARY} are the broker's")
+        catalogue, checked = self._broker.catalogue, _settings(settings)
+        define = catalogue.define_topic if isinstance(where, Topic) else catalogue.define_queue
+        self._done(lambda: define(where.name, checked))
 
     def create_quota(self, name: str, *, bytes_maximum: int = -1, messages_maximum: int = -1, policy: QuotaPolicy = "fifo") -> None:
         if name is None:
@@ -350,13 +303,6 @@ def _nothing() -> None:
     pass
 
 
-def _queue_name(name: str) -> str:
-    where = Queue(name)  # raises InvalidDestinationError
-    if name.startswith(TEMPORARY):
-        raise InvalidDestinationError(f"{where.address}: names that begin with {TEMPORARY} are the broker's")
-    return where.name
-
-
 def _settings(given: dict[str, object]) -> QueueSettings:
     read_ahead = given["default_read_ahead"]
     if isinstance(read_ahead, str):
@@ -369,12 +315,8 @@ def _settings(given: dict[str, object]) -> QueueSettings:
 
 
 def _checked_ids(message_ids: Sequence[str] | None) -> frozenset[str] | None:
-    if message_ids is None:
-        return None
-    named = isinstance(message_ids, Iterable) and not isinstance(message_ids, str)
-    if not named or not all(isinstance(one, str) for one in message_ids):
-        raise ConfigurationError(f"message_ids={message_ids!r}: expected a list of message ids")
-    return frozenset(message_ids)
+    ids = checked_ids(message_ids)
+    return None if ids is None else frozenset(ids)
 
 
 def _checked_outcome(outcome: Outcome) -> Outcome:

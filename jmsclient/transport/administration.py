@@ -13,9 +13,10 @@ import math
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Literal
+from typing import Any, Literal
 
-from jmsclient.destination import Destination
+from jmsclient.destination import Destination, Queue, Topic
+from jmsclient.errors import ConfigurationError, UnsupportedFeatureError
 from jmsclient.options import DefaultReadAhead
 from jmsclient.transport.contract import Outcome
 
@@ -213,7 +214,6 @@ class Administration(ABC):
 
     # -- making -----------------------------------------------------------------------------------------------------
 
-    @abstractmethod
     def create_queue(
         self,
         name: str,
@@ -253,8 +253,8 @@ class Administration(ABC):
         unit (IF-34). Pauses at start: None leaves it to the server's and the template's setting. `default_read_ahead`: DEFREADA
         (RA-1).
         """
+        self._define(Queue(name), _settings_among(locals()))
 
-    @abstractmethod
     def create_topic(
         self,
         name: str,
@@ -275,6 +275,11 @@ class Administration(ABC):
         default_read_ahead: DefaultReadAhead | str = DefaultReadAhead.NO,
     ) -> None:
         """Make a topic, or give these settings to the one there is and its subscriptions; as `create_queue`."""
+        self._define(Topic(name), _settings_among(locals()))
+
+    def _define(self, where: Queue | Topic, settings: dict[str, Any]) -> None:
+        """What a provider overrides for the two calls above. `settings` are all their keyword arguments, unchecked."""
+        raise UnsupportedFeatureError(f"{where.address}: this provider does not make destinations")
 
     @abstractmethod
     def create_quota(self, name: str, *, bytes_maximum: int = -1, messages_maximum: int = -1, policy: QuotaPolicy = "fifo") -> None:
@@ -284,3 +289,21 @@ class Administration(ABC):
     @abstractmethod
     def delete_destination(self, destination: str | Destination) -> None:
         """Remove a destination with all its messages. Raises IllegalStateError while it has consumers."""
+
+
+CALLS = frozenset(name for name in vars(Administration) if not name.startswith("_"))
+"""The names of all calls of the contract."""
+
+
+def checked_ids(message_ids: Sequence[str] | None) -> tuple[str, ...] | None:
+    """Each once, in order. Raises ConfigurationError for what is no list of ids."""
+    if message_ids is None:
+        return None
+    named = isinstance(message_ids, Iterable) and not isinstance(message_ids, str)
+    if not named or not all(isinstance(one, str) for one in message_ids):
+        raise ConfigurationError(f"message_ids={message_ids!r}: expected a list of message ids")
+    return tuple(dict.fromkeys(message_ids))
+
+
+def _settings_among(arguments: dict[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in arguments.items() if name not in ("self", "name")}

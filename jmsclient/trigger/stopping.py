@@ -162,7 +162,7 @@ class Stopping:
         work = item.work if isinstance(item, ResolverCall) else item
         if self.asked:
             self._unfinished += 1
-        why = "by the application" if self._cancelled_at is None else "at the end of the grace period"
+        why = "at the end of the grace period" if self.grace_is_over else "by the application"
         self._in_flight.tell("cancelled", work, logging.WARNING, f"was cancelled {why}: given back")
         self._in_flight.give_back(work, RETRY)
         return True

@@ -17,7 +17,7 @@ from typing import Any
 from jmsclient.destination import Destination, Queue, Topic, parse_destination
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError, UnsupportedFeatureError
 from jmsclient.selector import Selector, compile_selector
-from jmsclient.transport.administration import DestinationStatistics, ManagementResult, MessageHolder, MessageInfo
+from jmsclient.transport.administration import DestinationStatistics, ManagementResult, MessageHolder, MessageInfo, checked_ids
 from jmsclient.transport.contract import Outcome, Verb
 from jmsclient_amqp.administration.artemis_control import BROKER, ArtemisControl
 from jmsclient_amqp.administration.artemis_queues import ArtemisQueues, ListedQueue
@@ -28,7 +28,6 @@ from jmsclient_amqp.administration.partial import (
     UNKNOWN,
     PartialAdministration,
     Place,
-    checked_ids,
     checked_state,
     checked_target,
     checked_verb,

@@ -9,15 +9,13 @@ from __future__ import annotations
 import inspect
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import fields
-from typing import Any, ClassVar, Final, Literal, NoReturn
+from typing import Any, ClassVar, Final, NoReturn
 
 from jmsclient.destination import Destination, Queue, Topic, parse_destination
 from jmsclient.errors import ConfigurationError, InvalidDestinationError, UnsupportedFeatureError
-from jmsclient.options import DefaultReadAhead
 from jmsclient.transport.administration import (
     Administration,
     DestinationStatistics,
-    ExpirationPolicy,
     ManagementResult,
     MessageHolder,
     MessageInfo,
@@ -92,59 +90,15 @@ class PartialAdministration(Administration):
 
     # -- making -----------------------------------------------------------------------------------------------------
 
-    def create_queue(
-        self,
-        name: str,
-        *,
-        bytes_maximum: int = -1,
-        messages_maximum: int = -1,
-        quota: str | None = None,
-        bytes_threshold_high: int = -1,
-        bytes_threshold_low: int = -1,
-        messages_threshold_high: int = -1,
-        messages_threshold_low: int = -1,
-        redelivery_delay: float = -1.0,
-        redelivery_multiplier: float = 1.0,
-        redelivery_delay_maximum: float | None = None,
-        redelivery_limit: int | None = None,
-        error_destination: str | None = "DLQ",
-        expiration_policy: ExpirationPolicy = "discard",
-        time_to_deliver_override: float = -1.0,
-        time_to_live_override: float = -1.0,
-        priority_override: int = -1,
-        delivery_mode_override: Literal["persistent", "non_persistent"] | None = None,
-        unit_of_order: str | None = None,
-        production_paused_at_startup: bool | None = None,
-        insertion_paused_at_startup: bool | None = None,
-        consumption_paused_at_startup: bool | None = None,
-        default_read_ahead: DefaultReadAhead | str = DefaultReadAhead.NO,
-    ) -> None:
-        self._make_queue(Queue(name), _wishes(Administration.create_queue, locals()))
+    def _define(self, where: Queue | Topic, settings: dict[str, Any]) -> None:
+        if isinstance(where, Topic):
+            self._make_topic(where, _wishes(Administration.create_topic, settings))
+        else:
+            self._make_queue(where, _wishes(Administration.create_queue, settings))
 
     def _make_queue(self, where: Queue, wishes: dict[str, Any]) -> None:
         """Make it with these settings, which are those that the caller gave; what is left out is the broker's own."""
         self._refuse("create_queue")
-
-    def create_topic(
-        self,
-        name: str,
-        *,
-        bytes_maximum: int = -1,
-        messages_maximum: int = -1,
-        quota: str | None = None,
-        redelivery_delay: float = -1.0,
-        redelivery_multiplier: float = 1.0,
-        redelivery_delay_maximum: float | None = None,
-        redelivery_limit: int | None = None,
-        error_destination: str | None = "DLQ",
-        expiration_policy: ExpirationPolicy = "discard",
-        time_to_deliver_override: float = -1.0,
-        time_to_live_override: float = -1.0,
-        priority_override: int = -1,
-        delivery_mode_override: Literal["persistent", "non_persistent"] | None = None,
-        default_read_ahead: DefaultReadAhead | str = DefaultReadAhead.NO,
-    ) -> None:
-        self._make_topic(Topic(name), _wishes(Administration.create_topic, locals()))
 
     def _make_topic(self, where: Topic, wishes: dict[str, Any]) -> None:
         """Make the topic with these settings, which are those that the caller gave."""
@@ -162,21 +116,11 @@ class PartialAdministration(Administration):
 def _wishes(call: Any, given: Mapping[str, Any]) -> dict[str, Any]:
     """What differs from the defaults of the contract's call; the error destination always, for a queue without one loses
     messages."""
-    defaults = {name: one.default for name, one in inspect.signature(call).parameters.items() if name not in ("self", "name")}
-    return {name: given[name] for name, default in defaults.items() if given[name] != default or name == "error_destination"}
+    parameters = inspect.signature(call).parameters
+    return {name: value for name, value in given.items() if value != parameters[name].default or name == "error_destination"}
 
 
 # -- arguments ----------------------------------------------------------------------------------------------------------
-
-
-def checked_ids(message_ids: Sequence[str] | None) -> tuple[str, ...] | None:
-    """Each once, in order. Raises ConfigurationError for what is no list of ids."""
-    if message_ids is None:
-        return None
-    named = isinstance(message_ids, Iterable) and not isinstance(message_ids, str)
-    if not named or not all(isinstance(one, str) for one in message_ids):
-        raise ConfigurationError(f"message_ids={message_ids!r}: expected a list of message ids")
-    return tuple(dict.fromkeys(message_ids))
 
 
 def checked_state(state: str | None) -> None:

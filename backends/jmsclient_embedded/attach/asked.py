@@ -12,13 +12,11 @@ from jmsclient import envelope
 from jmsclient.clock import Clock
 from jmsclient.destination import Destination
 from jmsclient.errors import IllegalStateError, UnsupportedFeatureError
-from jmsclient.transport.administration import Administration
+from jmsclient.transport.administration import CALLS
 from jmsclient.transport.contract import ReceiverSpec, Sender, Transport, TransportSession
 from jmsclient_embedded.attach.frames import Frame
 from jmsclient_embedded.attach.pushing import ServedReceiver
 from jmsclient_embedded.attach.values import from_json, plain_content
-
-ADMINISTRATION = frozenset(Administration.__abstractmethods__)
 
 
 class Asked:
@@ -147,7 +145,7 @@ class Asked:
     # -- administration --------------------------------------------------------------------------------------------------
 
     def administration(self, deadline: float | None, *, method: str, positional: list[Any], named: dict[str, Any]) -> Any:
-        if method not in ADMINISTRATION:
+        if method not in CALLS:
             raise UnsupportedFeatureError(f"{method!r}: the process that holds the store does not know this call")
         return getattr(self._transport.administration(), method)(*positional, **named)
 

@@ -10,7 +10,7 @@ import inspect
 from collections.abc import Callable
 from typing import Any
 
-from jmsclient.transport.administration import Administration
+from jmsclient.transport.administration import CALLS, Administration
 from jmsclient_embedded.attach.holder_link import HolderLink
 
 TIMEOUT = 120.0
@@ -35,7 +35,7 @@ class _Asking:
         self.link = link
 
 
-_calls = {name: _asked(name) for name in sorted(Administration.__abstractmethods__)}
+_calls = {name: _asked(name) for name in sorted(CALLS)}
 _made = type("RemoteAdministration", (_Asking, Administration), _calls)
 
 
