@@ -1,4 +1,4 @@
-"""What watches single sends and handler calls in this process: a tracer, and the context of log records. Both are off at first.
+"""What watches single messages in this process: a tracer, and the context of log records. Both are off at first.
 
 Events tell afterwards what has happened; a span and a log context have to surround the call itself. Must not know OpenTelemetry,
 which `exporters.tracing` brings. Rule TR-74.
@@ -12,7 +12,8 @@ from types import TracebackType
 from typing import Protocol, Self
 
 from jmsclient.destination import Destination
-from jmsclient.message import Message, PlainContent
+from jmsclient.message import PlainContent
+from jmsclient.transport.contract import Arrival, Outcome, Peer
 
 
 class OpenSpan(ABC):
@@ -40,15 +41,23 @@ class SendSpan(OpenSpan):
 class MessageTracer(Protocol):
     """Makes spans. Neither a tracer nor its spans raise: a fault of tracing must not decide what becomes of a message."""
 
-    def sending(self, destination: Destination) -> SendSpan:
+    def sending(self, peer: Peer, destination: Destination) -> SendSpan:
         """Begin a send, below the caller's current span."""
 
-    def processing(self, trigger: str, destination: Destination, messages: Sequence[Message], attempt: int) -> OpenSpan:
-        """Begin a handler's call. The span is the current one until the same thread or task ends it."""
+    def processing(
+        self, peer: Peer, destination: Destination, arrivals: Sequence[Arrival], trigger: str | None = None, attempt: int = 1
+    ) -> OpenSpan:
+        """Begin the call of a listener, or of a `trigger`'s handler. The span is current until the same thread or task ends it."""
+
+    def received(self, peer: Peer, destination: Destination, arrival: Arrival) -> None:
+        """Mark the moment at which a receive or a loop is given a message."""
+
+    def settling(self, peer: Peer, destination: Destination | None, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
+        """Mark the moment at which these get their outcome, unless they are settled already. None: the destination is not known."""
 
 
 class Instruments:
-    """What is switched on. A send looks here once, and a trigger once for a group of messages."""
+    """What is switched on. A send or acknowledge looks here once, a trigger once a group, and a consumer when it is made."""
 
     __slots__ = ("log_context", "tracer")
 

@@ -141,7 +141,9 @@ class AmqpTransport(Transport):
         properties = said.properties or {}
         context = self.context
         context.peer = self.peer = Peer(
-            product=str(properties.get("product", "unknown")), version=str(properties.get("version", ""))
+            product=str(properties.get("product", "unknown")),
+            version=str(properties.get("version", "")),
+            server=(self._settings.host, self._settings.port),
         )
         known, offered = product_of(self.peer, self._settings.provider, self._engine.offered), self._engine.offered
         context.product = product = self._measured.of_product(known)

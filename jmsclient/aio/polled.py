@@ -13,6 +13,7 @@ from jmsclient.aio.message import Message
 from jmsclient.errors import ConnectionLostError
 from jmsclient.jms.consumer import MessageConsumer
 from jmsclient.jms.settling import SettlingSession
+from jmsclient.jms.traced_consumer import TracedConsumer
 from jmsclient.transport.contract import ACCEPT, RETRY, Arrival
 from jmsclient.waits import WaitSteps, later
 
@@ -213,3 +214,7 @@ class PolledConsumer(MessageConsumer):
         finally:
             if release and not self.awaited:
                 self.intake.release_buffered()
+
+
+class TracedPolledConsumer(PolledConsumer, TracedConsumer):
+    """The polled consumer that a session makes while tracing is started (TR-74)."""

@@ -145,7 +145,7 @@ class MessageProducer:
             self._join(asyncio.current_task())
             session.enlist(sending)
         if (tracer := instruments.tracer) is not None:
-            sending.trace(tracer.sending(options.destination))
+            sending.trace(tracer.sending(session.core.context.transport.peer, options.destination))
         (self._batches.get(options.address) or self._batches_for(options)).add(sending)
         return sending
 
@@ -159,7 +159,7 @@ class MessageProducer:
         tracer = instruments.tracer
         if tracer is None or self.destination is None:
             return await self._send_parts(task, bodies, None)
-        with tracer.sending(self.destination) as span:
+        with tracer.sending(self._session.core.context.transport.peer, self.destination) as span:
             return await self._send_parts(task, bodies, span)
 
     async def _send_parts(self, task: asyncio.Task[Any] | None, bodies: Iterator[object], span: SendSpan | None) -> list[str]:

@@ -10,10 +10,10 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import cast
 
-from jmsclient.aio.polled import PolledConsumer
+from jmsclient.aio.polled import PolledConsumer, TracedPolledConsumer
 from jmsclient.destination import Destination
 from jmsclient.errors import IllegalStateError
-from jmsclient.instrumentation import MessageTracer, SendSpan
+from jmsclient.instrumentation import MessageTracer, SendSpan, instruments
 from jmsclient.jms.acknowledgement import BY_APPLICATION
 from jmsclient.jms.ahead import ids_of
 from jmsclient.jms.outgoing import SendOptions, contents
@@ -97,6 +97,7 @@ class SharedSession(Session):
     """A session whose acknowledge is `accept` on the loop, so that it covers nothing that is handed over later, then `confirm`."""
 
     consumer_type = PolledConsumer
+    traced_consumer_type = TracedPolledConsumer
     producer_type = SharedProducer
 
     def accept(self, arrival: Arrival | None) -> bool:
@@ -109,6 +110,8 @@ class SharedSession(Session):
             self._settle_all(ACCEPT)
             return True
         if covered == "message":
+            if instruments.tracer is not None:
+                self._trace([arrival], ACCEPT)
             arrival.receiver.settle((arrival,), ACCEPT)
         return covered == "message"
 

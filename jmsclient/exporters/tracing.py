@@ -1,4 +1,4 @@
-"""Sends and handler calls as OpenTelemetry spans, with the trace context in the properties of each message.
+"""Sends, receives, handler calls and settlements as OpenTelemetry spans, with the trace context in the properties of each message.
 
 Needs the package opentelemetry-api (extra `telemetry`); the SDK and the propagators are the application's. No span has a body.
 Source: OpenTelemetry's messaging conventions (in development); rule TR-74, decision 62.
@@ -20,27 +20,38 @@ from jmsclient.destination import Destination, TemporaryQueue, TemporaryTopic
 from jmsclient.errors import MessageFormatError, in_words, printable
 from jmsclient.events import LONGEST_ID, emit
 from jmsclient.instrumentation import OpenSpan, SendSpan, instruments
-from jmsclient.message import Message, PlainContent
+from jmsclient.message import PlainContent
+from jmsclient.transport.contract import Arrival, Outcome, Peer, Verb
 
 DASH = "__dash__"
 """A property's name cannot have the hyphen of `uber-trace-id`; OpenTelemetry's Java agent writes this instead, too."""
+SYSTEMS = ("activemq", "rabbitmq")
+"""The values of `messaging.system` that are part of what these brokers call themselves."""
+SETTLEMENTS = {
+    Verb.ACCEPT: "ack",
+    Verb.RELEASE: "release",
+    Verb.RETRY: "release",
+    Verb.RETRY_ELSEWHERE: "release",
+    Verb.DEAD_LETTER: "reject",
+    Verb.EXPIRE: "reject",
+}
 Attributes = dict[str, str | int]
 
 
 class OpenTelemetryTracing:
-    """From `start` to `stop`, each send and each call of a trigger's handler in this process is a span.
+    """From `start` to `stop`, the sends, receives, settlements and calls of handlers and listeners in this process are spans.
 
-    `system` is `messaging.system`, such as `activemq`; without a `tracer_provider` the global one is used. Of several that were
-    started, the last one traces. Thread-safe.
+    `system` is `messaging.system`, by default `activemq`, `rabbitmq` or `jms`, as the broker names itself. Without a
+    `tracer_provider` the global one is used. Of several that were started, the last one traces. Thread-safe.
     """
 
-    def __init__(self, *, system: str = "jms", tracer_provider: TracerProvider | None = None) -> None:
+    def __init__(self, *, system: str | None = None, tracer_provider: TracerProvider | None = None) -> None:
         self._tracer = trace.get_tracer("jmsclient", tracer_provider=tracer_provider)
         self._system = system
         self._faults = _TracingFaults()
 
     def start(self) -> None:
-        """Begin to trace, also the producers and workers that are there already."""
+        """Begin to trace, also the producers and workers that are there already; of consumers, those that are made from now on."""
         instruments.tracer = self
 
     def stop(self) -> None:
@@ -48,39 +59,57 @@ class OpenTelemetryTracing:
         if instruments.tracer is self:
             instruments.tracer = None
 
-    def sending(self, destination: Destination) -> SendSpan:
+    def sending(self, peer: Peer, destination: Destination) -> SendSpan:
         """See `MessageTracer` (not for applications)."""
         span: Span = trace.INVALID_SPAN
         with self._faults:
-            name, attributes = self._operation("send", destination)
+            name, attributes = self._operation("send", peer, destination)
             span = self._tracer.start_span(name, kind=SpanKind.PRODUCER, attributes=attributes)
         return _ProducerSpan(span, self._faults)
 
-    def processing(self, trigger: str, destination: Destination, messages: Sequence[Message], attempt: int) -> OpenSpan:
+    def processing(
+        self, peer: Peer, destination: Destination, arrivals: Sequence[Arrival], trigger: str | None = None, attempt: int = 1
+    ) -> OpenSpan:
         """See `MessageTracer` (not for applications)."""
         span: Span = trace.INVALID_SPAN
         parent = context.Context()  # never the span in which the worker happened to be started
         with self._faults:
-            name, attributes = self._operation("process", destination)
-            attributes |= {"jmsclient.trigger": trigger, "jmsclient.attempt": attempt}
-            senders = [_extract(message.content) for message in messages]
-            if len(messages) == 1:
-                parent = senders[0]
-                attributes |= {**_identity(messages[0].content), "jmsclient.delivery_count": messages[0].delivery_count}
-            else:
-                attributes["messaging.batch.message_count"] = len(messages)
-            links = [link for sender, one in zip(senders, messages, strict=True) if (link := _link(sender, one.content))]
-            span = self._tracer.start_span(name, parent, SpanKind.CONSUMER, attributes, links)
+            name, attributes = self._operation("process", peer, destination)
+            if trigger is not None:
+                attributes |= {"jmsclient.trigger": trigger, "jmsclient.attempt": attempt}
+            parent, links = _senders(arrivals)
+            span = self._tracer.start_span(name, parent, SpanKind.CONSUMER, attributes | _described(arrivals), links)
         return _ConsumerSpan(span, parent, self._faults)
 
-    def _operation(self, operation: str, destination: Destination) -> tuple[str, Attributes]:
+    def received(self, peer: Peer, destination: Destination, arrival: Arrival) -> None:
+        """See `MessageTracer` (not for applications)."""
+        self._mark("receive", peer, destination, [arrival])
+
+    def settling(self, peer: Peer, destination: Destination | None, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
+        """See `MessageTracer` (not for applications)."""
+        if unsettled := [one for one in arrivals if not one.settled]:
+            self._mark(SETTLEMENTS[outcome.verb], peer, destination, unsettled)
+
+    def _mark(self, operation: str, peer: Peer, destination: Destination | None, arrivals: Sequence[Arrival]) -> None:
+        """Make a span that ends at once: below the caller's span, or without one below the sender's."""
+        with self._faults:
+            name, attributes = self._operation(operation, peer, destination)
+            sender, links = _senders(arrivals)
+            parent = None if trace.get_current_span().get_span_context().is_valid else sender
+            self._tracer.start_span(name, parent, SpanKind.CLIENT, attributes | _described(arrivals), links).end()
+
+    def _operation(self, operation: str, peer: Peer, destination: Destination | None) -> tuple[str, Attributes]:
         """The name of a span and its first attributes. Names are few, so none is that of a temporary destination."""
         attributes: Attributes = {
-            "messaging.system": self._system,
+            "messaging.system": self._system or next((one for one in SYSTEMS if one in peer.product.lower()), "jms"),
             "messaging.operation.name": operation,
-            "messaging.operation.type": operation,
-            "messaging.destination.name": destination.name,
+            "messaging.operation.type": "settle" if operation in SETTLEMENTS.values() else operation,
         }
+        if peer.server is not None:
+            attributes["server.address"], attributes["server.port"] = peer.server
+        if destination is None:
+            return operation, attributes
+        attributes["messaging.destination.name"] = destination.name
         if isinstance(destination, TemporaryQueue | TemporaryTopic):
             return operation, {**attributes, "messaging.destination.temporary": True}
         return f"{operation} {destination.name}", attributes
@@ -150,6 +179,19 @@ def _end(span: Span, error: BaseException | None) -> None:
         span.set_status(StatusCode.ERROR, in_words(error))
         span.record_exception(error)
     span.end()
+
+
+def _senders(arrivals: Sequence[Arrival]) -> tuple[context.Context, list[Link]]:
+    """The sender's context, which is empty for several messages, and a link to each sender."""
+    senders = [_extract(one.content) for one in arrivals]
+    links = [link for sender, one in zip(senders, arrivals, strict=True) if (link := _link(sender, one.content))]
+    return senders[0] if len(senders) == 1 else context.Context(), links
+
+
+def _described(arrivals: Sequence[Arrival]) -> Attributes:
+    if len(arrivals) > 1:
+        return {"messaging.batch.message_count": len(arrivals)}
+    return {**_identity(arrivals[0].content), "jmsclient.delivery_count": arrivals[0].delivery_count}
 
 
 def _extract(content: Content) -> context.Context:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 
 from jmsclient.destination import Destination, Persistence, TemporaryQueue, TemporaryTopic, Topic, parse_destination
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError, UnsupportedFeatureError
+from jmsclient.instrumentation import instruments
 from jmsclient.intake import Intake, named_in
 from jmsclient.jms.consumer import MessageConsumer
 from jmsclient.jms.read_ahead import ReadAheadDecision, decide
@@ -149,7 +150,8 @@ def open_consumer(session: SettlingSession, wanted: WantedConsumer) -> MessageCo
         intake.set_window(options.read_ahead_messages, takes=True)
     transport = session.context.transport
     intake.attach(receiver, lambda: transport.capabilities.records_hand_over)
-    consumer = session.consumer_type(
+    consumer_type = session.consumer_type if instruments.tracer is None else session.traced_consumer_type
+    consumer = consumer_type(
         session,
         spec.destination,
         spec.selector,

@@ -137,7 +137,7 @@ class MessageProducer:
         tracer = instruments.tracer
         if tracer is None:
             return self._send_many(bodies, None)
-        with tracer.sending(self.destination) as span:
+        with tracer.sending(self._context.transport.peer, self.destination) as span:
             return self._send_many(bodies, span)
 
     def _send_many(self, bodies: Iterable[object], span: SendSpan | None) -> list[str]:
@@ -230,7 +230,7 @@ class MessageProducer:
             session.inside = 0
 
     def _send_traced(self, tracer: MessageTracer, sending: SendOptions, made: Sequence[PlainContent]) -> Sequence[Receipt]:
-        with tracer.sending(sending.destination) as span:
+        with tracer.sending(self._context.transport.peer, sending.destination) as span:
             span.inject(made)
             return self._send(sending, made)
 

@@ -23,12 +23,14 @@ from jmsclient.errors import (
     UnsupportedFeatureError,
 )
 from jmsclient.events import emit
+from jmsclient.instrumentation import instruments
 from jmsclient.intake import Intake
 from jmsclient.jms.acknowledgement import BY_APPLICATION, Unacknowledged, checked_mode, settle_by_receiver, when_asked
 from jmsclient.jms.consumer import MessageConsumer
 from jmsclient.jms.context import Context
 from jmsclient.jms.guard import Guard
 from jmsclient.jms.redelivery import retry_served
+from jmsclient.jms.traced_consumer import TracedConsumer
 from jmsclient.message import Message
 from jmsclient.options import AcknowledgeMode, seconds
 from jmsclient.transport.contract import ACCEPT, RETRY, Arrival, Outcome, Receiver, Verb
@@ -39,6 +41,7 @@ class SettlingSession(Guard[MessageConsumer]):
     """What `Session` is built on, with `Guard`."""
 
     consumer_type = MessageConsumer  # `jmsclient.aio` has its own
+    traced_consumer_type = TracedConsumer
 
     def __init__(self, context: Context, acknowledge: AcknowledgeMode, redelivery_delay: float) -> None:
         super().__init__(context)
@@ -97,6 +100,8 @@ class SettlingSession(Guard[MessageConsumer]):
         if what == "session":
             self.acknowledge()
         elif what == "message":
+            if instruments.tracer is not None:
+                self._trace([arrival], ACCEPT)
             arrival.receiver.settle((arrival,), ACCEPT)
             if self._lingering:
                 self.background.note(self.settle_lingering)
@@ -117,8 +122,15 @@ class SettlingSession(Guard[MessageConsumer]):
         for consumer in self.consumers:
             consumer.undo_struck()
         arrivals = self.unacknowledged.all()
+        if instruments.tracer is not None:
+            self._trace(arrivals, outcome)
         settle_by_receiver(arrivals, outcome)
         self.unacknowledged.forget(arrivals)
+
+    def _trace(self, arrivals: list[Arrival], outcome: Outcome) -> None:
+        if (tracer := instruments.tracer) is not None:
+            of_all = (one.destination for one in self.consumers if all(each.receiver is one.receiver.present for each in arrivals))
+            tracer.settling(self.context.transport.peer, next(of_all, None), arrivals, outcome)
 
     # -- giving back ------------------------------------------------------------------------------------------------
 
@@ -139,6 +151,7 @@ class SettlingSession(Guard[MessageConsumer]):
             again = self.unacknowledged.all()
             for consumer in self.consumers:
                 again += consumer.recovered(delay)
+            self._trace(again, RETRY)
             if delay and not self.capabilities.delayed_release:
                 self._hold_back(again, delay)
                 settle_by_receiver([arrival for arrival in again if id(arrival) not in self.held_back], RETRY)

@@ -206,6 +206,8 @@ class Peer:
 
     product: str
     version: str
+    server: tuple[str, int] | None = field(default=None, compare=False)
+    """The host and port that were connected to; None where no network lies between."""
 
 
 class Receipt:

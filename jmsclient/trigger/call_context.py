@@ -13,6 +13,7 @@ from contextvars import ContextVar
 from jmsclient.errors import MessageFormatError, printable
 from jmsclient.events import LONGEST_ID, NAMED_TOGETHER
 from jmsclient.instrumentation import OpenSpan, instruments
+from jmsclient.transport.contract import Peer
 from jmsclient.trigger.batch import Item, parts_of
 from jmsclient.trigger.declaration import Declaration
 from jmsclient.trigger.work import ResolverCall, Work
@@ -45,10 +46,15 @@ class CallContext:
     """Surrounds the calls of one trigger. `execute` and `execute_async` make a call, and leave what it raised in its work."""
 
     def __init__(
-        self, declaration: Declaration, execute: Callable[[Item], None], execute_async: Callable[[Item], Awaitable[None]]
+        self,
+        declaration: Declaration,
+        peer: Callable[[], Peer],
+        execute: Callable[[Item], None],
+        execute_async: Callable[[Item], Awaitable[None]],
     ) -> None:
         self._trigger = declaration.name
         self._destination = declaration.destination
+        self._peer = peer
         self._execute = execute
         self._execute_async = execute_async
 
@@ -79,7 +85,7 @@ class CallContext:
             return None
         works = _works(item)
         attempt = max(work.attempt for work in works)
-        return tracer.processing(self._trigger, self._destination, [work.message for work in works], attempt)
+        return tracer.processing(self._peer(), self._destination, [work.arrival for work in works], self._trigger, attempt)
 
 
 def _works(item: Item) -> list[Work]:

@@ -17,6 +17,7 @@ from jmsclient.clock import Bell
 from jmsclient.forked import awaited, contained, end_child, forks
 from jmsclient.history.entries import Complete, Status
 from jmsclient.instrumentation import instruments
+from jmsclient.transport.contract import Peer
 from jmsclient.trigger.batch import Item, Prepared, WorkBatch, grouped
 from jmsclient.trigger.binding import Call, CallWithMessage, is_async
 from jmsclient.trigger.call_context import CallContext
@@ -48,6 +49,7 @@ class Handlers:
         bell: Bell,
         transaction: HandlerTransaction | None = None,
         *,
+        peer: Callable[[], Peer],
         may_be_inline: bool = False,
         go_on: Callable[[], bool] | None = None,
     ) -> None:
@@ -62,6 +64,7 @@ class Handlers:
         self._batch_call: Any = call
         self._send = send
         self._bell = bell
+        self._peer = peer
         self._handler_is_async = is_async(declaration.function)
         self._records = declaration.same_transaction
         self._resolver_is_async = declaration.resolver is not None and is_async(declaration.resolver)
@@ -172,7 +175,7 @@ class Handlers:
     def _instrument(self) -> None:
         """From now on each call has its span and its log context; until somebody asks for either, no call pays for them."""
         self._instrumented = True
-        context = CallContext(self._declaration, self._run_one, self._execute_async)
+        context = CallContext(self._declaration, self._peer, self._run_one, self._execute_async)
         self._run_one = self._threads.execute = context.execute
         if self._loop is not None:
             self._loop.execute = context.execute_async

@@ -17,10 +17,11 @@ from jmsclient.errors import JmsClientError, MessageFormatError
 from jmsclient.events import emit, wanted
 from jmsclient.history.entries import Command, Entry, Reply
 from jmsclient.history.owner import is_dead
+from jmsclient.instrumentation import instruments
 from jmsclient.intake import Intake
 from jmsclient.jms.failures import Failures
 from jmsclient.message import PropertyValue
-from jmsclient.transport.contract import ACCEPT, RELEASE, Arrival, Outcome, Verb
+from jmsclient.transport.contract import ACCEPT, RELEASE, Arrival, Outcome, Peer, Verb
 from jmsclient.trigger.counters import Counters
 from jmsclient.trigger.declaration import Declaration
 from jmsclient.trigger.history_client import LAST_WORD, HistoryClient, HistoryCommands
@@ -46,6 +47,7 @@ class InFlight:
         counters: Counters,
         worker: str,
         awaited: Awaited,
+        peer: Callable[[], Peer],
         flush: Callable[[float | None], None],
         commit: Callable[[], None] | None = None,
     ) -> None:
@@ -81,6 +83,7 @@ class InFlight:
         self.heads_back: list[Arrival] = []
         """Messages that go back with this turn, to come again: what has to wait behind them must not be run before."""
         self._order_key, self._serial = declaration.order_key, declaration.serial
+        self._peer = peer
         self._commit = commit
         self._accepted: list[Arrival] = []
         self._untold: list[Work] = []
@@ -194,6 +197,8 @@ class InFlight:
         if self._accepted and not self.lent():
             accepted, self._accepted = self._accepted, []
             fresh = self._commit is not None and any(not arrival.settled for arrival in accepted)
+            if instruments.tracer is not None:
+                self._trace(accepted, ACCEPT)
             self.intake.settle(accepted, ACCEPT)
             if fresh and self._commit is not None:
                 self._commit()
@@ -205,9 +210,14 @@ class InFlight:
             heads, self.heads_back = self.heads_back, []
             with self.around_heads(heads) if heads else nullcontext():
                 for arrival, outcome in others:
+                    self._trace([arrival], outcome)
                     self.intake.settle([arrival], outcome)
         if self._afterwards:
             self._tell_afterwards()
+
+    def _trace(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
+        if (tracer := instruments.tracer) is not None:
+            tracer.settling(self._peer(), self.declaration.destination, arrivals, outcome)
 
     def _tell_afterwards(self) -> None:
         """What the history may know only when the provider has carried out what was settled. Where the link is lost before that, it

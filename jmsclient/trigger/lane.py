@@ -110,6 +110,7 @@ class Lane:
             send=send,
             send_copy=outbox.dead_letter,
             capabilities=lambda: transport.capabilities,
+            peer=lambda: transport.peer,
             clock=clock,
             worker=worker,
             bell=bell,

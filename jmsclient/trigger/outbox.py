@@ -78,7 +78,7 @@ class Outbox:
             if tracer is None:
                 self._send_gathered(destination, contents, line, is_first=number == 0)
             else:
-                with tracer.sending(destination) as span:
+                with tracer.sending(self._transport.peer, destination) as span:
                     span.inject(contents)
                     self._send_gathered(destination, contents, line, is_first=number == 0)
 

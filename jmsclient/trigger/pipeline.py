@@ -23,6 +23,7 @@ from jmsclient.errors import ConnectionLostError
 from jmsclient.events import emit, wanted
 from jmsclient.intake import Intake
 from jmsclient.transport.capabilities import Capabilities
+from jmsclient.transport.contract import Peer
 from jmsclient.trigger.batch import parts_of
 from jmsclient.trigger.binding import Call
 from jmsclient.trigger.claiming import Claiming
@@ -63,6 +64,7 @@ class Pipeline:
         send: Send,
         send_copy: SendCopy,
         capabilities: Callable[[], Capabilities],
+        peer: Callable[[], Peer],
         clock: Clock,
         worker: str,
         bell: Bell,
@@ -77,7 +79,7 @@ class Pipeline:
         is_first: bool,
     ) -> None:
         """`call` runs the handler, `send` what it gathered, `send_copy` a dead-lettered copy; `capabilities` are those of the
-        present provider, which after a failover may be another product; `bell` is rung by the intake; `counters` go on from an
+        present `peer`, which after a failover may be another product; `bell` is rung by the intake; `counters` go on from an
         earlier pipeline's; `flush` is the session's, `transaction` the lane's; `watchdog` stands in while a handler runs on the
         pipeline's own thread (None: handlers have threads of their own); `idle_timeout` is RA-13's, 0 for never. The first lane of
         a trigger looks for decided copies, and asks the monitor."""
@@ -108,6 +110,7 @@ class Pipeline:
             counters=counters,
             worker=worker,
             awaited=shared.awaited,
+            peer=peer,
             flush=flush,
             commit=None if transaction is None else transaction.settle_now,
         )
@@ -146,7 +149,9 @@ class Pipeline:
         )
         in_flight.awaited.join(in_flight.running, self._claiming.waiting)
         may_be_inline = watchdog is not None and transaction is None
-        self._handlers = Handlers(declaration, call, send, bell, transaction, may_be_inline=may_be_inline, go_on=self._go_on)
+        self._handlers = Handlers(
+            declaration, call, send, bell, transaction, peer=peer, may_be_inline=may_be_inline, go_on=self._go_on
+        )
         if transaction is not None:
             in_flight.lent = lambda: self._handlers.busy > 0
         self._key_order: KeyOrder | None = None

@@ -5,8 +5,11 @@ from __future__ import annotations
 import asyncio
 import queue
 import secrets
+import threading
 from collections.abc import Iterator
 from typing import Any
+from unittest.mock import patch
+from urllib.parse import urlsplit
 
 import pytest
 from opentelemetry import baggage, context, propagate
@@ -14,7 +17,7 @@ from opentelemetry.sdk.trace import ReadableSpan, SpanProcessor, TracerProvider
 from opentelemetry.trace import SpanKind, StatusCode
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-from jmsclient import Delivery, Message, Retry, Session, Worker, aio, connect
+from jmsclient import AcknowledgeMode, Delivery, Message, Retry, Session, Worker, aio, connect
 from jmsclient.errors import DestinationPausedError, IllegalStateError
 from jmsclient.exporters.tracing import OpenTelemetryTracing
 from jmsclient.testing import Jms, ScriptedBackend
@@ -30,7 +33,7 @@ class Spans(SpanProcessor):
         provider = TracerProvider(shutdown_on_exit=False)
         provider.add_span_processor(self)
         self.own = provider.get_tracer("test").start_as_current_span
-        self.tracing = OpenTelemetryTracing(system="activemq", tracer_provider=provider)
+        self.tracing = OpenTelemetryTracing(tracer_provider=provider)
 
     def on_end(self, span: ReadableSpan) -> None:
         self.ended.append(span)
@@ -86,7 +89,7 @@ def test_tr74_one_trace_leads_from_the_sender_through_the_handler_to_what_that_s
     assert f"{request.context.trace_id:032x}-{onward.context.span_id:016x}" in invoice.properties["traceparent"]
     assert (invoice.body, send.attributes["messaging.message.id"]) == ("acme", message_id)
     assert dict(process.attributes) == {
-        "messaging.system": "activemq",
+        "messaging.system": "jms",
         "messaging.operation.name": "process",
         "messaging.operation.type": "process",
         "messaging.destination.name": "orders",
@@ -222,6 +225,76 @@ def test_tr74_sends_of_many_tasks_go_out_together_and_each_has_its_own_span_unti
     assert errors == ["", "", "", "CancelledError", "DestinationPausedError"]
 
 
+@pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.CLIENT, AcknowledgeMode.INDIVIDUAL])
+@pytest.mark.parametrize("is_async", [False, True])
+def test_tr74_each_message_received_and_each_acknowledge_is_a_span(
+    jms: Jms, spans: Spans, mode: AcknowledgeMode, is_async: bool
+) -> None:
+    def receive() -> None:
+        with connect(jms.url) as connection:
+            consumer = connection.create_session(mode).create_consumer("orders")
+            loop = iter(consumer)
+            *_, last = consumer.receive(30), consumer.receive_body(str, 30), next(loop), next(loop)
+            last.acknowledge()
+            assert consumer.receive_no_wait() is None
+
+    async def receive_async() -> None:
+        async with aio.connect(jms.url) as connection:
+            consumer = await (await connection.create_session(mode)).create_consumer("orders")
+            loop = aiter(consumer)
+            *_, last = await consumer.receive(30), await consumer.receive_body(str, 30), await anext(loop), await anext(loop)
+            await last.acknowledge()
+
+    for _ in range(4):
+        jms.send("orders", "tea", properties={"traceparent": FOREIGN})
+    with spans.own("poll") as poll:
+        asyncio.run(receive_async()) if is_async else receive()
+    assert [(one.parent, linked(one)) for one in spans["receive orders"]] == [(poll.get_span_context(), [9])] * 4
+    assert [linked(one) for one in spans["ack orders"]] == {"AUTO": [], "CLIENT": [[9] * 4], "INDIVIDUAL": [[9]]}[mode.name]
+
+
+def test_ra22_an_interrupt_in_the_span_of_a_receive_loses_no_message(jms: Jms, session: Session, spans: Spans) -> None:
+    jms.send("orders", "tea")
+    consumer = session.create_consumer("orders")
+    with patch.object(spans, "on_end", side_effect=KeyboardInterrupt), pytest.raises(KeyboardInterrupt):
+        consumer.receive(30)
+    assert consumer.receive_body(str, 30) == "tea"
+
+
+def test_tr74_a_listener_runs_in_its_senders_trace(jms: Jms, session: Session, spans: Spans) -> None:
+    done = threading.Event()
+
+    def listener(message: Message) -> None:
+        with spans.own("query"):
+            if message.delivery_count == 1:
+                raise KeyError("price")
+        session.recover() if message.delivery_count == 2 else done.set()
+
+    jms.send("orders", "tea", properties={"traceparent": FOREIGN})
+    with session.create_consumer("orders") as consumer:
+        consumer.listener = listener
+        assert done.wait(30)
+    calls = spans["process orders"]
+    assert [(one.parent.span_id, one.attributes.get("error.type")) for one in calls] == [(9, "KeyError"), (9, None), (9, None)]
+    assert [one.parent for one in spans["query"]] == [one.context for one in calls]
+    assert (len(spans["release orders"]), spans["receive orders"]) == (1, [])
+
+
+def test_tr74_what_a_trigger_settles_is_a_span(jms: Jms, spans: Spans) -> None:
+    worker = Worker()
+
+    @worker.trigger("orders", on_error="redeliver")
+    def book(message: Message) -> None:
+        if not message.redelivered:
+            raise KeyError("price")
+
+    jms.run(worker)
+    jms.send("orders", "tea", properties={"traceparent": FOREIGN})
+    jms.settled()
+    settlements = [one for one in spans.ended if one.attributes["messaging.operation.type"] == "settle"]
+    assert [(one.name, one.parent.span_id) for one in settlements] == [("release orders", 9), ("ack orders", 9)]
+
+
 @pytest.mark.real
 def test_tr74_the_context_travels_through_artemis(artemis_url: str, spans: Spans) -> None:
     worker, name = Worker(artemis_url), f"traced-{secrets.token_hex(4)}"
@@ -233,3 +306,5 @@ def test_tr74_the_context_travels_through_artemis(artemis_url: str, spans: Spans
             handled.get(timeout=30)
     one, many = (span.context.span_id for span in spans[f"send {name}"])
     assert sorted(span.parent.span_id for span in spans[f"process {name}"]) == sorted([one] + [many] * 600)
+    servers = {tuple(map(span.attributes.get, ("messaging.system", "server.address", "server.port"))) for span in spans.ended}
+    assert servers == {("activemq", urlsplit(artemis_url).hostname, urlsplit(artemis_url).port)}

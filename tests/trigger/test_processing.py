@@ -28,7 +28,7 @@ from jmsclient.history.owner import this_process
 from jmsclient.intake import Intake
 from jmsclient.message import Message, MessageKind, PlainContent
 from jmsclient.testing import ManualClock
-from jmsclient.transport.contract import Arrival
+from jmsclient.transport.contract import Arrival, Peer
 from jmsclient.trigger.counters import Counters
 from jmsclient.trigger.declaration import Declaration
 from jmsclient.trigger.effects import Ask, Back, Done, Ending, Later, Resolve, SendCopy, Wait, Way
@@ -85,6 +85,7 @@ class Life:
             counters=Counters(),
             worker="w",
             awaited=Awaited(),
+            peer=lambda: Peer(product="none", version="1"),
             flush=lambda _: None,
         )
         self.steps: list[str] = []
