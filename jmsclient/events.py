@@ -102,6 +102,11 @@ def frames_of(error: BaseException) -> list[str]:
     return [f"{os.path.basename(file)}:{line} {function}" for file, line, function in found[-MOST_FRAMES:]]
 
 
+def is_library_only(error: BaseException) -> bool:
+    """Whether the error has passed through no code but this library's."""
+    return all(frame.f_code.co_filename.startswith(_HERE) for frame, _ in traceback.walk_tb(error.__traceback__))
+
+
 def as_json(line: dict[str, Any]) -> str:
     """An object as one line of JSON that people can read: only what could steer a terminal is escaped."""
     text = json.dumps(line, ensure_ascii=False, default=str)

@@ -9,10 +9,12 @@ import logging
 import math
 from collections.abc import Callable
 from datetime import timedelta
+from json import JSONDecodeError
 
 from jmsclient.destination import ReadAheadClosePolicy
 from jmsclient.errors import (
     IllegalStateError,
+    MessageFormatError,
     RequestTimeoutError,
     SendError,
     TransactionInDoubtError,
@@ -20,7 +22,7 @@ from jmsclient.errors import (
     TransientError,
     in_words,
 )
-from jmsclient.events import frames_of
+from jmsclient.events import frames_of, is_library_only
 from jmsclient.history.entries import State
 from jmsclient.options import MAY_PASS
 from jmsclient.transport.contract import RETRY
@@ -70,7 +72,7 @@ class Failing:
         again = on_error == "redeliver" or (on_error == "dead_letter" and self._disposal.at_its_end)
         level = QUIET if again and not failure.news else logging.ERROR  # what does not come again is named, each by its id
         text = f"failed: {type(error).__name__}: {in_words(error)}{self._why_not_retried(work, error)}"
-        traced = error if failure.traced else None
+        traced = error if failure.traced and not _only_a_bad_body(error) else None
         self._tell("handler_failed", work, level, text, error=error, traceback_of=traced, at=frames_of(error))
         match on_error:
             case "dead_letter":
@@ -83,6 +85,12 @@ class Failing:
                 return Done("given_up")
 
     # -- retries (TR-57) -----------------------------------------------------------------------------------------------
+
+    def tell_of_retried(self, works: list[Work]) -> None:
+        """Name each message whose handler has ended well in a retry, for the log has said so far only that it failed."""
+        for work in works:
+            if work.retries:
+                self._tell("retry_succeeded", work, logging.INFO, f"succeeded in attempt {work.attempt}")
 
     def _may_pass(self, error: BaseException) -> bool:
         """Whether a retry makes sense: the work may succeed later, and is known not to have done so this time (TR-57)."""
@@ -201,6 +209,11 @@ class Failing:
         if work.parked is not None:  # no provider would bring it again
             return (yield from self._disposal.park(work, "send_in_doubt"))
         return Back(RETRY)
+
+
+def _only_a_bad_body(error: BaseException) -> bool:
+    """The body was refused before any code of the application ran, so a traceback would add nothing to the error's text."""
+    return isinstance(error, MessageFormatError) and is_library_only(error) and isinstance(error.__cause__, JSONDecodeError | None)
 
 
 def _outcome_unknown(error: BaseException) -> bool:

@@ -128,8 +128,10 @@ class Lane:
         _check_retention(declaration, receiver)
         if shared.begins_suspended_by is not None:
             self.pipeline.suspend(shared.begins_suspended_by)
+        if shared.begins_used_up:
+            self.pipeline.suspend_too("as before a run was freed")
         self.pipeline.start()
-        if shared.begins_suspended_by is None:
+        if shared.begins_suspended_by is None and not shared.begins_used_up:
             intake.start()
 
     def close_session(self) -> None:

@@ -457,6 +457,8 @@ class Pipeline:
         if works:
             if self._in_flight.failures.lasting:
                 self._in_flight.failures.lasting.clear()
+            if self.counters.retrying:
+                self._processing.failing.tell_of_retried(works)
             self._in_flight.finished += len(works)
             self.durations.append(self._clock.monotonic() - works[0].started)
             if self._key_order is not None:

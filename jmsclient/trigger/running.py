@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Container
 from dataclasses import asdict, replace
 from functools import partial
 from typing import Literal
@@ -24,6 +24,7 @@ from jmsclient.trigger.counters import Counters, total
 from jmsclient.trigger.declaration import GROUP_ID, Declaration
 from jmsclient.trigger.inline_watchdog import InlineWatchdog
 from jmsclient.trigger.lane import Lane
+from jmsclient.trigger.monitor import REASON as RETRY_FAILURE
 from jmsclient.trigger.outbox import Outbox
 from jmsclient.trigger.pipeline import Pipeline
 from jmsclient.trigger.shared import Shared
@@ -266,14 +267,14 @@ class RunningTrigger:
     def enable(self, actor: str = "application") -> None:
         """Open a receiver and take messages again after `disable`. An enabled trigger is left as it is. Raises IllegalStateError
         where the worker has stopped, and what the transport raises."""
-        self._enable(actor, suspended=False)
+        self._enable(actor, suspended=())
 
-    def _enable(self, actor: str, *, suspended: bool) -> None:
+    def _enable(self, actor: str, *, suspended: Container[str]) -> None:
         with self._changing:
             if self._ending:
                 raise IllegalStateError(f"trigger {self.declaration.name!r}: its worker has stopped")
             if self._disabled:
-                self._open(actor if suspended else None)
+                self._open(actor if APPLICATION in suspended else None, used_up=RETRY_FAILURE in suspended)
                 self._stop_again()
                 self._disabled = False
                 self._tell("enabled", f"is enabled by the {actor}", actor)
@@ -285,14 +286,13 @@ class RunningTrigger:
         for work in hanging:
             work.freed = True
         if hanging and not self._disabled:
-            suspended = self.reason == APPLICATION
             self.disable(actor=actor)
-            self._enable(actor, suspended=suspended)
+            self._enable(actor, suspended=self._shared.suspended)
 
-    def _open(self, suspended_by: str | None = None) -> None:
+    def _open(self, suspended_by: str | None, *, used_up: bool = False) -> None:
         """Open all lanes, or none."""
         lanes: list[Lane] = []
-        self._shared = replace(self._newly_shared(), begins_suspended_by=suspended_by)
+        self._shared = replace(self._newly_shared(), begins_suspended_by=suspended_by, begins_used_up=used_up)
         try:
             for number, counters in enumerate(self._counters):
                 lanes.append(self._open_lane(number, counters, self._shared))

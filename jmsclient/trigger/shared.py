@@ -73,6 +73,9 @@ class Reasons:
     def oldest(self) -> str | None:
         return next((reason for reason, _ in self._reasons), None)
 
+    def __contains__(self, reason: object) -> bool:
+        return reason in dict(self._reasons)
+
     def begin(self, reason: str, lane: object) -> bool:
         """True: it is the first lane with this reason."""
         with self._lock:
@@ -102,6 +105,8 @@ class Shared:
     set_completed: Callable[[], None]
     begins_suspended_by: str | None = None
     """Who has suspended the trigger before it began, so that its lanes ask for no message at all."""
+    begins_used_up: bool = False
+    """Retries were used up in the lanes that these replace, so these ask for no message either."""
     suspended: Reasons = field(default_factory=Reasons)
     outages: Reasons = field(default_factory=Reasons)
     awaited: Awaited = field(default_factory=Awaited)

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from jmsclient import DestinationStatistics, HistoryUnavailableError, Worker, connect
+from jmsclient import DestinationStatistics, HistoryUnavailableError, Retry, Worker, connect
 from jmsclient.cli.main import main
 from jmsclient.events import wanted
 from jmsclient.operations.console.deployment import Deployment
@@ -67,6 +67,22 @@ def test_op11_a_freed_message_is_in_doubt_and_those_behind_it_go_on(open_shop: C
     shop.go_on.set()  # the handler ends after all, which settles the doubt
     shop.once("now", lambda now: not now["problems"])
     assert shop.booked == ["behind", "hanging"]
+
+
+@pytest.mark.usefixtures("every_run_is_long")
+def test_op11_freeing_a_run_leaves_a_trigger_suspended_whose_retries_are_used_up(open_shop: Callable[..., Shop]) -> None:
+    shop = open_shop(concurrency=2, retry=Retry(0, on=(KeyError,)), on_retry_failure="suspend")
+    trigger = shop.worker.triggers["book"]
+    shop.send("hanging", hangs=True)
+    (run,) = shop.once("now", lambda now: now["triggers"][0]["long_runs"])["triggers"][0]["long_runs"]
+    shop.send("failing", fails="key")
+    until(lambda: trigger.reason == "retry_failure")
+    shop.mended = True
+    assert shop.act("free", "book", tokens=[run["token"]])["whole"]
+    until(lambda: trigger.reason or shop.booked)
+    assert (trigger.reason, shop.booked) == ("retry_failure", [])
+    shop.act("resume_trigger", "book")
+    until(lambda: shop.booked == ["failing"])
 
 
 def test_op11_an_act_that_meets_a_stop_does_not_undo_it(shop: Shop) -> None:

@@ -303,7 +303,7 @@ def test_a_worker_writes_what_happens_to_each_message(path: Path) -> None:
     ids = list(dict.fromkeys(id_ for id_, _ in seen))
     assert [[name for id_, name in seen if id_ == wanted] for wanted in ids] == [
         ["claimed", "new", "completed", "acknowledged", "duplicate", "acknowledged"],
-        ["claimed", "new", "retrying", "released", "completed", "acknowledged"],
+        ["claimed", "new", "retrying", "released", "retry_succeeded", "completed", "acknowledged"],
         ["claimed", "new", "handler_failed", "released", "dead_lettered", "completed", "acknowledged"],
     ]
     assert names(path)[0] == "journal_opened"

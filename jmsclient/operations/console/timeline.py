@@ -23,6 +23,7 @@ SENTENCES = {
     "parked": ("warning", "A full copy is kept until somebody decides."),
     "decision": ("info", "The decision of {by} is carried out."),
     "retrying": ("warning", "The handler raised {error_type}, and is tried again."),
+    "retry_succeeded": ("info", "The handler succeeded in attempt {attempt}."),
     "handler_failed": ("error", "The handler raised {error_type}."),
     "delivery_limit": ("error", "Delivered too often."),
     "dead_lettered": ("error", "A copy with the reason went to {destination}."),
