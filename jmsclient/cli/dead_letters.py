@@ -6,7 +6,6 @@ runs it once. Which messages are meant is said by id, reason or time; a message 
 
 from __future__ import annotations
 
-import json
 import re
 import time
 from collections.abc import Iterator, Sequence
@@ -21,7 +20,7 @@ from jmsclient.cli.printing import print_json_lines, print_table, say, table_opt
 from jmsclient.cli.reaching import open_connection, url_option
 from jmsclient.cli.send import read_seconds
 from jmsclient.cli.setting_options import SettingOption
-from jmsclient.cli.showing import line_of, write_line
+from jmsclient.cli.showing import line_of, local_time, say_fields, write_line
 from jmsclient.destination import Topic, parse_destination
 from jmsclient.errors import ConfigurationError, MessageFormatError
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue
@@ -113,13 +112,8 @@ def show_dead_letter(id: str, url: str | None, queue: str | None, form: str) -> 
             raise click.ClickException(f"there is no message {id!r} on {where.address}; see: jmsclient dead-letters list")
         if form == "json":
             write_line(line_of(found[0], form))
-            return
-        whole = fields_of(found[0])
-    for name, value in whole.pop("properties").items():
-        whole[name.removeprefix("JMS_jmsclient_")] = value
-    for name, value in whole.items():
-        text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False, default=str)
-        say(*(f"{name if number == 0 else '':<21} {line}" for number, line in enumerate(text.split("\n"))))
+        else:
+            say_fields(fields_of(found[0]))
 
 
 def _look(connection: Connection, where: Destination, wanted: DeadLetterFilter, limit: int) -> list[Message]:
@@ -310,12 +304,10 @@ def _summary(message: Message) -> dict[str, Any]:
     from jmsclient.trigger import dead_letters as names
 
     properties = message.content.properties()
-    failed = properties.get(names.FAILED_AT)
-    when = None if not isinstance(failed, int | float) else datetime.fromtimestamp(failed).isoformat(" ", "seconds")
     return {
         "id": message.message_id,
         "uuid": str(properties["uuid"]) if "uuid" in properties else None,
-        "failed": when,
+        "failed": local_time(properties.get(names.FAILED_AT)),
         "from": properties.get(names.ORIGINAL_DESTINATION),
         "reason": properties.get(names.REASON),
         "error": properties.get(names.ERROR_TYPE),

@@ -19,6 +19,7 @@ from jmsclient.cli.holding import release, stuck
 from jmsclient.cli.printing import UNKNOWN, print_json_lines, print_table, say, table_option
 from jmsclient.cli.reaching import nobody_holds_it, open_connection, url_option
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError
+from jmsclient.operations.looking import is_unknown
 
 if TYPE_CHECKING:
     from jmsclient.destination import Destination
@@ -64,6 +65,9 @@ def show_statistics(destination: str | None, url: str | None, form: str) -> None
     where = None if destination is None else parse_destination(destination)
     with open_connection(url, "destinations stats") as connection:
         administration = connection.administration
+        if where is not None and nobody_holds_it(connection) and is_unknown(connection, where):
+            say(f"the store has nothing of {where.address}: it was emptied, or never used", err=True)
+            list(connection.create_session().create_browser(where.address))  # makes the queue, until this command ends
         numbers = _of_all(administration) if where is None else [(where, administration.statistics(where))]
     if form == "json":
         print_json_lines({"destination": one.address, **asdict(figures)} for one, figures in numbers)

@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from jmsclient.exporters.journal_check import Report
     from jmsclient.history import DocumentHistory, Entry
 
+_UNITS = {"started": " s ago", "updated": " s ago", "lease_left": " s"}
+
 
 @click.group()
 def history() -> None:
@@ -65,7 +67,7 @@ def show(url: str | None, namespace: str, form: str, trigger: str, id: str) -> N
     else:
         for entry in entries:
             for name, value in entry.items():
-                say(f"{name:<15} {value}")
+                say(f"{name:<15} {value}{_UNITS.get(name, '')}")
     if not entries:
         raise click.exceptions.Exit(1)
 
@@ -186,9 +188,9 @@ def _summary(trigger: str, id_: str, source: str, entry: Entry) -> dict[str, Any
         "id_source": source,
         "state": entry.state.value,
         "attempt": entry.attempt,
-        "started": f"{entry.started:.3f} s ago",
-        "updated": f"{entry.updated:.3f} s ago",
-        "lease_left": f"{entry.lease_left:.3f} s",
+        "started": round(entry.started, 3),
+        "updated": round(entry.updated, 3),
+        "lease_left": round(entry.lease_left, 3),
         "owner": entry.owner,
         "outcome": entry.outcome,
         "reason": entry.reason,

@@ -7,7 +7,6 @@ worker of the trigger carries it out.
 from __future__ import annotations
 
 import getpass
-import json
 import socket
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -16,8 +15,9 @@ import click
 
 from jmsclient.cli.printing import print_json_lines, print_table, say, table_option
 from jmsclient.cli.setting_options import history_option
+from jmsclient.cli.showing import say_fields
 from jmsclient.errors import ConfigurationError, printable
-from jmsclient.operations.looking import body_of, parked_message
+from jmsclient.operations.looking import fields_of, parked_message
 
 if TYPE_CHECKING:
     from jmsclient.history import DocumentHistory
@@ -80,12 +80,11 @@ def show_parked(
     """Show one parked message whole: why it is In Doubt, its headers, properties and body."""
     with open_store(history, namespace) as store:
         found = _find(store, trigger, source, id)
-    whole = _whole(found)
+    whole = _summary(found) | fields_of(parked_message(found))
     if form == "json":
-        click.echo(json.dumps(whole, default=_bytes_as_text))
-        return
-    for name, value in whole.items():
-        say(f"{name:<15} {_shown(value)}")
+        print_json_lines([whole])
+    else:
+        say_fields(whole)
 
 
 @in_doubt.command("decide")
@@ -175,23 +174,6 @@ def _summary(one: ParkedMessage) -> dict[str, Any]:
     }
 
 
-def _whole(one: ParkedMessage) -> dict[str, Any]:
-    message = parked_message(one)
-    return {
-        **_summary(one),
-        "message_id": message.message_id,
-        "destination": None if message.destination is None else str(message.destination),
-        "timestamp": message.timestamp,
-        "persistent": message.persistent,
-        "correlation_id": message.correlation_id,
-        "reply_to": None if message.reply_to is None else str(message.reply_to),
-        "type": message.type,
-        "properties": dict(message.properties),
-        "kind": message.kind.name,
-        "body": body_of(message),
-    }
-
-
 def _table(parked: list[ParkedMessage], *, decided: bool) -> None:
     more = ("decision", "by", "decided") if decided else ()
     print_table(("trigger", "id", "reason", "count", "age", "copies", *more), [_cells(one, decided) for one in parked])
@@ -200,11 +182,3 @@ def _table(parked: list[ParkedMessage], *, decided: bool) -> None:
 def _cells(one: ParkedMessage, decided: bool) -> list[str]:
     cells = [one.trigger, one.id, one.reason, str(one.delivery_count), f"{one.age:.0f} s", str(one.copies)]
     return cells + ([one.decision or "", one.decided_by or "", f"{one.decided:.0f} s"] if decided else [])
-
-
-def _shown(value: Any) -> str:
-    return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False, default=_bytes_as_text)
-
-
-def _bytes_as_text(value: Any) -> str:
-    return value.decode("utf-8", "backslashreplace") if isinstance(value, bytes) else repr(value)

@@ -5,7 +5,9 @@ from __future__ import annotations
 import importlib
 import os
 import sys
+import sysconfig
 import traceback
+from pathlib import Path
 from types import ModuleType
 
 from jmsclient.errors import ConfigurationError, JmsClientError
@@ -55,7 +57,13 @@ def _import_failed(name: str, error: Exception) -> str:
     """The error and the line of the application's own code that it came from."""
     if isinstance(error, SyntaxError):
         return f"module {name!r} cannot be imported: {error.msg} ({error.filename}, line {error.lineno})"
-    last = traceback.extract_tb(error.__traceback__)[-1]
+    frames = traceback.extract_tb(error.__traceback__)
+    installed = (
+        "<",
+        *(sysconfig.get_path(kind) for kind in ("stdlib", "purelib", "platlib")),
+        str(Path(__file__).parents[1]) + os.sep,
+    )
+    last = next((one for one in reversed(frames) if not one.filename.startswith(installed)), frames[-1])
     return f"module {name!r} cannot be imported: {type(error).__name__}: {error} ({last.filename}, line {last.lineno})"
 
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import base64
 import json
+import re
 from collections.abc import Iterable, Mapping, Sequence
 
 import click
@@ -19,6 +21,7 @@ table_option = click.option(
     show_default=True,
     help="A table for people, or a JSON object a line.",
 )
+_TEXT_OR_NO_NUMBER = re.compile(r'("(?:[^"\\]+|\\.)*")|NaN|-?Infinity')
 WIDE = 10_000  # columns of a table that is not shown on a terminal: nothing is cut, so that grep finds it
 
 
@@ -31,7 +34,19 @@ def say(*lines: str, err: bool = False) -> None:
 def print_json_lines(rows: Iterable[Mapping[str, object]]) -> None:
     """A list for programs, on stdout: one JSON object a line, and nothing at all for an empty list."""
     for row in rows:
-        click.echo(json.dumps(row))
+        click.echo(json_of(row))
+
+
+def json_of(value: object, *, ensure_ascii: bool = True) -> str:
+    """One line of JSON, whatever a sender has put in: bytes become `{"$bytes": BASE64}`, and NaN and the infinities texts."""
+    text = json.dumps(value, ensure_ascii=ensure_ascii, default=_encoded)
+    if "NaN" in text or "Infinity" in text:
+        return _TEXT_OR_NO_NUMBER.sub(lambda found: found[1] or f'"{found[0]}"', text)
+    return text
+
+
+def _encoded(value: object) -> object:
+    return {"$bytes": base64.b64encode(value).decode("ascii")} if isinstance(value, bytes) else repr(value)
 
 
 def print_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> None:

@@ -5,20 +5,23 @@ What comes from others never steers the terminal, and never breaks a line in two
 
 from __future__ import annotations
 
-import base64
-import json
 import os
 import sys
+from collections.abc import Mapping
+from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from jmsclient.cli.printing import json_of, say
 from jmsclient.errors import printable
-from jmsclient.operations.looking import fields_of
+from jmsclient.operations.looking import fields_of, moment
 
 if TYPE_CHECKING:
     from jmsclient.message import Message
 
+OURS = "JMS_jmsclient_"
+TIMES = ("timestamp", "expiration", "delivery_time", f"{OURS}failed_at")
 FORMATS = ("text", "json")
 format_option = click.option(
     "--format", "form", type=click.Choice(FORMATS), default="text", show_default=True, help="The bodies, or a JSON object a line."
@@ -28,8 +31,30 @@ format_option = click.option(
 def line_of(message: Message, form: str) -> str:
     """The message in a form. Raises MessageFormatError for a body that cannot be decoded."""
     if form == "json":
-        return json.dumps(fields_of(message), default=_encoded)
+        return json_of(fields_of(message))
     return printable(_text_of(message.content.body()))
+
+
+def say_fields(fields: Mapping[str, Any]) -> None:
+    """A whole message for people, a field a line. Its properties are indented, so that none passes for a header or the body."""
+    for name, value in fields.items():
+        if name == "properties":
+            say(name)
+            for key, one in value.items():
+                _say_field(f"  {key.removeprefix(OURS)}", one, is_time=key.startswith(OURS) and key in TIMES)
+        else:
+            _say_field(name, value, is_time=name in TIMES)
+
+
+def _say_field(name: str, value: object, *, is_time: bool) -> None:
+    text = "-" if value is None else (is_time and local_time(value)) or _text_of(value)
+    say(*(f"{name if number == 0 else '':<23} {line}" for number, line in enumerate(text.split("\n"))))
+
+
+def local_time(value: object) -> str | None:
+    """A time that a sender gave, as this machine's date and time with their offset from UTC; None where it is no time."""
+    at = moment(value)
+    return None if at is None else datetime.fromtimestamp(at).astimezone().isoformat(" ", "seconds")
 
 
 def write_line(text: str) -> None:
@@ -48,8 +73,4 @@ def _text_of(body: Any) -> str:
         return ""
     if isinstance(body, bytes):
         return body.decode("utf-8", "backslashreplace")
-    return body if isinstance(body, str) else json.dumps(body, ensure_ascii=False, default=_encoded)
-
-
-def _encoded(value: Any) -> Any:
-    return {"$bytes": base64.b64encode(value).decode("ascii")} if isinstance(value, bytes) else repr(value)
+    return body if isinstance(body, str) else json_of(body, ensure_ascii=False)

@@ -100,4 +100,4 @@ def _ask(control: str, verb: str, names: tuple[str, ...], grace: float = 3.0) ->
 
 
 def _row(one: dict[str, Any]) -> list[str]:
-    return [one["name"], one["state"], one["reason"] or "-", *(f"{one['counters'][name]:g}" for name in COUNTED)]
+    return [one["name"], one["state"], one["reason"] or "-", *(f"{one['counters'][name]:.0f}" for name in COUNTED)]

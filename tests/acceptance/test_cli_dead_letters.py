@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import json
+import re
 import signal
 import time
 from typing import TYPE_CHECKING
 
 import pytest
+
+from jmsclient import connect
 
 from .conftest import STORE, json_lines
 
@@ -60,6 +63,18 @@ def test_from_leaves_the_dead_letters_of_other_applications(failed: CommandLine)
     assert len(listed(failed, "--from", "orders")) == 3
     assert failed("dead-letters", "drop", "--from", "orders", "--yes", "--url", STORE).returncode == 0
     assert [one["uuid"] for one in listed(failed)] == ["theirs"]
+
+
+@pytest.mark.parametrize(("failed_at", "said"), [(86400.0, "1970-01-"), (1e300, "1e+300"), (float("nan"), "NaN")])
+def test_a_strangers_properties_break_no_list_and_hide_nothing(jmsclient: CommandLine, failed_at: float, said: str) -> None:
+    with connect(f"embedded:?store={jmsclient.folder / 'shop.db'}") as connection:
+        properties = {"JMS_jmsclient_failed_at": failed_at, "body": "coffee"}
+        sent = connection.create_session().create_producer("DLQ").send("tea", properties=properties)
+    assert [one["id"] for one in listed(jmsclient)] == [sent]
+    shown = jmsclient("dead-letters", "show", sent, "--url", STORE).stdout
+    for line in ("body +tea", "  body +coffee", r"timestamp +\d{4}-", f"  failed_at .*{re.escape(said)}"):
+        assert re.search(f"(?m)^{line}", shown), shown
+    json.loads(jmsclient("browse", "DLQ", "--url", STORE, "--format", "json").stdout, parse_constant=pytest.fail)
 
 
 def test_the_day_after(failed: CommandLine) -> None:

@@ -95,9 +95,17 @@ def test_stats_show_the_workers_consumer(held: CommandLine) -> None:
     assert numbers(held, "work")["consumers_current"] == 1
 
 
-def test_stats_of_a_destination_that_is_not_there(store: CommandLine) -> None:
-    send(store)
-    done = store("destinations", "stats", "nowhere", "--url", STORE)
+def test_stats_of_a_queue_that_was_emptied_and_so_is_not_in_the_store(jmsclient: CommandLine) -> None:
+    send(jmsclient)
+    assert jmsclient("receive", "orders", "--all", "--url", STORE).stdout == "tea\n"
+    done = jmsclient("destinations", "stats", "orders", "--format", "json", "--url", STORE)
+    assert (done.returncode, [one["messages_current"] for one in json_lines(done.stdout)]) == (0, [0])
+    assert "emptied, or never used" in done.stderr
+    assert "orders" not in ask(jmsclient, "list")
+
+
+def test_stats_of_a_destination_that_is_not_there(held: CommandLine) -> None:
+    done = held("destinations", "stats", "nowhere", "--url", STORE)
     assert (done.returncode, done.stdout) == (2, "")
     assert "queue:///nowhere" in done.stderr
 

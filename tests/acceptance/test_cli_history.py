@@ -199,3 +199,12 @@ def test_show_of_a_long_id_is_by_either_form(tmp_path: Path, capsys: pytest.Capt
     for form in (long, stored_id(long)):
         assert main(["history", "show", form, "--trigger", "orders", "--history", url]) == 0
         assert "processing" in capsys.readouterr().out
+
+
+def test_show_gives_programs_its_seconds_as_numbers(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    url = f"sqlite:{tmp_path / 'history.db'}"
+    with open_history(url) as history:
+        history.claim("orders", "17", source="uuid")
+    assert main(["history", "show", "17", "--trigger", "orders", "--history", url, "--format", "json"]) == 0
+    shown = json.loads(capsys.readouterr().out)
+    assert {type(shown[name]) for name in ("started", "updated", "lease_left")} == {float}

@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from jmsclient.cli.main import complain
-from jmsclient.cli.printing import print_table, say
+from jmsclient.cli.main import complain, main
+from jmsclient.cli.printing import json_of, print_table, say
+from jmsclient.cli.triggers import COUNTED
 
 HOSTILE = "[red]a[/red]\x1b]0;title\x07\x9b2J\nb [link=https://example.org]c"
 SHOWN = r"[red]a[/red]\x1b]0;title\x07\x9b2J\nb [link=https://example.org]c"
@@ -30,3 +31,14 @@ def test_lines_tables_and_complaints_show_what_steers(capsys: pytest.CaptureFixt
 )
 def test_whatever_is_no_json_is_said_that_way(path: Path) -> None:
     assert re.findall(r"(?:click\.echo|(?<!\.)\bprint)\((?!json\.dumps)", path.read_text(encoding="utf-8")) == []
+
+
+def test_large_counts_of_triggers_are_not_rounded(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    busy = {"name": "book", "state": "enabled", "reason": None, "counters": dict.fromkeys(COUNTED, 1_234_567)}
+    monkeypatch.setattr("jmsclient.worker.control.ask", lambda *_, **__: [busy])
+    assert main(["triggers", "list", "--control", "socket"]) == 0
+    assert "1234567" in capsys.readouterr().out
+
+
+def test_json_has_a_form_for_bytes_and_for_what_is_no_number() -> None:
+    assert json_of(['"NaN\\', float("nan"), float("-inf"), b"\xff"]) == r'["\"NaN\\", "NaN", "-Infinity", {"$bytes": "/w=="}]'

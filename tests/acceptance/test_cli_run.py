@@ -373,3 +373,8 @@ def test_tr69_after_a_kill_the_next_worker_waits_for_no_lease(jmsclient: Command
     assert "begun long" not in again.text()
     again.signal(signal.SIGTERM)
     assert again.end() == 0, again.text()
+
+
+def test_an_import_that_fails_in_a_library_names_the_applications_line(jmsclient: CommandLine) -> None:
+    jmsclient.write("app.py", "import os\nos.environ['NO_SUCH_DATABASE']\n")
+    assert "app.py, line 2" in jmsclient("run", "app:worker").stderr
