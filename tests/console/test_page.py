@@ -151,6 +151,16 @@ def test_op12_the_token_opens_the_page_a_second_tab_only_reads_and_other_sites_g
     sees(other.locator(".log"), "orders: consumption paused. (ada)")
 
 
+def test_op12_the_link_opens_a_locked_tab_and_a_lost_request_does_not_cost_the_token(shop: Shop, visit: Visit) -> None:
+    page = visit(shop.address, signed_in=False)
+    sees(page, "Token needed")
+    page.route("**/api/session", lambda route: route.abort(), times=1)
+    page.evaluate("(token) => { location.hash = `#token=${token}`; }", TOKEN)
+    sees(page.get_by_role("status"), "The worker does not answer.")
+    press(page, "Give the token")
+    sees(page, "All is well")
+
+
 def test_op9_nothing_moves_through_thirty_updates_nor_when_a_problem_ends(shop: Shop, visit: Visit) -> None:
     administration = shop.connection.administration
     for name in ("first", "second"):

@@ -81,6 +81,7 @@ function route() {
 	if (location.hash.startsWith("#token=")) {
 		keepToken(location.hash.slice("#token=".length));
 		history.replaceState(null, "", to("now"));
+		if (page.locked) return location.reload(); // a browser does not load a page again for a link that differs only after the #
 	}
 	const path = pathOf(location.hash);
 	const moved = path[0] !== page.path[0];

@@ -1,6 +1,6 @@
 /* Requests, and the token behind them. The token stays in this tab; the cookie that it is traded for can only read. */
 
-import { askForToken } from "./dialogs.js";
+import { askForToken, say } from "./dialogs.js";
 
 const KEPT_AS = `jmsclient token ${location.pathname}`;
 
@@ -27,6 +27,7 @@ export async function signIn(why) {
 		try {
 			if (sessionStorage.getItem(KEPT_AS)) return Boolean(await post("session"));
 		} catch (error) {
+			if (!(error.status < 500)) return (say(error.message, true), false); // nobody has said that the token is wrong
 			why = error.message;
 			sessionStorage.removeItem(KEPT_AS);
 		}
