@@ -20,7 +20,7 @@ from jmsclient.cli.setting_options import given_flags, run_flags
 from jmsclient.errors import importing_extra
 from jmsclient.settings import read_settings
 from jmsclient.supervisor.assignment import Assignment, take_assignment
-from jmsclient.supervisor.child import ChildCommand
+from jmsclient.supervisor.child import ChildCommand, ending_on_request
 from jmsclient.supervisor.parent import Supervisor
 from jmsclient.supervisor.remembering import pass_to_parent
 from jmsclient.transport.registry import redirect
@@ -45,7 +45,8 @@ def run(address: str, *, reload: bool, **flags: object) -> int:
     command = _same_command(address, flags)  # before the module is imported, which may change the folder and the path
     if reload:
         return _run_reloading(command, settings["app_dir"])
-    worker = load_worker(address, settings["app_dir"])
+    with ending_on_request():
+        worker = load_worker(address, settings["app_dir"])
     worker.override(given_flags(flags))
     if worker.settings()["workers"] > 1:
         with Supervisor(worker, command) as supervisor, serving(worker, supervisor):
@@ -73,7 +74,8 @@ def _run_reloading(command: ChildCommand, app_dir: str) -> int:
 def _run_as_child(address: str, app_dir: str, flags: dict[str, object], assignment: Assignment) -> int:
     for url, attaching in assignment.urls.items():
         redirect(url, attaching)
-    worker = load_worker(address, app_dir)
+    with ending_on_request():
+        worker = load_worker(address, app_dir)
     worker.override(given_flags({**flags, "control": assignment.socket("control")}))
     worker.run_only(assignment.triggers, partial(pass_to_parent, assignment))
     if worker.settings()["http"] is None:

@@ -8,13 +8,18 @@ pipe ends, and the child stops (`worker.shutdown`). Must not know what the child
 from __future__ import annotations
 
 import os
+import select
 import signal
 import subprocess
-from collections.abc import Mapping
-from contextlib import suppress
+import threading
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
 from jmsclient.worker.shutdown import INTERRUPTED, KILL, LIFELINE
+
+LOOK_INTERVAL = 0.1
+"""Seconds between two looks at the pipe while the application is imported."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -64,3 +69,25 @@ class ChildProcess:
         """Wait for the end. True where it was a clean one, or where Ctrl-C or SIGTERM came before the child had begun."""
         with self._lifeline:
             return self._process.wait() in (0, INTERRUPTED, -signal.SIGINT, -signal.SIGTERM)
+
+
+@contextmanager
+def ending_on_request() -> Iterator[None]:
+    """In a child, around the import of the application, which may never return: nobody reads the pipe yet, so the parent's
+    request to stop becomes the SIGTERM that would end a single process there."""
+    over = threading.Event()
+
+    def watch(lifeline: int) -> None:
+        pipe = select.poll()
+        pipe.register(lifeline, select.POLLIN)
+        while not over.wait(LOOK_INTERVAL):
+            if pipe.poll(0):
+                os.kill(os.getpid(), signal.SIGTERM)
+                return
+
+    if LIFELINE in os.environ:
+        threading.Thread(target=watch, args=[int(os.environ[LIFELINE])], name="jmsclient-lifeline", daemon=True).start()
+    try:
+        yield
+    finally:
+        over.set()

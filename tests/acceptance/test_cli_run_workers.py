@@ -191,3 +191,13 @@ def test_op8_reload_lets_the_handler_finish_and_outlasts_a_syntax_error(jmsclien
     running.signal(signal.SIGINT)
     assert running.end() == 0
     assert re.findall(r"<done (v\d)", running.text()) == ["v1", "v2"]
+
+
+@pytest.mark.parametrize("flag", ["--reload", "--workers=2"])
+def test_op6_a_child_that_stands_in_its_import_is_stopped(jmsclient: CommandLine, flag: str) -> None:
+    stands = f"say('imports')\nwhile os.getppid() != {os.getpid()} and not os.path.exists('go'): time.sleep(0.05)"
+    jmsclient.write("app.py", APP + stands)
+    running = jmsclient.start("run", "app:worker", flag)
+    running.wait_for("<imports", 1 if flag == "--reload" else 3)
+    running.signal(signal.SIGTERM)
+    assert running.end() == 0
