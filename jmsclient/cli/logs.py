@@ -58,3 +58,8 @@ def set_up_logging(level: str, form: str) -> None:
     else:
         handler.setFormatter(LineFormatter("%(asctime)s %(levelname)s %(name)s: %(message)s"))
     logging.basicConfig(level=level.upper(), handlers=[handler])
+
+
+def json_line(level: int, text: str) -> str:
+    """A text that does not pass through `logging`, in the form of the JSON records around it."""
+    return JsonFormatter().format(logging.LogRecord("jmsclient", level, "", 0, text, None, None))

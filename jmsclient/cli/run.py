@@ -14,7 +14,7 @@ from pathlib import Path
 import click
 
 from jmsclient.cli.loading import load_worker
-from jmsclient.cli.logs import set_up_logging
+from jmsclient.cli.logs import json_line, set_up_logging
 from jmsclient.cli.run_http import TERMINAL_TOKEN, serving
 from jmsclient.cli.setting_options import given_flags, run_flags
 from jmsclient.errors import importing_extra
@@ -24,6 +24,7 @@ from jmsclient.supervisor.child import ChildCommand, ending_on_request
 from jmsclient.supervisor.parent import Supervisor
 from jmsclient.supervisor.remembering import pass_to_parent
 from jmsclient.transport.registry import redirect
+from jmsclient.worker import Worker
 from jmsclient.worker.shutdown import run_with_signals
 
 
@@ -52,7 +53,11 @@ def run(address: str, *, reload: bool, **flags: object) -> int:
         with Supervisor(worker, command) as supervisor, serving(worker, supervisor):
             return supervisor.run()
     with serving(worker):
-        return run_with_signals(worker)
+        return _run_here(worker)
+
+
+def _run_here(worker: Worker) -> int:
+    return run_with_signals(worker, json_line) if worker.settings()["log_format"] == "json" else run_with_signals(worker)
 
 
 def _same_command(address: str, flags: dict[str, object]) -> ChildCommand:
@@ -79,10 +84,10 @@ def _run_as_child(address: str, app_dir: str, flags: dict[str, object], assignme
     worker.override(given_flags({**flags, "control": assignment.socket("control")}))
     worker.run_only(assignment.triggers, partial(pass_to_parent, assignment))
     if worker.settings()["http"] is None:
-        return run_with_signals(worker)
+        return _run_here(worker)
     from jmsclient.supervisor.console import console_socket
     from jmsclient.web.process_vitals import telling_the_parent
     from jmsclient.web.vitals import WorkerVitals
 
     with telling_the_parent(WorkerVitals(worker), assignment), console_socket(worker, assignment):
-        return run_with_signals(worker)
+        return _run_here(worker)

@@ -8,6 +8,7 @@ whose end is a request to stop gently (OP-6). Source: api.md "Command line"; cas
 
 from __future__ import annotations
 
+import logging
 import os
 import signal
 import sys
@@ -94,9 +95,14 @@ class Signals:
             self.tell()
 
 
-def run_with_signals(worker: Worker) -> int:
+def _plain_line(level: int, text: str) -> str:
+    return f"jmsclient: {text}"
+
+
+def run_with_signals(worker: Worker, line_of: Callable[[int, str], str] = _plain_line) -> int:
     """Run the worker in the main thread until a signal ends it; returns the exit code: 0 clean, 1 when the work outlasted
-    the grace period, 130 when the drain was cut short. Raises what `Worker.run` raises."""
+    the grace period, 130 when the drain was cut short. The stop's report goes to stderr, whatever the log level;
+    `line_of` makes each line from a level of `logging` and a text. Raises what `Worker.run` raises."""
 
     def stop(requests: int) -> None:
         if requests < KILL:
@@ -104,7 +110,8 @@ def run_with_signals(worker: Worker) -> int:
 
     with Signals(stop) as signals:
         report = worker.run_listening(signals.tell)
-    lines = [*map(printable, report.lines()), *(f"{type(error).__name__}: {in_words(error)}" for error in report.errors)]
+    lines = [line_of(logging.INFO, printable(line)) for line in report.lines()]
+    lines += [line_of(logging.ERROR, f"{type(error).__name__}: {in_words(error)}") for error in report.errors]
     for line in lines:
-        print(f"jmsclient: {line}\n", end="", file=sys.stderr)  # in one piece, for the other workers write there too
+        print(f"{line}\n", end="", file=sys.stderr)  # in one piece, for the other workers write there too
     return signals.exit_code(clean=report.clean)

@@ -210,7 +210,8 @@ def test_logs_as_json(jmsclient: CommandLine) -> None:
     running.wait_for('"started"')
     running.signal(signal.SIGTERM)
     assert running.end() == 0
-    lines = [json.loads(line) for line in running.text().splitlines() if line.startswith("{")]
+    lines = [json.loads(line) for line in running.text().splitlines()]
+    assert "0 unfinished during shutdown" in lines[-1]["message"]
     started = next(line for line in lines if line.get("event") == "started")
     assert started["level"] == "info"
     assert started["logger"] == "jmsclient.worker"
