@@ -19,8 +19,9 @@ from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapProp
 
 from jmsclient import AcknowledgeMode, Delivery, Message, Retry, Session, Worker, aio, connect
 from jmsclient.errors import DestinationPausedError, IllegalStateError
-from jmsclient.exporters.tracing import OpenTelemetryTracing
+from jmsclient.exporters.tracing import SETTLEMENTS, OpenTelemetryTracing
 from jmsclient.testing import Jms, ScriptedBackend
+from jmsclient.transport.contract import Verb
 
 FOREIGN = f"00-{7:032x}-{9:016x}-01"
 
@@ -293,6 +294,11 @@ def test_tr74_what_a_trigger_settles_is_a_span(jms: Jms, spans: Spans) -> None:
     jms.settled()
     settlements = [one for one in spans.ended if one.attributes["messaging.operation.type"] == "settle"]
     assert [(one.name, one.parent.span_id) for one in settlements] == [("release orders", 9), ("ack orders", 9)]
+
+
+@pytest.mark.parametrize("verb", Verb)
+def test_tr74_every_outcome_has_a_name_of_the_conventions(verb: Verb) -> None:
+    assert SETTLEMENTS[verb] in ("ack", "release", "reject")
 
 
 @pytest.mark.real
