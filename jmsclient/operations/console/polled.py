@@ -16,8 +16,8 @@ T = TypeVar("T")
 LASTS = 0.9
 """Seconds for which an answer holds at least."""
 THRIFT = 200
-"""An answer holds for this many times the processor time of the thread that asked. The threads that carry the question take about
-as much again, so a large answer takes one percent from the worker."""
+"""An answer holds for this many times the processor time of the thread that asked. So that thread takes half a percent from the
+worker, which leaves room for the threads that carry the question."""
 LASTS_AT_MOST = 30.0
 SILENCE = 3.0
 """Seconds after which a question that is still open makes the last answer worthless."""
