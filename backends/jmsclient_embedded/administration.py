@@ -24,6 +24,7 @@ from jmsclient.transport.administration import (
     PendingByKind,
     QuotaPolicy,
     checked_ids,
+    checked_target,
     longest_first,
 )
 from jmsclient.transport.contract import Outcome, Verb
@@ -160,10 +161,7 @@ class EmbeddedAdministration(Administration):
         message_ids: Sequence[str] | None = None,
     ) -> ManagementResult:
         where, into, selection = parse_destination(destination), parse_destination(target), compile_selector(selector)
-        if isinstance(into, Topic):
-            raise InvalidDestinationError(f"{into.address}: messages move to a queue")
-        if where.address == into.address:
-            raise ConfigurationError(f"{into.address}: the target of a move is another queue")
+        checked_target(where, into)
         wanted = _checked_ids(message_ids)
 
         def move() -> ManagementResult:

@@ -46,14 +46,19 @@ def run(address: str, *, reload: bool, **flags: object) -> int:
     command = _same_command(address, flags)  # before the module is imported, which may change the folder and the path
     if reload:
         return _run_reloading(command, settings["app_dir"])
-    with ending_on_request():
-        worker = load_worker(address, settings["app_dir"])
-    worker.override(given_flags(flags))
+    worker = _load(address, settings["app_dir"], flags)
     if worker.settings()["workers"] > 1:
         with Supervisor(worker, command) as supervisor, serving(worker, supervisor):
             return supervisor.run()
     with serving(worker):
         return _run_here(worker)
+
+
+def _load(address: str, app_dir: str, flags: dict[str, object]) -> Worker:
+    with ending_on_request():
+        worker = load_worker(address, app_dir)
+    worker.override(given_flags(flags))
+    return worker
 
 
 def _run_here(worker: Worker) -> int:
@@ -79,9 +84,7 @@ def _run_reloading(command: ChildCommand, app_dir: str) -> int:
 def _run_as_child(address: str, app_dir: str, flags: dict[str, object], assignment: Assignment) -> int:
     for url, attaching in assignment.urls.items():
         redirect(url, attaching)
-    with ending_on_request():
-        worker = load_worker(address, app_dir)
-    worker.override(given_flags({**flags, "control": assignment.socket("control")}))
+    worker = _load(address, app_dir, {**flags, "control": assignment.socket("control")})
     worker.run_only(assignment.triggers, partial(pass_to_parent, assignment))
     if worker.settings()["http"] is None:
         return _run_here(worker)

@@ -15,13 +15,13 @@ import click
 
 from jmsclient.cli.printing import json_of, say
 from jmsclient.errors import printable
-from jmsclient.operations.looking import fields_of, moment
+from jmsclient.operations.looking import TIME_HEADERS, fields_of, moment
+from jmsclient.trigger.dead_letters import FAILED_AT
 
 if TYPE_CHECKING:
     from jmsclient.message import Message
 
 OURS = "JMS_jmsclient_"
-TIMES = ("timestamp", "expiration", "delivery_time", f"{OURS}failed_at")
 FORMATS = ("text", "json")
 format_option = click.option(
     "--format", "form", type=click.Choice(FORMATS), default="text", show_default=True, help="The bodies, or a JSON object a line."
@@ -41,9 +41,9 @@ def say_fields(fields: Mapping[str, Any]) -> None:
         if name == "properties":
             say(name)
             for key, one in value.items():
-                _say_field(f"  {key.removeprefix(OURS)}", one, is_time=key.startswith(OURS) and key in TIMES)
+                _say_field(f"  {key.removeprefix(OURS)}", one, is_time=key == FAILED_AT)
         else:
-            _say_field(name, value, is_time=name in TIMES)
+            _say_field(name, value, is_time=name in TIME_HEADERS)
 
 
 def _say_field(name: str, value: object, *, is_time: bool) -> None:

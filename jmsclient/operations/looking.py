@@ -12,6 +12,7 @@ from jmsclient.jms.connection import Connection
 from jmsclient.message import Message
 from jmsclient.trigger.joins import SOURCE, SetContent
 
+TIME_HEADERS = ("timestamp", "expiration", "delivery_time")
 YEAR_3000 = 32_503_680_000
 
 

@@ -15,8 +15,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
-from jmsclient.destination import Destination, Queue, Topic
-from jmsclient.errors import ConfigurationError, UnsupportedFeatureError
+from jmsclient.destination import Destination, Queue, Topic, parse_destination
+from jmsclient.errors import ConfigurationError, InvalidDestinationError, UnsupportedFeatureError
 from jmsclient.options import DefaultReadAhead
 from jmsclient.transport.contract import Outcome
 
@@ -303,6 +303,17 @@ def checked_ids(message_ids: Sequence[str] | None) -> tuple[str, ...] | None:
     if not named or not all(isinstance(one, str) for one in message_ids):
         raise ConfigurationError(f"message_ids={message_ids!r}: expected a list of message ids")
     return tuple(dict.fromkeys(message_ids))
+
+
+def checked_target(source: Destination, target: str | Destination) -> Queue:
+    """Where messages of `source` can be moved. Raises InvalidDestinationError for a topic, ConfigurationError for `source`
+    itself."""
+    into = parse_destination(target)
+    if not isinstance(into, Queue):
+        raise InvalidDestinationError(f"{into.address}: messages move to a queue")
+    if source.address == into.address:
+        raise ConfigurationError(f"{into.address}: the target of a move is another queue")
+    return into
 
 
 def _settings_among(arguments: dict[str, Any]) -> dict[str, Any]:

@@ -29,12 +29,12 @@ FOREIGN = f"00-{7:032x}-{9:016x}-01"
 class Spans(SpanProcessor):
     """The spans that have ended, by name."""
 
-    def __init__(self) -> None:
+    def __init__(self, system: str | None = None) -> None:
         self.ended: list[ReadableSpan] = []
         provider = TracerProvider(shutdown_on_exit=False)
         provider.add_span_processor(self)
         self.own = provider.get_tracer("test").start_as_current_span
-        self.tracing = OpenTelemetryTracing(tracer_provider=provider)
+        self.tracing = OpenTelemetryTracing(system=system, tracer_provider=provider)
 
     def on_end(self, span: ReadableSpan) -> None:
         self.ended.append(span)
@@ -294,6 +294,14 @@ def test_tr74_what_a_trigger_settles_is_a_span(jms: Jms, spans: Spans) -> None:
     jms.settled()
     settlements = [one for one in spans.ended if one.attributes["messaging.operation.type"] == "settle"]
     assert [(one.name, one.parent.span_id) for one in settlements] == [("release orders", 9), ("ack orders", 9)]
+
+
+def test_tr74_a_system_that_is_given_wins_over_the_brokers_own_name(session: Session, request: pytest.FixtureRequest) -> None:
+    spans = Spans("servicebus")
+    spans.tracing.start()
+    request.addfinalizer(spans.tracing.stop)
+    session.create_producer("orders").send("tea")
+    assert [one.attributes["messaging.system"] for one in spans["send orders"]] == ["servicebus"]
 
 
 @pytest.mark.parametrize("verb", Verb)

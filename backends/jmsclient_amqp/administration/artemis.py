@@ -17,7 +17,14 @@ from typing import Any
 from jmsclient.destination import Destination, Queue, Topic, parse_destination
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError, UnsupportedFeatureError
 from jmsclient.selector import Selector, compile_selector
-from jmsclient.transport.administration import DestinationStatistics, ManagementResult, MessageHolder, MessageInfo, checked_ids
+from jmsclient.transport.administration import (
+    DestinationStatistics,
+    ManagementResult,
+    MessageHolder,
+    MessageInfo,
+    checked_ids,
+    checked_target,
+)
 from jmsclient.transport.contract import Outcome, Verb
 from jmsclient_amqp.administration.artemis_control import BROKER, ArtemisControl
 from jmsclient_amqp.administration.artemis_queues import ArtemisQueues, ListedQueue
@@ -29,7 +36,6 @@ from jmsclient_amqp.administration.partial import (
     PartialAdministration,
     Place,
     checked_state,
-    checked_target,
     checked_verb,
     why_not,
 )

@@ -16,7 +16,14 @@ from typing import Any, Final, NamedTuple
 from jmsclient.destination import Destination, Queue, Topic, parse_destination
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError, UnsupportedFeatureError
 from jmsclient.selector import compile_selector
-from jmsclient.transport.administration import DestinationStatistics, ManagementResult, MessageHolder, MessageInfo, checked_ids
+from jmsclient.transport.administration import (
+    DestinationStatistics,
+    ManagementResult,
+    MessageHolder,
+    MessageInfo,
+    checked_ids,
+    checked_target,
+)
 from jmsclient.transport.contract import Outcome, Verb
 from jmsclient_amqp.administration.broker_j_control import CONFLICT, CONNECTION, EXCHANGE, QUEUE, BrokerJControl
 from jmsclient_amqp.administration.broker_j_queues import STATES, BrokerJQueues
@@ -27,7 +34,6 @@ from jmsclient_amqp.administration.partial import (
     PartialAdministration,
     Place,
     checked_state,
-    checked_target,
     checked_verb,
     why_not,
 )

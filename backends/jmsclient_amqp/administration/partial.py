@@ -11,8 +11,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import fields
 from typing import Any, ClassVar, Final, NoReturn
 
-from jmsclient.destination import Destination, Queue, Topic, parse_destination
-from jmsclient.errors import ConfigurationError, InvalidDestinationError, UnsupportedFeatureError
+from jmsclient.destination import Destination, Queue, Topic
+from jmsclient.errors import ConfigurationError, UnsupportedFeatureError
 from jmsclient.transport.administration import (
     Administration,
     DestinationStatistics,
@@ -127,17 +127,6 @@ def checked_state(state: str | None) -> None:
     """Raises ConfigurationError for what is none."""
     if state is not None and state.removesuffix("+transaction") not in STATES:
         raise ConfigurationError(f"state={state!r}: expected one of {', '.join(STATES)}")
-
-
-def checked_target(source: Destination, target: Place) -> Queue:
-    """Where messages of `source` can be moved. Raises InvalidDestinationError for a topic, ConfigurationError for `source`
-    itself."""
-    into = parse_destination(target)
-    if not isinstance(into, Queue):
-        raise InvalidDestinationError(f"{into.address}: messages move to a queue")
-    if source.address == into.address:
-        raise ConfigurationError(f"{into.address}: the target of a move is another queue")
-    return into
 
 
 def checked_verb(outcome: Outcome | str) -> Verb:

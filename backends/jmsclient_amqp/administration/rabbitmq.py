@@ -14,10 +14,10 @@ from typing import Any, Final
 from jmsclient.destination import Queue, Topic, parse_destination
 from jmsclient.errors import IllegalStateError, InvalidDestinationError, UnsupportedFeatureError
 from jmsclient.selector import compile_selector
-from jmsclient.transport.administration import DestinationStatistics, ManagementResult, checked_ids
+from jmsclient.transport.administration import DestinationStatistics, ManagementResult, checked_ids, checked_target
 from jmsclient_amqp.administration.browsing import Browser
 from jmsclient_amqp.administration.forwarding import Forwarder
-from jmsclient_amqp.administration.partial import UNKNOWN, PartialAdministration, Place, checked_target
+from jmsclient_amqp.administration.partial import UNKNOWN, PartialAdministration, Place
 from jmsclient_amqp.context import AmqpContext
 from jmsclient_amqp.declared_queues import DeclaredQueues, queue_path
 

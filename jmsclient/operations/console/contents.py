@@ -14,13 +14,12 @@ from typing import Any
 from jmsclient.errors import JmsClientError, printable
 from jmsclient.message import Message
 from jmsclient.operations.console.words import Json, as_text
-from jmsclient.operations.looking import body_of, headers_of, moment
+from jmsclient.operations.looking import TIME_HEADERS, body_of, headers_of, moment
 
 MOST_FIELDS = 200
 LONGEST_BODY = 20_000
 LONGEST_HINT = 80
 HINTED_FIELDS = 3
-_TIMES = ("timestamp", "expiration", "delivery_time")
 
 
 def properties_of(message: Message) -> Mapping[str, Any]:
@@ -60,7 +59,7 @@ class ShownContents:
         with suppress(JmsClientError):
             headers = {name: value for name, value in headers_of(message).items() if value is not None}
         sent = moment(headers.get("timestamp"))
-        for name in _TIMES:
+        for name in TIME_HEADERS:
             if at := moment(headers.get(name)):
                 headers[name] = datetime.fromtimestamp(at, UTC).isoformat(" ", "milliseconds")
         body = _body_shown(self._body(message)) if self._bodies else None
