@@ -1,30 +1,61 @@
-"""Checks that every test of a run ran and that none was skipped, and names the unsteady ones.
+"""Checks the test reports of a CI run: every test ran, none was skipped, no process crashed, and few tests were unsteady.
 
-Arguments: the report of the run and that of its repetition (empty if there was none), both as JUnit XML, and a file with what
-`pytest --collect-only --quiet` said.
+The argument is a folder with these files for each test step so far:
+
+- `STEP.log` and `STEP.xml`: the output and the JUnit report of the first run.
+- `STEP.collected`: the output of `pytest --collect-only --quiet`.
+- `STEP.again`: the JUnit report of the second run, if any test failed in the first. The Wine step leaves only this file.
 """
 
 from __future__ import annotations
 
 import re
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 from xml.etree import ElementTree
 
-first, again, collected = (Path(path).read_text(encoding="utf-8") for path in sys.argv[1:])
-cases = ElementTree.fromstring(first).findall(".//testcase")  # noqa: S314  our own report
-ran = len({(case.get("classname"), case.get("name")) for case in cases})
-there = int(re.findall(r"^(\d+)(?:/\d+)? tests? collected", collected, re.MULTILINE)[-1])
-if ran != there:
-    sys.exit(f"{ran} of {there} tests ran; the processes that had the others died")
-if again:
-    repeated = ElementTree.fromstring(again).findall(".//testcase")  # noqa: S314  the same
-    cases += repeated
-    for case in repeated:
-        print(f"unsteady, passed when it was run again: {case.get('classname')}::{case.get('name')}", file=sys.stderr)
-skipped = [(case, case.find("skipped")) for case in cases if case.find("skipped") is not None]
-for case, reason in skipped:
-    print(f"skipped: {case.get('classname')}::{case.get('name')}: {reason.get('message')}", file=sys.stderr)
-if skipped:
-    sys.exit(f"{len(skipped)} of {len(cases)} tests were skipped although everything they need is installed here")
-print(f"{len(cases)} tests ran, none was skipped")
+MAX_UNSTEADY = 3
+"""The number of tests, over all steps, that may fail once and then pass. More suggests a race and not a busy machine."""
+
+
+def read_cases(report: Path) -> list[ElementTree.Element]:
+    return ElementTree.parse(report).findall(".//testcase")  # noqa: S314  our own report
+
+
+def name_of(case: ElementTree.Element) -> str:
+    return f"{case.get('classname')}::{case.get('name')}"
+
+
+def find_problems(folder: Path) -> Iterator[str]:
+    for log in folder.glob("*.log"):
+        for crash in re.findall(r"\[gw\d+\] node down: .*", log.read_text(encoding="utf-8", errors="replace")):
+            yield f"{log.stem}: a test process crashed or hung: {crash}"
+    for report in folder.glob("*.xml"):
+        cases = read_cases(report)
+        ran = len({name_of(case) for case in cases})
+        collected = report.with_suffix(".collected").read_text(encoding="utf-8")
+        expected = int(re.findall(r"^(\d+)(?:/\d+)? tests? collected", collected, re.MULTILINE)[-1])
+        if ran != expected:
+            yield f"{report.stem}: {ran} of {expected} tests ran"
+        if (again := report.with_suffix(".again")).exists():
+            cases += read_cases(again)
+        for case in cases:
+            if (skipped := case.find("skipped")) is not None:
+                yield f"{report.stem}: skipped {name_of(case)}: {skipped.get('message')}"
+
+
+def main(folder: Path) -> int:
+    unsteady = [f"{report.stem}: {name_of(case)}" for report in folder.glob("*.again") for case in read_cases(report)]
+    for name in unsteady:
+        print(f"unsteady, passed when it was run again: {name}", file=sys.stderr)
+    problems = list(find_problems(folder))
+    if len(unsteady) > MAX_UNSTEADY:
+        problems.append(f"{len(unsteady)} tests were unsteady, and at most {MAX_UNSTEADY} may be")
+    for problem in problems:
+        print(problem, file=sys.stderr)
+    return 1 if problems else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(Path(sys.argv[1])))

@@ -121,7 +121,8 @@ def main(arguments: list[str]) -> int:
             code = python(*PYTEST, "@tests/portable.txt")
         if code == 1 and (folder / "prefix/drive_c/pytest-cache/v/cache/lastfailed").exists():
             print("repeating the failed tests; those that pass now are unsteady", flush=True)
-            code = python(*PYTEST, "@tests/portable.txt", "--last-failed")
+            report = os.environ.get("JMSCLIENT_TEST_RERUN_REPORT", folder / "again.xml")
+            code = python(*PYTEST, "@tests/portable.txt", "--last-failed", f"--junitxml=Z:{report}")
         return code or demo.result()
 
 
