@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
 import shutil
 import subprocess
@@ -16,7 +17,7 @@ from .classic import Classic
 from .launching import Broker, NotAvailable, _alone, cache, listening, need
 
 _PLUGIN = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1"
-_SMALL_JVM = ("-Xmx256m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
+SMALL_JVM = ("-Xmx256m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
 ARTEMIS_CLIENT = f"org.apache.activemq:artemis-jakarta-client:{ARTEMIS_VERSION}"
 
 
@@ -46,6 +47,18 @@ def fetch(coordinates: str, packaging: str = "jar") -> Path:
     return folder
 
 
+@_alone()
+def build(sources: Path, libraries: Sequence[str]) -> Path:
+    """Return a folder with the classes of the Java files below `sources`. Each version of them is compiled once."""
+    files = sorted(sources.rglob("*.java"))
+    folder = cache() / f"{sources.name}-{hashlib.sha256(b''.join(map(Path.read_bytes, files))).hexdigest()[:12]}"
+    if not folder.exists():
+        part = folder.with_name(f"{folder.name}.part")
+        subprocess.run([need("javac"), "-nowarn", "-proc:none", "-cp", ":".join(libraries), "-d", part, *files], check=True)
+        part.rename(folder)
+    return folder
+
+
 def jvm_url(broker: Broker, parameters: dict[str, object]) -> str:
     return f"jvm://{broker.user}:{quote(broker.password, safe='')}@?{urlencode(parameters, safe='/:,', quote_via=quote)}"
 
@@ -64,6 +77,25 @@ class ArtemisCore(Artemis):
     @property
     def url(self) -> str:
         return f"{super().url.replace('amqp', 'artemis', 1)}?classpath={quote(str(self.jars))}"
+
+
+class QpidJms(Artemis):
+    """Artemis through Qpid JMS, a client that prefetches, by its factory class."""
+
+    name = "qpid_jms"
+
+    def prepare(self) -> None:
+        super().prepare()
+        self.jars = fetch("org.apache.qpid:qpid-jms-client:2.10.0")
+
+    @property
+    def url(self) -> str:
+        parameters = {
+            "classpath": self.jars,
+            "factory": "org.apache.qpid.jms.JmsConnectionFactory",
+            "set.remoteURI": f"amqp://127.0.0.1:{self.port}",
+        }
+        return jvm_url(self, parameters)
 
 
 class ClassicOpenWire(Classic):
@@ -100,7 +132,7 @@ class OpenMq(Broker):
 
     def command(self) -> Sequence[str]:
         return [
-            need("java"), *_SMALL_JVM, "-cp", str(self.home / "lib" / "*"), f"-Dimq.home={self.home}",
+            need("java"), *SMALL_JVM, "-cp", str(self.home / "lib" / "*"), f"-Dimq.home={self.home}",
             f"-Dimq.varhome={self.folder}", f"-Dimq.etchome={self.home / 'etc'}", f"-Dimq.libhome={self.home / 'lib'}",
             "com.sun.messaging.jmq.jmsserver.Broker", "-port", str(self.port), "-tty", "-Dimq.hostname=127.0.0.1",
             "-Dimq.jmx.enabled=false", "-Dimq.autocreate.destination.maxNumProducers=-1",
@@ -136,7 +168,7 @@ class ElasticMq(Broker):
         )
 
     def command(self) -> Sequence[str]:
-        return [need("java"), *_SMALL_JVM, "-Dconfig.file=server.conf", "-cp", str(self.server / "*"), "org.elasticmq.server.Main"]
+        return [need("java"), *SMALL_JVM, "-Dconfig.file=server.conf", "-cp", str(self.server / "*"), "org.elasticmq.server.Main"]
 
     def ready(self) -> bool:
         return self.logged("started in") and listening(self.port)

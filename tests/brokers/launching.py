@@ -58,9 +58,9 @@ def _alone() -> Iterator[None]:
 def archive(group: str, artifact: str, version: str, classifier: str, extension: str) -> Path:
     """A file of Maven's repositories, fetched where it is not in the local one."""
     local = Path.home() / ".m2" / "repository" / group.replace(".", "/") / artifact / version
-    file = local / f"{artifact}-{version}-{classifier}.{extension}"
+    file = local / f"{artifact}-{version}{classifier and '-'}{classifier}.{extension}"
     if not file.exists():
-        coordinates = f"{group}:{artifact}:{version}:{extension}:{classifier}"
+        coordinates = f"{group}:{artifact}:{version}:{extension}:{classifier}".rstrip(":")
         maven = [need("mvn"), "-q", "-B", _GET, f"-Dartifact={coordinates}", "-Dtransitive=false"]
         done = subprocess.run(maven, cwd=cache(), capture_output=True, text=True, timeout=600, check=False)
         if not file.exists():

@@ -82,6 +82,10 @@ class Profile:
         """Translate a Java destination, such as a message's JMSReplyTo."""
         return Queue(str(destination.getQueueName())) if is_queue else Topic(str(destination.getTopicName()))
 
+    def selector(self, text: str) -> str:
+        """Return a selector with the property names that the provider sees."""
+        return text
+
     def prepare_send(self, producer: Any, message: Any, properties: Mapping[str, Any]) -> None:
         """Adjust the producer or the Java message before each send."""
 

@@ -7,11 +7,12 @@ import time
 from jmsclient import Worker
 
 QUEUE = os.environ["QUEUE"]
+FAILED = os.environ.get("FAILED", f"{QUEUE}_failed")
 worker = Worker(name="shop")
 done = os.open("done", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 
 
-@worker.trigger(QUEUE, concurrency=16, lease=5, max_deliveries=50, in_doubt="dead_letter", error_destination=f"{QUEUE}_failed")
+@worker.trigger(QUEUE, concurrency=16, lease=5, max_deliveries=50, in_doubt="dead_letter", error_destination=FAILED)
 def book(order: str) -> None:
     if order == "bad" and not os.path.exists("fixed"):
         raise ValueError(order)

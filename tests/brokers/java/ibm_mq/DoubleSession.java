@@ -1,0 +1,257 @@
+import com.ibm.mq.jms.*;
+import com.ibm.msg.client.wmq.common.internal.messages.*;
+import java.util.*;
+import java.util.concurrent.*;
+import java.util.concurrent.atomic.AtomicLong;
+import javax.jms.*;
+import javax.jms.Queue;
+import org.apache.activemq.artemis.api.core.SimpleString;
+import org.apache.activemq.artemis.selector.filter.*;
+import org.apache.activemq.artemis.selector.impl.SelectorParser;
+
+/** A transacted or AUTO_ACKNOWLEDGE session of IbmMqDouble. A subscription is not durable, and matches its topic string exactly. */
+public class DoubleSession {
+    private static final AtomicLong temporaries = new AtomicLong();
+    private static final Set<Consumer> subscribers = ConcurrentHashMap.newKeySet();
+
+    private final IbmMqDouble.DoubleConnection connection;
+    private final boolean isTransacted;
+    private final Deque<Runnable> onCommit = new ArrayDeque<>(), onRollback = new ArrayDeque<>();  // guarded by this
+    private volatile boolean isClosed;
+
+    DoubleSession(IbmMqDouble.DoubleConnection connection, int mode) throws JMSException {
+        this.connection = connection;
+        isTransacted = mode == Session.SESSION_TRANSACTED;
+        check();
+        if (mode == Session.CLIENT_ACKNOWLEDGE) throw new UnsupportedOperationException("the double lacks CLIENT_ACKNOWLEDGE");
+        int limit = IbmMqDouble.maxSessions.get(), before = IbmMqDouble.openSessions.getAndUpdate(open -> open < limit ? open + 1 : open);
+        if (before >= limit) throw IbmMqDouble.failure(2537, "the channel has reached its limit");
+        IbmMqDouble.peakSessions.accumulateAndGet(before + 1, Math::max);
+        connection.sessions.add(this);
+    }
+
+    public Queue createQueue(String name) throws JMSException { return new MQQueue(name); }
+    public TemporaryQueue createTemporaryQueue() throws JMSException { return new Temporary(); }
+    public Message createMessage() throws JMSException { return MqCodec.create(new WMQNullMessage()); }
+    public BytesMessage createBytesMessage() throws JMSException { return (BytesMessage) MqCodec.create(new WMQBytesMessage()); }
+    public MapMessage createMapMessage() throws JMSException { return (MapMessage) MqCodec.create(new WMQMapMessage()); }
+    public StreamMessage createStreamMessage() throws JMSException { return (StreamMessage) MqCodec.create(new WMQStreamMessage()); }
+
+    public TextMessage createTextMessage(String text) throws JMSException {
+        TextMessage message = (TextMessage) MqCodec.create(new WMQTextMessage());
+        message.setText(text);
+        return message;
+    }
+
+    public Topic createTopic(String name) throws JMSException {
+        MQTopic topic = new MQTopic(name);
+        IbmMqDouble.lastTopic = topic.getBaseTopicName();
+        return topic;
+    }
+
+    public MessageProducer createProducer(Destination target) throws JMSException {
+        return Partial.of(MessageProducer.class, new Producer(open(target)));
+    }
+
+    public MessageConsumer createConsumer(Destination source) throws JMSException { return createConsumer(source, null); }
+    public MessageConsumer createConsumer(Destination source, String selector) throws JMSException { return createConsumer(source, selector, false); }
+
+    public MessageConsumer createConsumer(Destination source, String selector, boolean noLocal) throws JMSException {
+        IbmMqDouble.opens.incrementAndGet();
+        Consumer consumer = new Consumer(IbmMqDouble.lastSource = open(source), selector);
+        if (source instanceof Topic) subscribers.add(consumer);
+        return Partial.of(MessageConsumer.class, consumer);
+    }
+
+    public QueueBrowser createBrowser(Queue source) throws JMSException { return createBrowser(source, null); }
+
+    public QueueBrowser createBrowser(Queue source, String selector) throws JMSException {
+        return Partial.of(QueueBrowser.class, new Consumer(open(source), selector));
+    }
+
+    public synchronized void commit() throws JMSException {
+        check();
+        IbmMqDouble.commits.incrementAndGet();
+        finish(onCommit);
+    }
+
+    public synchronized void rollback() throws JMSException {
+        check();
+        finish(onRollback);
+    }
+
+    public synchronized void close() {
+        if (isClosed) return;
+        isClosed = true;
+        finish(onRollback);
+        subscribers.removeIf(consumer -> consumer.session() == this);
+        connection.sessions.remove(this);
+        IbmMqDouble.openSessions.decrementAndGet();
+    }
+
+    private void finish(Deque<Runnable> actions) {
+        actions.forEach(Runnable::run);
+        onCommit.clear();
+        onRollback.clear();
+    }
+
+    private void check() throws JMSException {
+        if (connection.isBroken) throw IbmMqDouble.failure(2009, "the connection is broken");
+        if (isClosed) throw new javax.jms.IllegalStateException("the session is closed");
+    }
+
+    private MQDestination open(Destination destination) throws JMSException {
+        check();
+        String name = name(destination);
+        if (IbmMqDouble.missing.contains(name)) throw IbmMqDouble.failure(2085, "cannot open " + name);
+        if (IbmMqDouble.forbidden.contains(name)) throw IbmMqDouble.failure(2035, "cannot open " + name);
+        return (MQDestination) destination;
+    }
+
+    private static String name(Destination destination) {
+        return destination instanceof MQQueue queue ? queue.getBaseQueueName().strip() : ((MQTopic) destination).getBaseTopicName();
+    }
+
+    private static void checkLength(IbmMqDouble.Stored stored) throws JMSException {
+        if (stored.data().length > IbmMqDouble.maxLength.get()) throw IbmMqDouble.failure(2010, "the message is too long");
+    }
+
+    private static class Temporary extends MQQueue implements TemporaryQueue {
+        Temporary() throws JMSException { super("queue://QM1/AMQ." + temporaries.incrementAndGet()); }
+        public void delete() {}
+    }
+
+    private class Producer {
+        private final MQDestination target;
+
+        Producer(MQDestination target) { this.target = target; }
+
+        public void send(Message message, int mode, int priority, long timeToLive) throws JMSException {
+            String name = name(target);
+            if (IbmMqDouble.putDisabled.contains(name)) throw IbmMqDouble.failure(2051, "cannot put to " + name);
+            long now = System.currentTimeMillis(), lifetime = target.getExpiry() < 0 ? timeToLive : target.getExpiry();
+            message.setJMSDeliveryMode(mode);
+            message.setJMSPriority(target.getPriority() < 0 ? priority : target.getPriority());
+            message.setJMSTimestamp(now);
+            message.setJMSExpiration(lifetime == 0 ? 0 : now + lifetime);
+            IbmMqDouble.Stored stored = MqCodec.write(message, target);
+            checkLength(stored);
+            Runnable put = () -> {
+                if (target instanceof Queue) IbmMqDouble.queue(name).add(stored);
+                else for (Consumer subscriber : subscribers) if (name(subscriber.source).equals(name)) subscriber.messages.add(stored);
+            };
+            synchronized (DoubleSession.this) {
+                check();
+                if (isTransacted) onCommit.add(put);
+                else put.run();
+            }
+        }
+
+        public void close() {}
+    }
+
+    /** A consumer or browser. */
+    private class Consumer {
+        private final MQDestination source;
+        private final Deque<IbmMqDouble.Stored> messages;
+        private final BooleanExpression selector;
+        private volatile boolean isStopped;
+        private Thread dispatcher;
+
+        Consumer(MQDestination source, String selector) throws JMSException {
+            this.source = source;
+            messages = source instanceof Queue ? IbmMqDouble.queue(name(source)) : new ConcurrentLinkedDeque<>();
+            try {
+                this.selector = selector == null ? null : SelectorParser.parse(selector);
+            } catch (FilterException error) {
+                throw IbmMqDouble.failure(2459, selector);
+            }
+        }
+
+        DoubleSession session() { return DoubleSession.this; }
+
+        public Message receive(long milliseconds) throws JMSException, InterruptedException {
+            IbmMqDouble.gets.incrementAndGet();
+            long end = System.nanoTime() + milliseconds * 1_000_000;
+            Message message;
+            while ((message = take()) == null && !isStopped && System.nanoTime() < end) Thread.sleep(5);
+            return message;
+        }
+
+        public Message receiveNoWait() throws JMSException, InterruptedException { return receive(0); }
+
+        public void setMessageListener(MessageListener listener) {
+            dispatcher = new Thread(() -> {
+                try {
+                    while (!isStopped) Optional.ofNullable(receive(100)).ifPresent(listener::onMessage);
+                } catch (JMSException | InterruptedException ended) {
+                    isStopped = true;
+                }
+            });
+            dispatcher.setDaemon(true);
+            dispatcher.start();
+        }
+
+        public Enumeration<Message> getEnumeration() throws JMSException {
+            List<Message> shown = new ArrayList<>();
+            for (IbmMqDouble.Stored stored : messages) if (selects(stored)) shown.add(MqCodec.read(stored, source));
+            return Collections.enumeration(shown);
+        }
+
+        public void close() throws InterruptedException {
+            isStopped = true;
+            subscribers.remove(this);
+            if (dispatcher != null) dispatcher.join();
+        }
+
+        private Message take() throws JMSException {
+            synchronized (DoubleSession.this) {
+                check();
+                if (IbmMqDouble.getDisabled.contains(name(source))) throw IbmMqDouble.failure(2016, "cannot get from " + name(source));
+                for (IbmMqDouble.Stored stored : messages) {
+                    if (!selects(stored)) continue;
+                    checkLength(stored);
+                    if (!messages.remove(stored)) continue;
+                    if (isTransacted) onRollback.addFirst(() -> backOut(stored));
+                    return MqCodec.read(stored, source);
+                }
+                return null;
+            }
+        }
+
+        private void backOut(IbmMqDouble.Stored stored) {
+            stored.md().setBackoutCount(stored.md().getBackoutCount() + 1);
+            messages.addFirst(stored);
+        }
+
+        private boolean selects(IbmMqDouble.Stored stored) throws JMSException {
+            try {
+                return selector == null || selector.matches(new Fields(MqCodec.read(stored, source)));
+            } catch (FilterException error) {
+                return false;
+            }
+        }
+    }
+
+    /** The values that a selector can name. */
+    private record Fields(Message message) implements Filterable {
+        public Object getProperty(SimpleString name) {
+            try {
+                return switch (name.toString()) {
+                    case "JMSMessageID" -> message.getJMSMessageID();
+                    case "JMSCorrelationID" -> message.getJMSCorrelationID();
+                    case "JMSType" -> message.getJMSType();
+                    case "JMSPriority" -> message.getJMSPriority();
+                    case "JMSTimestamp" -> message.getJMSTimestamp();
+                    case "JMSDeliveryMode" -> message.getJMSDeliveryMode() == DeliveryMode.PERSISTENT ? "PERSISTENT" : "NON_PERSISTENT";
+                    default -> message.getObjectProperty(name.toString());
+                };
+            } catch (JMSException error) {
+                return null;
+            }
+        }
+
+        public <T> T getBodyAs(Class<T> type) { return null; }
+        public Object getLocalConnectionId() { return null; }
+    }
+}

@@ -1,0 +1,144 @@
+import com.ibm.mq.MQException;
+import com.ibm.mq.jmqi.MQMD;
+import com.ibm.mq.jms.MQConnectionFactory;
+import com.ibm.mq.jms.MQDestination;
+import java.util.*;
+import java.util.concurrent.*;
+import java.util.concurrent.atomic.AtomicInteger;
+import javax.jms.*;
+
+/**
+ * A queue manager inside the process, behind IBM's real factory, destination and message classes. It opens no socket.
+ *
+ * <p>IBM's code decides which properties are accepted, and converts messages to and from an MQMD and data (see MqCodec). Connections,
+ * sessions, queues and selectors are imitations, so they prove nothing about IBM MQ. There are no reports, backout queues, expiry or
+ * priority order. Tests set the switches and read the counters through JPype.
+ */
+public class IbmMqDouble extends MQConnectionFactory {
+    /** A message as the queue manager holds it. */
+    public record Stored(MQMD md, byte[] data) {}
+
+    /** Queues that cannot be opened (2085). All others exist. */
+    public static final Set<String> missing = ConcurrentHashMap.newKeySet();
+    /** Queues that the user may not open (2035). */
+    public static final Set<String> forbidden = ConcurrentHashMap.newKeySet();
+    /** Queues with GET(DISABLED) (2016), and with PUT(DISABLED) (2051). */
+    public static final Set<String> getDisabled = ConcurrentHashMap.newKeySet(), putDisabled = ConcurrentHashMap.newKeySet();
+    /** The channel's limits: a further session gives 2537, and a longer message 2010. */
+    public static final AtomicInteger maxSessions = new AtomicInteger(Integer.MAX_VALUE), maxLength = new AtomicInteger(Integer.MAX_VALUE);
+
+    public static final AtomicInteger connects = new AtomicInteger(), openSessions = new AtomicInteger(), peakSessions = new AtomicInteger();
+    public static final AtomicInteger opens = new AtomicInteger(), gets = new AtomicInteger(), commits = new AtomicInteger();
+    /** The topic string of the last `createTopic`. */
+    public static volatile String lastTopic;
+    /** The destination of the last consumer. */
+    public static volatile MQDestination lastSource;
+
+    private static final Map<String, Deque<Stored>> queues = new ConcurrentHashMap<>();
+    private static final Set<DoubleConnection> connections = ConcurrentHashMap.newKeySet();
+
+    /** Returns the descriptor of a persistent UTF-8 text. */
+    public static MQMD descriptor() {
+        MQMD md = MqCodec.ENVIRONMENT.newMQMD();
+        md.setFormat("MQSTR   ");
+        md.setCodedCharSetId(1208);
+        md.setPersistence(1);
+        md.setPriority(4);
+        return md;
+    }
+
+    /** Puts a message as a program without JMS would. */
+    public static void put(String queue, MQMD md, byte[] data) {
+        MqCodec.stamp(md);
+        queue(queue).add(new Stored(md, data));
+    }
+
+    /** Puts a message with an unknown CCSID. `receive` throws for it, as IBM's client does if no backout queue takes it. */
+    public static void putUnparsable(String queue) {
+        MQMD md = descriptor();
+        md.setCodedCharSetId(1027);
+        put(queue, md, new byte[] {1});
+    }
+
+    /** Removes and returns the first message, or null. */
+    public static Stored get(String queue) {
+        return queue(queue).poll();
+    }
+
+    public static int depth(String queue) {
+        return queue(queue).size();
+    }
+
+    /** Fails every open connection with 2009. */
+    public static void breakConnections() {
+        connections.forEach(DoubleConnection::fail);
+    }
+
+    /** Empties the queues and turns the switches off. */
+    public static void reset() {
+        queues.values().forEach(Deque::clear);
+        List.of(missing, forbidden, getDisabled, putDisabled).forEach(Set::clear);
+        List.of(maxSessions, maxLength).forEach(limit -> limit.set(Integer.MAX_VALUE));
+        peakSessions.set(openSessions.get());
+    }
+
+    static Deque<Stored> queue(String name) {
+        return queues.computeIfAbsent(name, absent -> new ConcurrentLinkedDeque<>());
+    }
+
+    static JMSException failure(int reason, String text) {
+        JMSException error = new JMSException(text);
+        error.setLinkedException(new MQException(2, reason, text));
+        return error;
+    }
+
+    @Override
+    public Connection createConnection(String user, String password) {
+        return createConnection();
+    }
+
+    @Override
+    public Connection createConnection() {
+        connects.incrementAndGet();
+        DoubleConnection connection = new DoubleConnection();
+        connections.add(connection);
+        return Partial.of(Connection.class, connection);
+    }
+
+    public static class DoubleConnection {
+        final List<DoubleSession> sessions = new CopyOnWriteArrayList<>();
+        volatile boolean isBroken;
+        private volatile ExceptionListener listener;
+
+        public Session createSession(boolean transacted, int mode) throws JMSException {
+            return Partial.of(Session.class, new DoubleSession(this, transacted ? Session.SESSION_TRANSACTED : mode));
+        }
+
+        public ConnectionMetaData getMetaData() {
+            return Partial.of(ConnectionMetaData.class, new Object() {
+                public int getJMSMajorVersion() { return 2; }
+                public String getJMSProviderName() { return "IBM MQ double"; }
+                public String getProviderVersion() { return "9.4"; }
+            });
+        }
+
+        public void setExceptionListener(ExceptionListener listener) {
+            this.listener = listener;
+        }
+
+        public void setClientID(String id) {}
+
+        public void start() {}
+
+        public void close() {
+            connections.remove(this);
+            sessions.forEach(DoubleSession::close);
+        }
+
+        void fail() {
+            isBroken = true;
+            close();
+            if (listener != null) listener.onException(failure(2009, "the connection is broken"));
+        }
+    }
+}

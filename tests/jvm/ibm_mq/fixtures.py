@@ -1,0 +1,49 @@
+"""The pytest plugin and helpers for the files of cases."""
+
+import time
+
+import jpype
+import pytest
+
+from jmsclient import connect
+
+from ...brokers.ibm_mq_double import URL
+
+
+@pytest.fixture
+def manager():
+    """The class IbmMqDouble, with empty queues and all switches off."""
+    connect(URL).close()  # starts Java
+    double = jpype.JClass("IbmMqDouble")
+    double.reset()
+    return double
+
+
+@pytest.fixture
+def connection(manager):
+    with connect(URL) as connection:
+        yield connection
+
+
+@pytest.fixture
+def session(connection):
+    return connection.create_session()
+
+
+def put(queue, data, **fields):
+    """Put a message as a program without JMS would, and return its MQMD. `fields` are named as in the MQMD, such as `Report`."""
+    double = jpype.JClass("IbmMqDouble")
+    descriptor = double.descriptor()
+    for name, value in fields.items():
+        getattr(descriptor, f"set{name}")(value)
+    double.put(queue, descriptor, data.encode() if isinstance(data, str) else data)
+    return descriptor
+
+
+def wait_until(condition):
+    """Return the first true result of `condition`."""
+    deadline = time.monotonic() + 30
+    while not (result := condition()):
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
+    return result
