@@ -144,6 +144,14 @@ class HistoryUnavailableError(HistoryError):
     """The history store failed or did not respond in time. The operation may have taken effect."""
 
 
+class HistoryDataError(HistoryUnavailableError):
+    """The history store works, but refuses some of the call's data, such as an oversized key. Repeating the call cannot help."""
+
+
+class HistorySetupError(HistoryUnavailableError, ConfigurationError):
+    """The history store cannot work until its set-up changes, such as its tables or permissions."""
+
+
 class LeaseLostError(HistoryError):
     """Another owner holds the history entry, so the message is neither completed nor acknowledged."""
 

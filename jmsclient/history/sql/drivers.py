@@ -9,7 +9,8 @@ from contextlib import contextmanager
 from functools import lru_cache
 from typing import Any
 
-from jmsclient.errors import ConfigurationError, HistoryUnavailableError, IllegalStateError
+from jmsclient.errors import ConfigurationError, IllegalStateError
+from jmsclient.history.failures import driver_error, history_error, sqlstate
 
 DRIVERS = {"sqlite3": "sqlite", "psycopg": "postgresql", "psycopg2": "postgresql"}
 EXPECTED = "a SQLAlchemy Engine, or a function that returns a sqlite3 or psycopg connection"
@@ -152,7 +153,7 @@ def checking_mark(connection: Any) -> Iterator[None]:
         yield
     except errors_of(connection) as error:
         raw = driver_error(error)
-        if _code(raw) in NO_SAVEPOINT or "no such savepoint" in str(raw):
+        if sqlstate(raw) in NO_SAVEPOINT or "no such savepoint" in str(raw):
             raise IllegalStateError(
                 "the handler committed or rolled back the history's transaction, so its work and the history "
                 "entry could not be committed together; to roll back, raise an exception instead"
@@ -160,22 +161,12 @@ def checking_mark(connection: Any) -> Iterator[None]:
         raise
 
 
-def driver_error(error: BaseException) -> BaseException:
-    """The driver's, below SQLAlchemy's."""
-    return getattr(error, "orig", None) or error
-
-
-def _code(raw: BaseException) -> str | None:
-    """What PostgreSQL says."""
-    return getattr(raw, "sqlstate", None) or getattr(raw, "pgcode", None)
-
-
 @contextmanager
-def unavailable(connection: Any) -> Iterator[None]:
-    """What the database raises inside is a history that does not answer."""
+def history_errors(connection: Any) -> Iterator[None]:
+    """Turn the driver's errors in the block into the history's."""
     try:
         yield
-    except errors_of(connection) as error:
+    except (*errors_of(connection), UnicodeEncodeError) as error:
         raw = driver_error(error)
-        gone = "jmsclient_" in str(raw) and (_code(raw) == NO_TABLE or "no such table" in str(raw))
-        raise HistoryUnavailableError(f"the history's database: {type(error).__name__}: {error}{GONE if gone else ''}") from error
+        gone = "jmsclient_" in str(raw) and (sqlstate(raw) == NO_TABLE or "no such table" in str(raw))
+        raise history_error(f"the history's database: {type(error).__name__}: {error}{GONE if gone else ''}", error) from error

@@ -12,7 +12,8 @@ from contextlib import contextmanager
 from typing import Any
 
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError
-from jmsclient.history.sql.drivers import EXPECTED, below, driver_error, driver_of, errors_of, run, unavailable
+from jmsclient.history.failures import driver_error
+from jmsclient.history.sql.drivers import EXPECTED, below, driver_of, errors_of, history_errors, run
 from jmsclient.history.sql.sqlite_pool import SqlitePool
 
 _WAS_AUTOCOMMIT = "jmsclient_was_autocommit"
@@ -41,12 +42,12 @@ class SqlSource(ABC):
         connection = self._connect()
         whole = False
         try:
-            with unavailable(connection):
+            with history_errors(connection):
                 self._begin(connection)
                 if driver_of(connection) == "sqlite3":
                     self._begin_sqlite(below(connection), wait, writes, flush)
             yield connection
-            with unavailable(connection):
+            with history_errors(connection):
                 self._commit(connection)
             whole = True
         finally:
@@ -117,7 +118,7 @@ class DriverSource(SqlSource):
         except Exception as error:  # noqa: BLE001  the application's own call, which knows no error of ours
             raise _connect_error(error)  # noqa: B904  it sets the cause
         if driver_of(connection) != "sqlite3":
-            with unavailable(connection):
+            with history_errors(connection):
                 connection.commit()  # the function may have run setup queries, after which no isolation level can be set
         return connection
 

@@ -19,6 +19,7 @@ from pathlib import Path
 from jmsclient.errors import HistoryUnavailableError, StoreError
 from jmsclient.events import emit
 from jmsclient.history.entries import Claim
+from jmsclient.history.failures import history_error
 from jmsclient.history.sql.sqlite_file import KIND, connect, emulate_current_format, held_through_forks, prepare, shared_memory_of
 from jmsclient.system.boot_clock import BootClock
 from jmsclient.system.files import make_privately, warn_of_readers
@@ -109,7 +110,7 @@ class SqliteConnection:
                 raise self._unavailable(f"busy for {self._timeout:g} s")
             yield self._in_current_format(self._own_connection())
         except sqlite3.Error as error:
-            raise self._unavailable(error) from error
+            raise history_error(f"history {str(self.path)!r}: {error}", error) from error
         finally:
             if held == [True]:
                 self._lock.release()
@@ -123,7 +124,7 @@ class SqliteConnection:
             with closing(connect(self.path, self._timeout)) as connection:
                 yield self._in_current_format(connection)
         except sqlite3.Error as error:
-            raise self._unavailable(error) from error
+            raise history_error(f"history {str(self.path)!r}: {error}", error) from error
 
     def close(self) -> None:
         """Idempotent."""

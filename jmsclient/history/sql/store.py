@@ -19,7 +19,7 @@ from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory, Histo
 from jmsclient.history.entries import Alike, Claim, Command, Complete, Entry, Reply
 from jmsclient.history.sql import notices, tables
 from jmsclient.history.sql.batch import EntryBatch
-from jmsclient.history.sql.drivers import RELEASE_MARK, atomic, checking_mark, mark, run, unavailable
+from jmsclient.history.sql.drivers import RELEASE_MARK, atomic, checking_mark, history_errors, mark, run
 from jmsclient.history.sql.outbox import SqlOutbox
 from jmsclient.history.sql.postgresql import NO_FLUSH
 from jmsclient.history.sql.rows import Key, list_namespaces, parked_of
@@ -95,7 +95,7 @@ class SqlHistory(DocumentHistory):
         with (
             self._source.transaction(wait=self._timeout, flush=flush) as connection,
             self._watchdog.limit(connection, self._timeout + 1.0),
-            unavailable(connection),
+            history_errors(connection),
         ):
             replies = self._batch(connection).exchange(commands, [setup] if flush else [setup, NO_FLUSH])
         self._sweeper.watch(min(command.history_ttl for command in commands))
@@ -172,7 +172,7 @@ class SqlHistory(DocumentHistory):
             HistoryUnavailableError: The database failed, or the history is closed.
         """
         self._check_open()
-        with unavailable(connection):
+        with history_errors(connection):
             snapshot = mark(connection)
         # On a snapshot, renewals go to a separate row. If they changed the entry's row, a handler that outlasts one renewal could
         # never commit. A takeover does change that row, so it still rolls the handler back.
@@ -180,7 +180,7 @@ class SqlHistory(DocumentHistory):
         self._in_snapshot.update(claims)
         try:
             yield HistoryTransaction(connection)
-            with unavailable(connection), checking_mark(connection):
+            with history_errors(connection), checking_mark(connection):
                 if completion is None:
                     run(connection, RELEASE_MARK)
                 else:
@@ -312,7 +312,7 @@ class SqlHistory(DocumentHistory):
         with (
             self._source.transaction(wait=self._timeout, writes=writes) as connection,
             self._watchdog.limit(connection, self._timeout + 1.0),
-            unavailable(connection),
+            history_errors(connection),
         ):
             tables.limit(connection, self._timeout)
             yield connection
