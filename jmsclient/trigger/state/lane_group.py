@@ -6,6 +6,7 @@ import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from jmsclient.concurrency.standstill import Standstill
 from jmsclient.history.contract import token_maker
 from jmsclient.trigger.state.rate_limiter import RateLimiter
 from jmsclient.trigger.state.stuck_calls import StuckCalls
@@ -110,6 +111,8 @@ class LaneGroup:
     """Retries were used up in the lanes that these replace, so these ask for no message either."""
     suspended: Reasons = field(default_factory=Reasons)
     outages: Reasons = field(default_factory=Reasons)
+    history_standstills: dict[object, Standstill] = field(default_factory=dict)
+    """Since when and why each lane cannot use the history. A lane changes only its own item."""
     awaited: Awaited = field(default_factory=Awaited)
     rate_limiter: RateLimiter | None = None
     stuck_calls: StuckCalls = field(default_factory=StuckCalls)

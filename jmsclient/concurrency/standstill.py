@@ -1,0 +1,28 @@
+"""Describes work that makes no progress, for readiness and metrics."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from jmsclient.clock import Clock
+
+
+class Standstill:
+    """A wait that began when this object was created. Its owner updates `cause`, and any thread may read it."""
+
+    __slots__ = ("_clock", "_since", "cause")
+
+    def __init__(self, clock: Clock, cause: str) -> None:
+        self._clock = clock
+        self._since = clock.monotonic()
+        self.cause = cause
+
+    @property
+    def seconds(self) -> float:
+        """How long it has lasted."""
+        return self._clock.monotonic() - self._since
+
+
+def longest(standstills: Iterable[Standstill]) -> Standstill | None:
+    """Return the standstill that began first, if there is any."""
+    return min(standstills, key=lambda one: one._since, default=None)

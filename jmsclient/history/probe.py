@@ -1,0 +1,16 @@
+"""Tests whether a history accepts writes. A full Redis, a read-only standby and a full disk still answer reads."""
+
+from __future__ import annotations
+
+from jmsclient.history.contract import DocumentHistory, new_token
+from jmsclient.history.entries import Claim, Release
+
+SOURCE = "probe"
+
+
+def probe_writes(history: DocumentHistory, trigger: str) -> None:
+    """Store an entry and remove it. Raises HistoryUnavailableError."""
+    token = new_token()
+    # Two calls, because a store would write only the result of a group, which is nothing.
+    history.exchange([Claim(trigger=trigger, id=token, source=SOURCE, token=token, despite_loss=True)])
+    history.exchange([Release(trigger=trigger, id=token, source=SOURCE, token=token)])

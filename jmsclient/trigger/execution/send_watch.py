@@ -1,0 +1,80 @@
+"""Tracks the destinations that accept none of a trigger's messages, such as a quorum queue without a majority. Thread-safe."""
+
+from __future__ import annotations
+
+import logging
+import math
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+from jmsclient.clock import Clock
+from jmsclient.concurrency.standstill import Standstill, longest
+from jmsclient.errors import ConnectionLostError, SendError
+from jmsclient.events import emit
+from jmsclient.jms.send_errors import is_permanent
+
+LINGER = 10.0
+"""Seconds for which a standstill outlasts a failed attempt. If no other attempt follows, nothing waits any more."""
+
+
+@dataclass(slots=True)
+class _Wait:
+    standstill: Standstill
+    expires: float = math.inf
+    logged: bool = False
+
+
+class SendWatch:
+    """Times each destination from the first attempt after its last confirmation."""
+
+    def __init__(self, trigger: str, clock: Clock) -> None:
+        self._trigger = trigger
+        self._clock = clock
+        self._lock = threading.Lock()  # guards _waits
+        self._waits: dict[str, _Wait] = {}
+
+    @property
+    def standstill(self) -> Standstill | None:
+        """The longest wait for a confirmation."""
+        with self._lock:
+            self._expire()
+            return longest(wait.standstill for wait in self._waits.values())
+
+    @contextmanager
+    def attempt(self, address: str) -> Iterator[None]:
+        """Watch one attempt to send."""
+        with self._lock:
+            self._expire()
+            wait = self._waits.get(address) or _Wait(Standstill(self._clock, f"the broker has not confirmed a send to {address}"))
+            self._waits[address], wait.expires = wait, math.inf
+        try:
+            yield
+        except BaseException as error:
+            if is_permanent(error) or (isinstance(error, SendError) and error.confirmed):
+                self._end(address)
+            else:
+                self._failed(address, wait, error)
+            raise
+        self._end(address)
+
+    def _failed(self, address: str, wait: _Wait, error: BaseException) -> None:
+        wait.standstill.cause, wait.expires = f"cannot send to {address}: {error}", self._clock.monotonic() + LINGER
+        unconfirmed = isinstance(error, SendError) and error.in_doubt and not isinstance(error.__cause__, ConnectionLostError)
+        if unconfirmed and not wait.logged:  # other errors are logged by whoever retries or reconnects
+            wait.logged = True
+            text = (
+                f"trigger {self._trigger!r}: the broker does not confirm sends to {address} ({error}); "
+                "check that its storage works, and that a replicated queue has a majority of its nodes"
+            )
+            emit("trigger", "send_unconfirmed", text, level=logging.ERROR, trigger=self._trigger, destination=address)
+
+    def _end(self, address: str) -> None:
+        with self._lock:
+            self._waits.pop(address, None)
+
+    def _expire(self) -> None:
+        if self._waits:
+            now = self._clock.monotonic()
+            self._waits = {address: wait for address, wait in self._waits.items() if wait.expires > now}
