@@ -167,6 +167,17 @@ class DocumentHistory(ABC):
             ConfigurationError: The settings cannot work, or are unsafe and `strict` is set.
         """
 
+    def has_single_writer(self) -> bool:
+        """Check whether a handler's open transaction blocks all other writes, as on SQLite.
+
+        Returns:
+            False if the history is not `transactional`.
+
+        Raises:
+            HistoryUnavailableError: The store failed or did not respond in time.
+        """
+        return False
+
     @property
     def swept(self) -> int:
         """The number of expired entries that the sweeper has removed. 0 if the store expires entries itself."""
@@ -185,6 +196,7 @@ class DocumentHistory(ABC):
         Raises:
             HistoryUnavailableError: The store did not respond in time. Any command may have taken effect; repeating it with the
                 same token is safe.
+            HistoryDataError: The store refuses the data of a command. The others may be repeated without it.
         """
 
     def begin(self, asked: Sequence[Alike]) -> Sent:

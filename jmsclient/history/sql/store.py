@@ -19,7 +19,7 @@ from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory, Histo
 from jmsclient.history.entries import Alike, Claim, Command, Complete, Entry, Reply
 from jmsclient.history.sql import notices, tables
 from jmsclient.history.sql.batch import EntryBatch
-from jmsclient.history.sql.drivers import RELEASE_MARK, atomic, checking_mark, history_errors, mark, run
+from jmsclient.history.sql.drivers import RELEASE_MARK, atomic, checking_mark, driver_of, history_errors, mark, run
 from jmsclient.history.sql.outbox import SqlOutbox
 from jmsclient.history.sql.postgresql import NO_FLUSH
 from jmsclient.history.sql.rows import Key, list_namespaces, parked_of
@@ -139,6 +139,10 @@ class SqlHistory(DocumentHistory):
         with self._reading() as connection:
             (namespace, *_) = tables.kept_text(connection, (self.namespace, "", "", ""))
             return dict(map(tuple, run(connection, tables.STATES, (namespace, self._times.now(connection))).rows))
+
+    def has_single_writer(self) -> bool:
+        with self._within(writes=False) as connection:
+            return driver_of(connection) == "sqlite3"
 
     def close(self) -> None:
         self._closed = True

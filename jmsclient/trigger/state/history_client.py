@@ -2,6 +2,7 @@
 
 An unconfirmed command is resent with the same token, which is idempotent. A claim may instead report the failure to its caller;
 it is then released once the store responds. Fields common to a trigger's commands are specified once.
+A group that the store refuses is halved until the refused command is found, so that its message fails alone.
 
 Requires the pipeline lock. Rules: TR-38, TR-39, TR-50, TR-53.
 """
@@ -11,10 +12,11 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 from jmsclient.clock import Clock
-from jmsclient.errors import HistoryUnavailableError
+from jmsclient.errors import HistoryDataError, HistorySetupError, HistoryUnavailableError
 from jmsclient.history.contract import DocumentHistory, Sent, new_token, stored_id
 from jmsclient.history.entries import Abandon, Alike, Claim, Command, Complete, Entry, Join, Park, Release, Renew, Reply, State
 from jmsclient.trigger.declaration.joins import SOURCE, JoinSpec
@@ -49,6 +51,8 @@ class HistoryClient:
         self._sent: deque[tuple[list[Item], Sent]] = deque()
         self._enough = FEW if history.sends_ahead else math.inf
         """When this many commands wait, they are sent ahead."""
+        self.on_refused: Callable[[WorkItem, Command, HistoryDataError], None] | None = None
+        """Called instead of a command's callback if the store refuses its data. Without it, a refusal counts as an outage."""
 
     def __len__(self) -> int:
         return self._number + len(self._sent)
@@ -118,7 +122,11 @@ class HistoryClient:
             group, sent = self._sent.popleft()
             begun = self._clock.monotonic()
             try:
-                replies = sent.replies()
+                try:
+                    replies = sent.replies()
+                except HistoryDataError as error:
+                    self._refused(group, error)
+                    continue
             except HistoryUnavailableError:
                 self._unanswered(group)
                 self._enough = math.inf
@@ -138,6 +146,35 @@ class HistoryClient:
         if self._enough < math.inf:
             self._enough = min(FEW << len(self._sent), MANY) if len(self._sent) < MOST_AHEAD else math.inf
 
+    def _refused(self, group: list[Item], error: HistoryDataError) -> None:
+        """Resend the halves of a refused group, or report its only command.
+
+        Raises HistoryUnavailableError if the store fails, or refuses something that all of the trigger's messages share.
+        """
+        singles: list[Item] = [
+            (asked.part(index, index + 1), [work], answers, unanswered)
+            for asked, works, answers, unanswered in group
+            for index, work in enumerate(works)
+        ]
+        if middle := len(singles) // 2:
+            for half in (singles[middle:], singles[:middle]):
+                self._sent.appendleft((half, Sent(partial(self._replies, half))))
+            return
+        [(asked, [work], answers, _)] = singles
+        [command] = asked.commands()
+        if answers is _nothing_to_do:
+            return
+        if self.on_refused is None or not _has_new_data(command):
+            raise error
+        try:
+            self._history.lookup_many(command.trigger, [(getattr(command, "owner", None) or "probe", "probe")])
+        except HistoryDataError as cause:
+            raise HistorySetupError(f"{cause}; rename the trigger, worker or namespace, or use a UTF8 database") from cause
+        self.on_refused(work, command, error)
+
+    def _replies(self, group: list[Item]) -> list[list[Reply]]:
+        return self._history.begin([item[0] for item in group]).replies()
+
     def _unanswered(self, group: list[Item]) -> None:
         """The store did not answer this group, nor those that were sent after it: all are asked again."""
         later, self._waiting, self._number = self._waiting, [], 0
@@ -151,6 +188,11 @@ class HistoryClient:
             if unanswered is not None:
                 for work in works:
                     unanswered(work)
+
+
+def _has_new_data(command: Command) -> bool:
+    """Return whether a command stores data of its message. The others only repeat a key that the store has accepted."""
+    return isinstance(command, Claim | Park | Join) or (isinstance(command, Complete) and bool(command.outgoing))
 
 
 def _again(item: Item) -> Item:
@@ -176,6 +218,7 @@ class HistoryCommands:
         self._ttl = declaration.history_ttl
         self._worker = worker
         self._outbox = declaration.outbox
+        self._same_transaction = declaration.same_transaction
         self._said: dict[tuple[object, ...], Command] = {}
 
     def claims(self, works: Sequence[WorkItem], *, take_over: bool, despite_loss: bool) -> Alike:
@@ -256,7 +299,7 @@ class HistoryCommands:
             take_over=take_over,
             owner=self._worker,
             body_hash=work.body_hash,
-            despite_loss=despite_loss,
+            despite_loss=despite_loss or self._same_transaction,  # the handler's writes were lost with the entry
             brief=work.body_hash is None and work.failed_run is None,
             failed_run=work.failed_run,
         )

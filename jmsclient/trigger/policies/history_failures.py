@@ -1,0 +1,76 @@
+"""Decides what follows when the history refuses a message's data, or a handler's history transaction fails.
+
+Rules: TR-36.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from jmsclient.errors import HistoryDataError, in_words
+from jmsclient.history.entries import Command, Park, State
+from jmsclient.jms.failures import wait_after
+from jmsclient.transport.contract import RETRY
+from jmsclient.trigger.execution.transaction import UnrecordedError
+from jmsclient.trigger.policies.disposal import Disposal
+from jmsclient.trigger.state.context import TriggerContext
+from jmsclient.trigger.state.effects import Ending, MarkCompleted, PolicySteps, QueryHistory, Redeliver, Wait
+from jmsclient.trigger.state.in_flight import QUIET, InFlight
+from jmsclient.trigger.state.work_item import WorkItem
+
+REASON = "history_refused"
+MAX_RERUNS = 20
+"""A message whose transaction fails more often, although the history responds in between, is probably the cause. Its further
+runs count as deliveries, so that the delivery limit ends them."""
+LONGEST_RERUN_DELAY = 5.0
+
+
+class HistoryFailurePolicy:
+    """Dead-letters the messages that the history refuses, and reruns those whose transaction an outage has ended."""
+
+    def __init__(self, context: TriggerContext, in_flight: InFlight, disposal: Disposal) -> None:
+        self._context = context
+        self._in_flight = in_flight
+        self._disposal = disposal
+
+    def refused(self, work: WorkItem, command: Command | None, error: HistoryDataError) -> PolicySteps:
+        """Set aside a message whose key, copy or outgoing messages the history cannot store. `on_error` does not apply, because
+        the handler has not failed."""
+        self._context.counters.failed += 1
+        text = f"cannot be stored in the history: {in_words(error)}"
+        self._in_flight.tell(REASON, work, logging.ERROR, text, error=error)
+        if isinstance(command, Park):  # dead-lettering may be what parked it
+            return Redeliver(RETRY, wait_after(work.arrival.delivery_count), counted=True)
+        return (yield from self._disposal.dead_letter(work, REASON, error))
+
+    def unrecorded(self, work: WorkItem, error: UnrecordedError, *, comes_again: bool) -> PolicySteps:
+        """Handle a transaction that was rolled back, or whose commit has an unknown outcome.
+
+        The message stays with this worker, because a redelivery would use up the delivery limit. `comes_again` is whether the
+        broker would redeliver it after a stop.
+        """
+        if error.lease_lost:
+            return Ending.LEASE_LOST
+        if isinstance(error.__cause__, HistoryDataError):
+            return (yield from self.refused(work, None, error.__cause__))
+        failure = self._in_flight.failures.note(work.arrival, error)
+        text = f"ran in a transaction that failed: {error}"
+        self._in_flight.tell("not_recorded", work, logging.ERROR if failure.news else QUIET, text, error=error.__cause__)
+        if not work.claimed or work.attempt > MAX_RERUNS:
+            return (yield from self._disposal.redeliver(work, error, failure.wait))
+        return (yield from self._rerun(work, comes_again))
+
+    def _rerun(self, work: WorkItem, comes_again: bool) -> PolicySteps:
+        """Wait until the history responds, and run the handler again unless the entry shows that the commit succeeded."""
+        work.renew_until = None
+        yield from self._disposal.release(work, State.RETRYING, lease=self._context.declaration.lease)
+        if not (yield Wait(min(LONGEST_RERUN_DELAY, wait_after(work.attempt)), interruptible=comes_again)):
+            return (yield from self._disposal.postpone(work))
+        attempt = work.attempt
+        reply = yield QueryHistory(self._context.commands.claim(work, take_over=True, despite_loss=True))
+        if not reply.done:
+            committed = reply.entry is not None and reply.entry.state is State.COMPLETED
+            return MarkCompleted("done") if committed else Ending.LEASE_LOST
+        work.attempt = max(work.attempt, attempt + 1)
+        work.runs_before += work.attempt - attempt  # this is not one of the handler's retries
+        return Ending.RUN
