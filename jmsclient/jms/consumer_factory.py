@@ -138,7 +138,7 @@ def open_consumer(session: Session, wanted: WantedConsumer) -> MessageConsumer:
 
     It is known to the session before it looks whether the connection is started, so a start meanwhile is never missed (IF-37)."""
     options = wanted.options
-    spec = _taking_all(session, wanted.spec, wanted)
+    spec = _with_read_ahead(session, wanted.spec, wanted)
     if session.acknowledge_mode in (AcknowledgeMode.CLIENT, AcknowledgeMode.DUPS_OK):
         spec = replace(spec, settled_together=True)
     intake = Intake(
@@ -195,11 +195,11 @@ def _window(session: Session, spec: ReceiverSpec, prefetch: int | None) -> int:
     return prefetch
 
 
-def _taking_all(session: Session, spec: ReceiverSpec, wanted: WantedConsumer) -> ReceiverSpec:
-    """Says so where everything is to be taken: read ahead is used, and the destination declared non-persistent altogether."""
-    if spec.destination.persistence is not Persistence.NON or not _decide(session, spec.destination, None, wanted).used:
+def _with_read_ahead(session: Session, spec: ReceiverSpec, wanted: WantedConsumer) -> ReceiverSpec:
+    """Tell the backend whether read ahead is used, and whether it takes every message."""
+    if not _decide(session, spec.destination, None, wanted).used:
         return spec
-    return replace(spec, takes_all=True)
+    return replace(spec, read_ahead=True, takes_all=spec.destination.persistence is Persistence.NON)
 
 
 def _decide(session: Session, destination: Destination, receiver: Receiver | None, wanted: WantedConsumer) -> ReadAheadDecision:

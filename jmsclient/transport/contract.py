@@ -235,6 +235,11 @@ class ReceiverSpec:
     """After a reconnect, the previous receiver's `Receiver.resume_state`. It may come from another backend."""
     settled_together: bool = False
     """The application acknowledges any number of messages at once (CLIENT, DUPS_OK), so `max_unsettled` must not apply."""
+    read_ahead: bool = False
+    """The core takes non-persistent messages on arrival, so a backend may acknowledge them before it delivers them.
+
+    If the receiver reports its own read ahead default, that can still change the decision.
+    """
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -1,4 +1,4 @@
-"""Runs plain handlers on a fixed number of threads, or inline while they are fast.
+"""Runs plain handlers on threads that start on demand, or inline while they are fast.
 
 A thread switch costs more than a very short handler. After several groups that each finish within 1 ms, the pipeline's thread
 runs handlers itself, until one is slow or no work is left. Meanwhile a handler thread checks it every 10 ms. If it is still in
@@ -27,6 +27,8 @@ LOOK = 0.01
 """Seconds from one look of the watcher to the next."""
 LOOKS = 10
 """Looks after which a group takes too long, however quick each call is: leases and stops wait for it."""
+IDLE_TIMEOUT = 20.0
+"""Seconds without work after which a handler thread ends."""
 
 
 class InlineMode:
@@ -107,7 +109,9 @@ class Call(Enum):
 
 
 class HandlerThreads:
-    """A fixed number of threads take work off one queue, run it, put it into `finished` and `ring`.
+    """Up to `number` threads take work off one queue, run it, put it into `finished` and `ring`.
+
+    A thread starts when work finds none free, and ends after `IDLE_TIMEOUT` seconds without work.
 
     Whoever is free takes the next work, so no thread idles while another has one waiting (TR-62). A group wakes one thread, and
     a thread that leaves work behind wakes the next before it runs its own: handlers that wait get a thread each, and those that
@@ -139,11 +143,13 @@ class HandlerThreads:
         self._calls: queue.SimpleQueue[Call] = queue.SimpleQueue()
         self._waking = False
         """A thread was woken and has not looked yet; stored before the wake and cleared before the look, so none is missed."""
-        # Daemons: a handler that never returns must not keep the process alive after the grace period.
-        self._threads = [
-            threading.Thread(target=self.serve, name=f"jmsclient-{name}-handler-{index + 1}", daemon=True)
-            for index in range(number)
-        ]
+        self._name = name
+        self._lock = threading.Lock()  # guards the next three
+        self._threads: dict[threading.Thread, int] = {}
+        """The running threads and their numbers."""
+        self._unused_numbers = list(range(number, 0, -1))
+        self._spare = 0
+        """The threads that wait for a call, less the calls that wait for a thread."""
 
     @property
     def inside(self) -> bool:
@@ -151,19 +157,19 @@ class HandlerThreads:
         return threading.current_thread() in self._threads
 
     def begin(self) -> None:
-        for thread in self._threads:
-            thread.start()
+        """Do nothing, because threads start on demand."""
 
     def start(self, items: Sequence[Item]) -> None:
         """Have these run, in order, by whoever is free."""
         self.inline_mode.given()
         self._works.extend(items)
-        self._wake()
+        if items:
+            self._wake()
 
     def all_back(self) -> None:
         """All that was started has been run."""
         if self._go_on is not None and self.inline_mode.returned():
-            self._calls.put(Call.WATCH)
+            self._call(Call.WATCH)
 
     def run_here(self, items: Sequence[Item]) -> bool:
         """Run these on the thread that calls, which has the pipeline. False: another has it now, and this one is to `serve`."""
@@ -185,27 +191,75 @@ class HandlerThreads:
     def stop(self, timeout: float | None) -> None:
         """End them; what none of them has begun is not begun any more, for nobody hears of its end."""
         self._works.clear()
-        for _ in self._threads:
-            self._calls.put(Call.END)
-        for thread in self._threads:
+        self._calls.put(Call.END)
+        with self._lock:
+            self._unused_numbers.clear()
+            threads = list(self._threads)
+        for thread in threads:
             if thread is not threading.current_thread():  # one of them may have the pipeline
                 thread.join(timeout)
 
     def serve(self) -> None:
-        """Be a handler thread, until `stop`."""
+        """Make the pipeline's original thread a handler thread, until `stop`."""
+        with self._lock:
+            self._spare += 1
+        self._serve(None)
+
+    def _serve(self, idle_timeout: float | None) -> None:
         while True:
-            call = self._calls.get()
+            try:
+                call = self._calls.get(timeout=idle_timeout)
+            except queue.Empty:
+                if self._retire():
+                    return
+                continue
             if call is Call.WATCH:
                 call = self._watch()
             if call is Call.END:
+                self._calls.put(call)  # for the next thread
                 return
             self._waking = False
             self._run_all()
+            with self._lock:
+                self._spare += 1
+
+    def _retire(self) -> bool:
+        """Remove the current thread, unless a call is counting on it."""
+        with self._lock:
+            if self._spare <= 0:
+                return False
+            self._spare -= 1
+            self._unused_numbers.append(self._threads.pop(threading.current_thread()))
+        return True
 
     def _wake(self) -> None:
         if not self._waking:
             self._waking = True
-            self._calls.put(Call.WORK)
+            self._call(Call.WORK)
+
+    def _call(self, call: Call) -> None:
+        with self._lock:
+            if self._spare <= 0 and self._unused_numbers:
+                self._add_thread()
+            self._spare -= 1
+        self._calls.put(call)
+
+    def _add_thread(self) -> None:
+        """Start a thread. At the system's limit, the running ones do the work. Called under the lock."""
+        number = self._unused_numbers[-1]
+        name = f"jmsclient-{self._name}-handler-{number}"
+        # A daemon, because a handler that never returns must not keep the process alive after the grace period.
+        thread = threading.Thread(target=self._serve, args=(IDLE_TIMEOUT,), name=name, daemon=True)
+        self._threads[thread] = number  # before it runs, for `inside`
+        try:
+            thread.start()
+        except RuntimeError:
+            del self._threads[thread]
+            if not self._threads:
+                raise
+        else:
+            self._unused_numbers.pop()
+            self._spare += 1
 
     def _run_all(self) -> None:
         works = self._works
@@ -250,5 +304,7 @@ class HandlerThreads:
             else:
                 if call is Call.END:
                     return call
+                with self._lock:
+                    self._spare += 1  # this call has occupied no waiting thread
                 self._waking = False  # before the next look at `now`: while that is true, whoever runs handlers needs no help
         return Call.WORK

@@ -46,7 +46,6 @@ class Giver:
         self.first = threading.Thread(target=self._begin, name="giver", daemon=True)
 
     def begin(self) -> None:
-        self.threads.begin()
         self.first.start()
 
     def _begin(self) -> None:
@@ -190,7 +189,6 @@ def test_o01_a_thread_whose_place_was_taken_and_that_comes_back_after_the_end_en
         return True
 
     threads = HandlerThreads("test", 2, lambda call: call(), deque(), lambda: None, taken_over)  # type: ignore[operator]
-    threads.begin()
     for _ in range(IN_A_ROW):
         threads.inline_mode.given()
         threads.all_back()
@@ -239,7 +237,6 @@ def test_tr62_a_handler_thread_that_has_not_looked_since_its_last_call_takes_not
         return True
 
     threads = HandlerThreads("test", number, lambda call: call(), finished, rung, go_on_elsewhere)  # type: ignore[operator]
-    threads.begin()
     meet = threading.Barrier(2, timeout=LONG)
     threads.start([lambda: bool(meet.wait())] * 2)  # type: ignore[list-item]
     for _ in range(number):
@@ -291,7 +288,6 @@ def test_o01_what_waits_behind_handlers_that_outlast_the_end_is_not_begun_after_
     begun, go_on, behind = threading.Semaphore(0), threading.Event(), threading.Event()
     finished: deque[Any] = deque()
     threads = HandlerThreads("test", 2, lambda call: call(), finished, lambda: None)  # type: ignore[operator]
-    threads.begin()
 
     def slow() -> None:
         begun.release()
