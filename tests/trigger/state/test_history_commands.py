@@ -12,7 +12,9 @@ from jmsclient.history.entries import Command
 from jmsclient.trigger.state.history_client import HistoryCommands
 from jmsclient.trigger.state.work_item import WorkItem
 
-ASKING = HistoryCommands(cast(Any, SimpleNamespace(name="t", lease=5.0, history_ttl=50.0, outbox=False)), "host:1")
+ASKING = HistoryCommands(
+    cast(Any, SimpleNamespace(name="t", lease=5.0, history_ttl=50.0, outbox=False, same_transaction=False)), "host:1"
+)
 
 
 def work(count: int = 1, *, source: str = "uuid", body_hash: bytes | None = None) -> WorkItem:
