@@ -7,14 +7,15 @@ from __future__ import annotations
 
 import asyncio
 import weakref
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from inspect import iscoroutinefunction
 from types import TracebackType
-from typing import Unpack
+from typing import Any, Unpack
 
 from jmsclient.aio.calls import ProviderCalls, resolve
-from jmsclient.aio.default_producer import DefaultProducer
+from jmsclient.aio.coroutines import coroutine_function
+from jmsclient.aio.default_producer import DefaultProducer, copy_now
 from jmsclient.aio.driver import call_on
 from jmsclient.aio.opening import opens
 from jmsclient.aio.session import Session
@@ -174,7 +175,8 @@ class Connection:
         self._sessions.add(state)
         return Session(state)
 
-    async def send(self, destination: str | Destination, body: object, **arguments: Unpack[SendArguments]) -> str:
+    @coroutine_function
+    def send(self, destination: str | Destination, body: object, **arguments: Unpack[SendArguments]) -> Coroutine[Any, Any, str]:
         """Send a message and wait for the broker's confirmation. A cancelled send may still arrive.
 
         Args:
@@ -188,12 +190,16 @@ class Connection:
         Raises:
             JmsClientError: As for `MessageProducer.send`.
         """
+        return copy_now(body, arguments, partial(self._send, destination))
+
+    async def _send(self, destination: str | Destination, body: object, arguments: SendArguments) -> str:
         self._calls.check_loop()
         return await self._producer.send(self.create_session, parse_destination(destination), body, arguments)
 
-    async def request(
+    @coroutine_function
+    def request(
         self, destination: str | Destination, body: object, *, timeout: float = 30.0, **arguments: Unpack[RequestArguments]
-    ) -> Message:
+    ) -> Coroutine[Any, Any, Message]:
         """Send a request and wait for its reply.
 
         Args:
@@ -209,6 +215,9 @@ class Connection:
             RequestTimeoutError: No reply arrived in time.
             JmsClientError: As for `jmsclient.Connection.request`.
         """
+        return copy_now(body, arguments, partial(self._request, destination, timeout))
+
+    async def _request(self, destination: str | Destination, timeout: float, body: object, arguments: RequestArguments) -> Message:
         self._calls.check_loop()
         seconds("timeout", timeout, least=0.001)
         target, loop = parse_destination(destination), self._calls.loop
@@ -217,7 +226,7 @@ class Connection:
             async with asyncio.timeout(timeout):
                 replies = await self._reply_queue()
                 with replies.expect(arguments, timeout, lambda message: call_on(loop, resolve, reply, message, None)) as request:
-                    replies.sent(request, await self.send(target, body, **request.arguments))
+                    replies.sent(request, await self._send(target, body, request.arguments))
                     while not reply.done():
                         replies.check()
                         await asyncio.wait([reply], timeout=CHECK_INTERVAL)

@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
-from typing import Any
+from typing import Any, TypeVar
 
 from jmsclient.aio.producer import MessageProducer
 from jmsclient.aio.session import Session
 from jmsclient.destination import Destination
 from jmsclient.errors import JmsClientError
+from jmsclient.jms.outgoing import overridden
+from jmsclient.jms.producer import mark_as_sent
 from jmsclient.jms.producer_pool import MAX_DESTINATIONS, SendArguments
+from jmsclient.message import Message, checked_properties
+
+T = TypeVar("T")
 
 
 class DefaultProducer:
@@ -48,6 +53,25 @@ class DefaultProducer:
     def _opened(self, opening: asyncio.Task[Session]) -> None:
         if opening.cancelled() or opening.exception() is not None:
             self._opening = None
+
+
+def copy_now(body: object, arguments: Mapping[str, Any], send: Callable[[object, Any], Awaitable[T]]) -> Coroutine[Any, Any, T]:
+    """Copy a body and its properties at once, and return a coroutine that passes the copies to `send`."""
+    copied = dict(arguments)
+    if copied.get("properties") is not None:
+        copied["properties"] = checked_properties(copied["properties"])
+    if isinstance(body, Message) and copied.get("kind") is None:
+        copy: object = overridden(body, {}, None, None, None)
+    else:
+        copy = body if isinstance(body, str | bytes) else Message(body, kind=copied.pop("kind", None))
+
+    async def send_copy() -> T:
+        result = await send(copy, copied)
+        if isinstance(body, Message) and isinstance(copy, Message):
+            mark_as_sent(body, copy.content)
+        return result
+
+    return send_copy()
 
 
 async def _close(producer: MessageProducer) -> None:

@@ -7,9 +7,8 @@ afterwards is sent. Each destination has its own batches: one that is full holds
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Coroutine, Iterable, Mapping, Sequence
 from functools import partial
-from itertools import islice
 from types import TracebackType
 from typing import Any
 
@@ -21,12 +20,12 @@ from jmsclient.aio.shared import SharedProducer
 from jmsclient.aio.shutdown import OrderlyClose
 from jmsclient.concurrency.waits import WaitSteps
 from jmsclient.destination import Destination
-from jmsclient.instrumentation import SendSpan, instruments
+from jmsclient.instrumentation import MessageTracer, SendSpan, instruments
 from jmsclient.jms.guard import PER_CALL
 from jmsclient.jms.outgoing import SendOptions, with_content_headers
-from jmsclient.jms.producer import SEND_BATCH
-from jmsclient.message import MessageKind, PropertyValue
+from jmsclient.message import MessageKind, PlainContent, PropertyValue
 
+Parts = Iterable[Sequence[PlainContent]]
 _UNSENT = SendFate.UNSENT  # looked up once, not once a send
 
 
@@ -189,7 +188,8 @@ class MessageProducer:
         After a cancellation, the batch in transit is in doubt and `bodies` is not read further.
 
         Args:
-            bodies: Bodies or messages. If the iterable raises, the batch being collected is not sent.
+            bodies: Bodies or messages. A list or tuple is copied at once, and any other iterable as it is read. If it raises,
+                the batch being collected is not sent.
             content_type: The body's MIME type. Text and JSON are encoded in its charset.
             content_encoding: "gzip" or "deflate" compresses text and JSON. Bytes are sent unchanged.
 
@@ -201,21 +201,23 @@ class MessageProducer:
                 was in transit.
             JmsClientError: As for `send`.
         """
+        is_collection = isinstance(bodies, list | tuple)
         if content_type is not None or content_encoding is not None:
             bodies = (with_content_headers(body, content_type, content_encoding) for body in bodies)
-        return self._send_many(asyncio.current_task(), iter(bodies))
-
-    async def _send_many(self, task: asyncio.Task[Any] | None, bodies: Iterator[object]) -> list[str]:
         tracer = instruments.tracer
-        if tracer is None or self.destination is None:
-            return await self._send_parts(task, bodies, None)
-        with tracer.sending(self._session.core.context.transport.peer, self.destination) as span:
-            return await self._send_parts(task, bodies, span)
+        parts = self._core.make_parts(iter(bodies), traced=tracer is not None)
+        return self._send_many(asyncio.current_task(), list(parts) if is_collection else parts, tracer)
 
-    async def _send_parts(self, task: asyncio.Task[Any] | None, bodies: Iterator[object], span: SendSpan | None) -> list[str]:
+    async def _send_many(self, task: asyncio.Task[Any] | None, parts: Parts, tracer: MessageTracer | None) -> list[str]:
+        if tracer is None or self.destination is None:
+            return await self._send_parts(task, parts, None)
+        with tracer.sending(self._session.core.context.transport.peer, self.destination) as span:
+            return await self._send_parts(task, parts, span)
+
+    async def _send_parts(self, task: asyncio.Task[Any] | None, parts: Parts, span: SendSpan | None) -> list[str]:
         ids: list[str] = []
-        while some := list(islice(bodies, 2 * SEND_BATCH)):
-            options, part = self._core.make_all(some, span)
+        for part in parts:
+            options = self._core.prepare(part, span)
             if self._session.core.transacted:
                 self._join(task)
             batches = self._batches_for(options)

@@ -6,8 +6,9 @@ guard, so that a send that waits for room holds up no receive and no acknowledge
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from itertools import islice
 from typing import cast
 
 from jmsclient.aio.polled import PolledConsumer, TracedPolledConsumer
@@ -18,7 +19,7 @@ from jmsclient.instrumentation import MessageTracer, SendSpan, instruments
 from jmsclient.jms.acknowledgement import BY_APPLICATION
 from jmsclient.jms.outgoing import SendOptions, contents
 from jmsclient.jms.pipelined_send import ids_of
-from jmsclient.jms.producer import MessageProducer
+from jmsclient.jms.producer import SEND_BATCH, MessageProducer
 from jmsclient.jms.session import Session
 from jmsclient.message import Message, PlainContent
 from jmsclient.transport.contract import ACCEPT, Arrival, Receipt
@@ -60,12 +61,18 @@ class SharedProducer(MessageProducer):
             self._timestamp = now
         return self._timestamp
 
-    def make_all(self, bodies: list[object], span: SendSpan | None) -> tuple[SendOptions, Sequence[PlainContent]]:
-        """Make one part of a `send_many`."""
+    def make_parts(self, bodies: Iterator[object], *, traced: bool) -> Iterator[Sequence[PlainContent]]:
+        """Make the parts of a `send_many`, each when it is asked for."""
+        while part := self._part(islice(bodies, 2 * SEND_BATCH), traced=traced):
+            yield part
+
+    def prepare(self, part: Sequence[PlainContent], span: SendSpan | None) -> SendOptions:
+        """Check that a part of a `send_many` may be sent now, stamp it and return its options."""
         if self.destination is None:
             raise self._nowhere_error()
         self._check_open()
-        return self._usual, self._part(bodies, span)
+        self._stamp(part, span)
+        return self._usual
 
     def _check_open(self) -> None:
         self._session.check_open()

@@ -7,8 +7,8 @@ Rules RA-2 (persistence), IF-30 to IF-32. One thread at a time, the session's.
 from __future__ import annotations
 
 from _thread import get_ident
-from collections.abc import Iterable, Mapping, Sequence
-from itertools import islice
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain, islice
 from types import TracebackType
 from typing import TYPE_CHECKING
 
@@ -17,7 +17,7 @@ from jmsclient.errors import ConfigurationError, IllegalStateError, UnsupportedF
 from jmsclient.instrumentation import MessageTracer, SendSpan, instruments
 from jmsclient.jms.outgoing import SendOptions, batch, contents, overridden, with_content_headers
 from jmsclient.jms.pipelined_send import Ahead, ids_of
-from jmsclient.message import Message, MessageKind, PlainContent, PropertyValue, checked_properties
+from jmsclient.message import Content, Message, MessageKind, PlainContent, PropertyValue, checked_properties
 from jmsclient.message.content import metadata_size
 from jmsclient.options import seconds
 from jmsclient.transport.contract import Begun, Receipt, Sender
@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 
 SEND_BATCH = 256
 """Messages of one part of a `send_many`. At most two are under way, so that an endless iterable does not fill the memory."""
+STALE_AFTER = 0.01
+"""Seconds after which the timestamps of a part that is not sent yet are renewed."""
 _ANYWHERE = Queue("anywhere")
 
 
@@ -161,7 +163,7 @@ class MessageProducer:
         tracer = instruments.tracer
         message_id = (self._send(sending, made) if tracer is None else self._send_traced(tracer, sending, made))[0].message_id
         if given.__class__ is not str and isinstance(given, Message):
-            _mark_as_sent(given, made[0])
+            mark_as_sent(given, made[0])
         return message_id
 
     def send_many(
@@ -197,9 +199,9 @@ class MessageProducer:
         ids: list[str] = []
         ahead: Ahead | None = None
         try:
-            while some := list(islice(rest, SEND_BATCH)):
-                made = self._part(some, span)
-                if ahead is None and (len(some) < SEND_BATCH or not self._goes_ahead(sending)):
+            while made := self._part(islice(rest, SEND_BATCH), traced=span is not None):
+                self._stamp(made, span)
+                if ahead is None and (len(made) < SEND_BATCH or not self._goes_ahead(sending)):
                     ids += ids_of(self._send(sending, made))
                 else:
                     ahead = ahead or self._ahead(sending)
@@ -216,15 +218,27 @@ class MessageProducer:
 
     # -- making what is sent ----------------------------------------------------------------------------------------
 
-    def _part(self, bodies: list[object], span: SendSpan | None) -> Sequence[PlainContent]:
-        if span is None and not (self._settings.values and any(isinstance(body, Message) for body in bodies)):
-            return batch(bodies, self._usual, self._ids, self._clock.wall())
-        made = contents(bodies, self._usual, self._ids, self._clock.wall())  # a batch of texts has no room for properties
-        for content in made:
-            self._settings.resolve_reply_to(content)
+    def _part(self, bodies: Iterator[object], *, traced: bool) -> Sequence[PlainContent]:
+        """Make one part of a `send_many`. Each body is copied before the next is read, because an iterator may reuse its object."""
+        texts: list[object] = []
+        for body in bodies:
+            texts.append(body)
+            if type(body) is not str or traced:  # a batch of texts has no room for properties
+                made = contents(chain(texts, bodies), self._usual, self._ids, self._clock.wall())
+                for content in made if self._settings.values else ():
+                    self._settings.resolve_reply_to(content)
+                return made
+        return batch(texts, self._usual, self._ids, self._clock.wall())
+
+    def _stamp(self, part: Sequence[PlainContent], span: SendSpan | None) -> None:
+        """Prepare a part that is about to be sent. Its times count from now, however long it took to collect."""
         if span is not None:
-            span.inject(made)
-        return made
+            span.inject(part)
+        if isinstance(part, list) and (late := self._clock.wall() - part[0].timestamp) > STALE_AFTER:
+            for content in part:
+                content.timestamp += late
+                content.expiration = content.expiration and content.expiration + late
+                content.delivery_time = content.delivery_time and content.delivery_time + late
 
     def _target(self, destination: str | Destination | None) -> Destination:
         if destination is None:
@@ -382,7 +396,7 @@ def _add(
     content.size += metadata_size(content._properties, correlation_id, content.reply_to, type)
 
 
-def _mark_as_sent(message: Message, sent: PlainContent) -> None:
+def mark_as_sent(message: Message, sent: Content) -> None:
     """The headers that sending sets are then seen on the caller's own message (JM 3.4). A message that is forwarded as it was
     received keeps its headers: an embedded broker delivers that very content again, and to other subscribers."""
     if message.shares_content:
