@@ -214,6 +214,8 @@ def in_words(error: BaseException, longest: int = LONGEST_TEXT) -> str:
         text = str(error)
     except BaseException as failure:  # noqa: BLE001  the application's own code, and its exception has to be told all the same
         text = f"(no text: its __str__ raised {type(failure).__name__})"
+    if isinstance(error, BaseExceptionGroup):
+        text += ": " + "; ".join(f"{type(one).__name__}: {in_words(one, longest)}" for one in error.exceptions[:10])
     return printable(" ".join(text[: 2 * longest].split()), longest)
 
 

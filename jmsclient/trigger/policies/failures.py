@@ -98,6 +98,12 @@ class FailurePolicy:
         self._tell("no_key", work, logging.ERROR, f"has no key and is dead-lettered: {in_words(error)}", error=error)
         return (yield from self._disposal.dead_letter(work, "no_key", error))
 
+    def key_not_computed(self, work: WorkItem) -> PolicySteps:
+        """Dead-letter a message that is far past `max_deliveries`. It may be In Doubt, so `on_max_deliveries` does not apply."""
+        text = f"was delivered {work.arrival.delivery_count} times, which exceeds the delivery limit: id_from is not evaluated"
+        self._tell("delivery_limit", work, logging.ERROR, text)
+        return (yield from self._disposal.dead_letter(work, "delivery_limit"))
+
     def timed_out(self, work: WorkItem, error: BaseException | None = None) -> PolicySteps:
         """Set aside a message whose handler thread was abandoned. A policy that would run it again gives way to the default."""
         policy = self._declaration.policy
@@ -123,7 +129,7 @@ class FailurePolicy:
     def _may_pass(self, error: BaseException) -> bool:
         """Whether a retry makes sense: the work may succeed later, and is known not to have done so this time (TR-57)."""
         retry = self._declaration.retry
-        return isinstance(error, MAY_PASS if retry is None else retry.on) and not _outcome_unknown(error)
+        return not _unlisted(error, MAY_PASS if retry is None else retry.on) and not _outcome_unknown(error)
 
     def _retries_left(self, work: WorkItem) -> int:
         """Retries that the message still has. The history counts its runs, whichever worker they were in."""
@@ -137,8 +143,8 @@ class FailurePolicy:
             return ""
         if _outcome_unknown(error):
             return "; it is not retried, because it may have taken effect"
-        if not isinstance(error, retry.on):
-            return f"; {type(error).__name__} is not retried: retry= names {', '.join(one.__name__ for one in retry.on)}"
+        if unlisted := _unlisted(error, retry.on):
+            return f"; {type(unlisted[0]).__name__} is not retried: retry= names {', '.join(one.__name__ for one in retry.on)}"
         return f"; its {retry.times} {'retry is' if retry.times == 1 else 'retries are'} exhausted"
 
     def _try_again(self, work: WorkItem, error: BaseException) -> PolicySteps:
@@ -153,7 +159,7 @@ class FailurePolicy:
         comes_again = self._comes_again(work)
         if in_flight.stopping and comes_again:
             return (yield from self._disposal.postpone(work, error))
-        own = _seconds(error.retry_after) if isinstance(error, TransientError) else None
+        own = _requested_delay(error)
         number = work.attempt - work.runs_before
         pause = retry.pause(number) if own is None else own
         until = work.arrival.locked_until
@@ -241,8 +247,26 @@ def _only_a_bad_body(error: BaseException) -> bool:
     return isinstance(error, MessageFormatError) and is_library_only(error) and isinstance(error.__cause__, JSONDecodeError | None)
 
 
+def _unlisted(error: BaseException, kinds: tuple[type[Exception], ...]) -> list[BaseException]:
+    """Return the error, or the members of an exception group, that are of none of these kinds."""
+    if isinstance(error, kinds):
+        return []
+    if isinstance(error, BaseExceptionGroup):
+        return [one for member in error.exceptions for one in _unlisted(member, kinds)]
+    return [error]
+
+
+def _requested_delay(error: BaseException) -> float | None:
+    """Return a TransientError's `retry_after` in seconds, or the longest in an exception group."""
+    if isinstance(error, BaseExceptionGroup):
+        return max((delay for delay in map(_requested_delay, error.exceptions) if delay is not None), default=None)
+    return _seconds(error.retry_after) if isinstance(error, TransientError) else None
+
+
 def _outcome_unknown(error: BaseException) -> bool:
     """Whether what the handler did took effect is not known: to run it again might do it twice."""
+    if isinstance(error, BaseExceptionGroup):
+        return any(map(_outcome_unknown, error.exceptions))
     if isinstance(error, SendError):
         return bool(error.in_doubt)
     return isinstance(error, TransactionInDoubtError | RequestTimeoutError)

@@ -1,0 +1,46 @@
+"""An exception group is retried if all its members would be. TR-57."""
+
+from __future__ import annotations
+
+import pytest
+
+from jmsclient import Delivery, RequestTimeoutError, Retry, TransientError, Worker
+
+
+def group(*members):
+    return ExceptionGroup("calls", members)
+
+
+def attempts_and_letter(jms, error, retry):
+    worker, attempts = Worker(history="memory:"), []
+
+    @worker.trigger("orders", retry=retry)
+    def book(delivery: Delivery) -> None:
+        attempts.append(delivery.attempt)
+        raise error
+
+    jms.run(worker)
+    jms.send("orders", "order")
+    (letter,) = jms.dead_letters
+    return len(attempts), letter
+
+
+@pytest.mark.parametrize(
+    ("error", "retry", "attempts"),
+    [
+        (group(ConnectionError(), group(TransientError("busy", retry_after=0.01))), 1, 2),
+        (group(ConnectionError(), group(ValueError())), 1, 1),
+        (group(KeyError()), Retry(1, on=(LookupError,)), 2),
+        (group(ValueError()), Retry(1, on=(ExceptionGroup,)), 2),
+        (group(ValueError(), RequestTimeoutError("no reply")), Retry(1, on=(Exception,)), 1),
+    ],
+)
+def test_a_group_is_retried_if_all_members_would_be(jms, error, retry, attempts):
+    assert attempts_and_letter(jms, error, retry)[0] == attempts
+
+
+def test_the_dead_letter_names_the_members(jms):
+    _, letter = attempts_and_letter(jms, group(ConnectionError("down"), group(ValueError("no price"))), None)
+    text = letter.properties["JMS_jmsclient_error_text"]
+    assert "ConnectionError: down" in text
+    assert "ValueError: no price" in text
