@@ -10,7 +10,7 @@ import dataclasses
 import json
 import math
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import date, time
 from decimal import Decimal
 from enum import Enum
@@ -23,6 +23,10 @@ from jmsclient.message.text_codec import BOM
 
 JSON: Final = "application/json"
 """The content type that says that a text is JSON."""
+MAX_JSON_VALUES: Final = 5_000_000
+MAX_JSON_CONTAINERS: Final = 1_000_000
+"""A parsed object or array takes up to 200 bytes of memory, although its text may take two."""
+_CHUNK: Final = 1 << 16
 _BYTES: Final = (bytes, bytearray, memoryview)
 _EXPECTED: Final = (
     "expected a dict, list, dataclass, pydantic model, msgspec Struct, date, time, Decimal, UUID, Enum or plain value"
@@ -52,10 +56,46 @@ def to_json(value: object) -> str:
 def from_json(text: str) -> Any:
     """The dict or list that a JSON text holds; a text that holds neither is returned as it is. Raises MessageFormatError."""
     try:
-        value = json.loads(text.removeprefix(BOM))
+        value = parse_json(text)
     except (ValueError, RecursionError) as error:
         raise MessageFormatError(f"the TEXT body is not valid JSON: {error}") from error
     return value if isinstance(value, dict | list) else text
+
+
+def parse_json(body: str | bytes, parse_float: Callable[[str], Any] | None = None) -> Any:
+    """Parse a message's JSON. Raises MessageFormatError beyond the limits, and otherwise what `json.loads` raises."""
+    check_json_size(body)
+    return json.loads(body.removeprefix(BOM) if isinstance(body, str) else body, parse_float=parse_float)
+
+
+def check_json_size(body: str | bytes) -> None:
+    """Raise MessageFormatError if parsing this JSON would create too many Python objects."""
+    if len(body) <= MAX_JSON_CONTAINERS:
+        return
+    text = body if isinstance(body, str) else body.decode(json.detect_encoding(body), "ignore")
+    if _excess([text]) and (excess := _excess(_outside_strings(text))):  # the first count is quick, but includes strings
+        raise MessageFormatError(f"the JSON body has more than {excess}; send it in smaller parts, or take it as text or bytes")
+
+
+def _excess(parts: Iterable[str]) -> str | None:
+    """Return the limit that these parts of a JSON text exceed together, if any."""
+    containers = commas = 0
+    for part in parts:
+        containers += part.count("{") + part.count("[")
+        commas += part.count(",")
+        if containers > MAX_JSON_CONTAINERS:
+            return f"{MAX_JSON_CONTAINERS:,} objects and arrays"
+        if commas >= MAX_JSON_VALUES:
+            return f"{MAX_JSON_VALUES:,} values"
+    return None
+
+
+def _outside_strings(text: str) -> Iterator[str]:
+    text, inside = text.replace("\\\\", "").replace('\\"', ""), 0
+    for start in range(0, len(text), _CHUNK):
+        pieces = text[start : start + _CHUNK].split('"')
+        yield "".join(pieces[inside::2])
+        inside = (inside + len(pieces) - 1) % 2
 
 
 # -- what JSON has no type for -----------------------------------------------------------------------------------------

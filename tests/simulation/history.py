@@ -22,7 +22,7 @@ from .network import Pipe
 from .scheduler import SimpleQueue
 from .world import World
 
-OUTBOX_CALLS = ("prepare", "destinations", "take", "settle", "backlog")
+OUTBOX_CALLS = ("prepare", "destinations", "take", "settle", "backlog", "waiting")
 
 
 class HistoryServer:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import date
 from decimal import Decimal
@@ -13,8 +14,9 @@ from typing import Any
 from uuid import UUID
 
 from jmsclient.errors import ConfigurationError, MessageFormatError
+from jmsclient.history.contract import stored_id
 from jmsclient.message import Message, PropertyValue
-from jmsclient.message.text_codec import BOM
+from jmsclient.message.json_text import parse_json
 from jmsclient.system.fork import contained
 from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.declaration.binding import bind_key_function
@@ -25,25 +27,46 @@ KeyFunction = Callable[[Message], str]
 OrderKeyFunction = Callable[[Arrival], PropertyValue]
 """Returns the key by which a message is kept in order, or None if it has none or cannot be read."""
 
+MAX_KEY_DEPTH = 10
+MAX_LIST_KEY_LENGTH = 1_000_000
+
+_LONGEST_ORDER_KEY = 10_000
+"""Longer keys are hashed, because every buffered message keeps its key."""
 _FIELDS = ("body", "properties", "correlation_id", "message_id", "type")
+_EXPRESSION = re.compile(rf"^({'|'.join(_FIELDS)})($|\.)|[\[(|]")
 _RELATIVE = ("subexpression", "index_expression", "projection", "value_projection", "filter_projection", "pipe")
 """JMESPath nodes in which only the first child is evaluated against the message."""
 
 
 def key_function(setting: str, source: object) -> KeyFunction:
     """Compile a function or a JMESPath expression. Raises ConfigurationError."""
-    extract = _compile(setting, source) if isinstance(source, str) else bind_key_function(setting, source)
-    described = f"{setting}={source!r}" if isinstance(source, str) else setting
-    return lambda message: _as_text(contained(extract, message), described)
+    if isinstance(source, str):
+        return _compile(setting, source)
+    extract = bind_key_function(setting, source)
+    return lambda message: _as_text(contained(extract, message), setting)
 
 
-def order_key_function(source: object) -> OrderKeyFunction:
-    """Compile `order_by`, given as a function or a property's name. None orders nothing."""
+def is_expression(order_by: object) -> bool:
+    """Return whether `order_by` is a JMESPath expression, and not just a property's name."""
+    return isinstance(order_by, str) and _EXPRESSION.search(order_by) is not None
+
+
+def may_compute_key(arrival: Arrival, max_deliveries: int) -> bool:
+    """Return False if even the delivery that exceeded `max_deliveries` did not end: computing the key may be what kills workers."""
+    return arrival.delivery_count <= max_deliveries + 1
+
+
+def order_key_function(source: object, max_deliveries: int) -> OrderKeyFunction:
+    """Compile `order_by`: a function, an expression or a property's name. None orders nothing. Raises ConfigurationError."""
     if source is None:
         return lambda _: None
-    if isinstance(source, str):
+    if not isinstance(source, str):
+        return partial(_computed_key, key_function("order_by", source), max_deliveries)
+    if not is_expression(source):
         return partial(_property_key, source)
-    return partial(_computed_key, key_function("order_by", source))
+    computed = partial(_computed_key, key_function("order_by", source), max_deliveries)
+    # A property may be called "type" or "body.id" too.
+    return lambda arrival: computed(arrival) if (key := _property_key(source, arrival)) is None else key
 
 
 def _property_key(name: str, arrival: Arrival) -> PropertyValue:
@@ -53,19 +76,21 @@ def _property_key(name: str, arrival: Arrival) -> PropertyValue:
         return None
 
 
-def _computed_key(function: KeyFunction, arrival: Arrival) -> PropertyValue:
+def _computed_key(function: KeyFunction, max_deliveries: int, arrival: Arrival) -> PropertyValue:
     if not hasattr(arrival, "order_key"):
         arrival.order_key = None
-        with suppress(Exception):  # the event `no_order_key` reports it
-            arrival.order_key = function(Message.received(arrival.content, arrival.delivery_count))
+        if may_compute_key(arrival, max_deliveries):
+            with suppress(Exception):  # the event `no_order_key` reports it
+                key = function(Message.received(arrival.content, arrival.delivery_count))
+                arrival.order_key = key if len(key) <= _LONGEST_ORDER_KEY else stored_id(key)
     return arrival.order_key
 
 
-def _as_text(value: object, described: str) -> str:
+def _as_text(value: object, described: str, depth: int = 0) -> str:
     """Convert a key to text, so that 7, 7.0 and "7" are equal. Histories store the result, so it must not change."""
     match value:
         case Enum():
-            return _as_text(value.value, described)
+            return _as_text(value.value, described, depth)
         case str() if value.strip():
             return value
         case int() if not isinstance(value, bool):
@@ -78,13 +103,25 @@ def _as_text(value: object, described: str) -> str:
         case bytes() if value:
             return value.hex()
         case list() | tuple() if value:
-            return json.dumps([_as_text(part, described) for part in value], ensure_ascii=False, separators=(",", ":"))
+            return _list_as_text(value, described, depth + 1)
         case None | str() | bytes() | list() | tuple():
             raise MessageFormatError(f"{described}: the key is missing or empty")
     raise MessageFormatError(f"{described}: the key is a {type(value).__name__}; expected text, a finite number or a list of these")
 
 
-def _compile(setting: str, expression: str) -> Callable[[Message], object]:
+def _list_as_text(values: Sequence[object], described: str, depth: int) -> str:
+    """Convert a composite key to text. Each level escapes the one inside it again, which can double the length."""
+    if depth > MAX_KEY_DEPTH:
+        raise MessageFormatError(f"{described}: the key is a list that is nested more than {MAX_KEY_DEPTH} levels deep")
+    parts, length = [], 0
+    for value in values:
+        parts.append(part := _as_text(value, described, depth))
+        if (length := length + len(part) + 3) > MAX_LIST_KEY_LENGTH:
+            raise MessageFormatError(f"{described}: the key is a list of more than {MAX_LIST_KEY_LENGTH:,} characters")
+    return json.dumps(parts, ensure_ascii=False, separators=(",", ":"))
+
+
+def _compile(setting: str, expression: str) -> KeyFunction:
     import jmespath  # imported here to keep startup fast
     from jmespath.exceptions import JMESPathError, JMESPathTypeError, LexerError
 
@@ -100,11 +137,25 @@ def _compile(setting: str, expression: str) -> Callable[[Message], object]:
     if not fields or not fields.issubset(_FIELDS):
         raise ConfigurationError(f"{setting}={expression!r}: a path starts with one of {', '.join(_FIELDS)}, as in 'body.order_id'")
 
-    def extract(message: Message) -> object:
+    described = f"{setting}={expression!r}"
+
+    def search(values: dict[str, object]) -> str:
         try:
-            return compiled.search({name: _field(message, name) for name in fields})
+            return _as_text(compiled.search(values), described)
         except JMESPathTypeError as error:  # its text contains values from the message
-            raise MessageFormatError(f"{setting}={expression!r}: {error.function_name}() got a missing or wrong value") from None
+            raise MessageFormatError(f"{described}: {error.function_name}() got a missing or wrong value") from None
+
+    def extract(message: Message) -> str:
+        values = {name: _header(message, name) for name in fields if name != "body"}
+        try:
+            body = _json_body(message, None) if "body" in fields else None  # many producers send JSON without a content type
+        except MessageFormatError as not_json:
+            body = message.content.body()
+            try:
+                return search(values | {"body": body})
+            except MessageFormatError as error:
+                raise MessageFormatError(f"{error} ({not_json})") from None
+        return search(values | {"body": body})
 
     return extract
 
@@ -116,21 +167,14 @@ def _root_fields(node: Any) -> set[str]:
     return {name for child in children for name in _root_fields(child)}
 
 
-def _field(message: Message, name: str) -> object:
-    if name == "properties":
-        return dict(message.content.properties())
-    if name != "body":
-        return getattr(message, name)
-    try:
-        return _json_body(message, None)  # many producers send JSON without a content type
-    except MessageFormatError:
-        return message.content.body()
+def _header(message: Message, name: str) -> object:
+    return dict(message.content.properties()) if name == "properties" else getattr(message, name)
 
 
 def _parse_json(body: object) -> object:
     if isinstance(body, str | bytes):
         with suppress(ValueError, RecursionError):
-            body = json.loads(body.removeprefix(BOM) if isinstance(body, str) else body)
+            body = parse_json(body)
     if not isinstance(body, dict | list):
         raise MessageFormatError("the body is not a JSON object or array")
     return body

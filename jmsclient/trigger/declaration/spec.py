@@ -35,7 +35,7 @@ from jmsclient.outbox.relay import Relay
 from jmsclient.selector import compile_selector
 from jmsclient.trigger.declaration.binding import is_async, takes_transaction
 from jmsclient.trigger.declaration.joins import JoinSpec
-from jmsclient.trigger.declaration.keys import OrderKeyFunction, key_function, order_key_function
+from jmsclient.trigger.declaration.keys import OrderKeyFunction, is_expression, key_function, order_key_function
 from jmsclient.trigger.declaration.rates import parse_rate
 from jmsclient.trigger.middleware import Middleware, is_async_hook
 
@@ -175,11 +175,12 @@ class Declaration:
         if order_by is None or order_by is False:
             return
         asked = f"trigger {self.name!r}: order_by={order_by!r}"
-        if callable(order_by):
+        if callable(order_by) or is_expression(order_by):
             key_function("order_by", order_by)
         elif order_by is not True and (not isinstance(order_by, str) or not order_by or _HEADER.match(order_by)):
             raise ConfigurationError(
-                f"{asked}: expected a property's name, such as 'customer', a function, or True for {GROUP_ID!r}"
+                f"{asked}: expected a property's name, such as 'customer', a path such as 'body.customer', a function, "
+                f"or True for {GROUP_ID!r}"
             )
         if not self.ordered:
             raise ConfigurationError(f"{asked} conflicts with ordered=False; remove one of them")
@@ -283,14 +284,14 @@ class Declaration:
 
     @property
     def order_key(self) -> str | None:
-        """The name of the property or function that messages are ordered by (TR-71)."""
+        """The property, expression or function that messages are ordered by (TR-71)."""
         if callable(self.order_by):
             return f"{getattr(self.order_by, '__name__', 'order_by')}()"
         return GROUP_ID if self.order_by is True else self.order_by or None
 
     def order_key_function(self) -> OrderKeyFunction:
         """Return the function that finds a message's `order_by` key."""
-        return order_key_function(self.order_by if callable(self.order_by) else self.order_key)
+        return order_key_function(self.order_by if callable(self.order_by) else self.order_key, self.max_deliveries)
 
 
 def _check_call(setting: str, function: Any, takes: str, arguments: tuple[str, ...]) -> None:

@@ -7,12 +7,16 @@ Rules: OP-9.
 
 from __future__ import annotations
 
+import faulthandler
 import os
+import re
 import sys
 import sysconfig
+import tempfile
 import traceback
 from asyncio import Task
 from collections.abc import Iterable, Iterator
+from traceback import FrameSummary
 from types import FrameType
 from typing import Any
 
@@ -23,6 +27,9 @@ from jmsclient.trigger.state.work_item import WorkItem
 _HANDLERS = os.path.join(os.path.dirname(__file__), "executor.py")
 _LIBRARY = os.path.join(os.path.dirname(os.path.dirname(os.path.dirname(__file__))), "")
 _INSTALLED = (_LIBRARY, sysconfig.get_path("stdlib"), sysconfig.get_path("purelib"))
+_THREAD = re.compile(r"^(?:Current thread|Thread) (0x[0-9a-f]+)", re.MULTILINE)
+_FRAME = re.compile(r'^  File "(.*)", line (\d+) in (.*?)\r?$', re.MULTILINE)
+_ESCAPE = re.compile(r"\\(?:x[0-9a-f]{2}|u[0-9a-f]{4}|U000[0-9a-f]{5})")
 
 
 def places_of_handlers(tasks: Iterable[Task[None]]) -> dict[WorkItem, str]:
@@ -36,6 +43,26 @@ def places_of_handlers(tasks: Iterable[Task[None]]) -> dict[WorkItem, str]:
                 for work in called.works if isinstance(called, WorkBatch) else [called] if isinstance(called, WorkItem) else []:
                     places[work] = _place(stack[depth:])
     return places
+
+
+def thread_stacks() -> dict[int, list[FrameSummary]]:
+    """Return the stacks of the 100 newest threads by their ids, outermost frame first; none without a temporary directory.
+
+    `faulthandler` writes them without running Python code. A walk over `sys._current_frames()` can start the garbage collector,
+    whose finalizers let the observed thread run and free the frame that is being read.
+    """
+    try:
+        with tempfile.TemporaryFile() as file:
+            faulthandler.dump_traceback(file, all_threads=True)
+            file.seek(0)
+            dump = _ESCAPE.sub(lambda escape: chr(int(escape[0][2:], 16)), file.read().decode("ascii", "replace"))
+    except OSError:
+        return {}
+    _, *threads = _THREAD.split(dump)
+    return {
+        int(ident, 16): [FrameSummary(path, int(line), name, lookup_line=False) for path, line, name in _FRAME.findall(stack)][::-1]
+        for ident, stack in zip(threads[::2], threads[1::2], strict=True)
+    }
 
 
 def _awaiting(coroutine: Any) -> Iterator[FrameType]:

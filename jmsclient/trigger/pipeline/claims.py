@@ -17,7 +17,7 @@ from jmsclient.history.contract import ParkedMessage, stored_id
 from jmsclient.history.entries import KNOWN, Reply
 from jmsclient.message import Message
 from jmsclient.transport.contract import Arrival
-from jmsclient.trigger.declaration.keys import key_function
+from jmsclient.trigger.declaration.keys import key_function, may_compute_key
 from jmsclient.trigger.execution.dead_letters import FAILED_AT
 from jmsclient.trigger.pipeline.history_outage import Outage
 from jmsclient.trigger.pipeline.leases import Leases
@@ -77,6 +77,10 @@ class ClaimBatcher:
         for arrival in arrivals:
             content, delivery_count = arrival.content, arrival.delivery_count
             message = received(content, delivery_count, _refuse_acknowledge, arrival)
+            if self._id_from is not None and not may_compute_key(arrival, self._duplicate_policy.most):
+                work = WorkItem(arrival, message, None, None, new_token())
+                self._policy_runner.begin(work, self._duplicate_policy.failure_policy.key_not_computed(work))
+                continue
             try:
                 key = history_id(content) if self._id_from is None else self._business_key(arrival)
             except MessageFormatError as error:

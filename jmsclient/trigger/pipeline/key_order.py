@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection
 
 from jmsclient.events import emit
 from jmsclient.transport.contract import Arrival
+from jmsclient.trigger.declaration.keys import is_expression
 from jmsclient.trigger.pipeline.claims import ClaimBatcher
 from jmsclient.trigger.pipeline.deferred import Deferred
 from jmsclient.trigger.pipeline.flow_control import FlowControl
@@ -90,7 +91,7 @@ class KeyOrder:
         self._warned_no_key = True
         name, order_by = self._context.declaration.name, self._context.declaration.order_key
         message_id = without.content.message_id
-        is_function = callable(self._context.declaration.order_by)
-        missing = f"key, because {order_by} returned none or raised" if is_function else f"property {order_by!r}"
+        is_computed = callable(self._context.declaration.order_by) or is_expression(order_by)
+        missing = f"key, because {order_by} returned none or raised" if is_computed else f"property {order_by!r}"
         text = f"trigger {name!r}: message {message_id} has no {missing}; such messages run unordered"
         emit("trigger", "no_order_key", text, level=logging.WARNING, trigger=name, message_id=message_id, order_by=order_by)

@@ -1,0 +1,39 @@
+"""`order_by` takes the expressions of `id_from`, and property names. TR-71."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+
+from jmsclient import ConfigurationError, Message, Queue
+from jmsclient.trigger.declaration.spec import Declaration
+
+
+def key_of(order_by, message):
+    declaration = Declaration(name="t", destination=Queue("q"), function=print, concurrency=2, order_by=order_by)
+    return declaration.order_key_function()(SimpleNamespace(content=message.content, delivery_count=1))
+
+
+@pytest.mark.parametrize(
+    ("order_by", "key"),
+    [
+        ("body.customer", "Ada"),
+        ("[body.customer, properties.region]", '["Ada","north"]'),
+        ("not_null(body.missing, correlation_id)", "c1"),
+        ("correlation_id", "c1"),
+        ("body.missing", None),
+        ("region", "north"),
+        ("type", "a property"),
+        ("tenant.id", None),
+    ],
+)
+def test_the_key(order_by, key):
+    properties = {"region": "north", "type": "a property"}
+    assert key_of(order_by, Message({"customer": "Ada"}, properties=properties, correlation_id="c1", type="a header")) == key
+
+
+@pytest.mark.parametrize("order_by", ["body.order-id", "body.", "[bdy.customer]"])
+def test_a_wrong_expression_is_refused(order_by):
+    with pytest.raises(ConfigurationError, match="order_by="):
+        key_of(order_by, Message("x"))
