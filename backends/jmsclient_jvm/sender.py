@@ -5,8 +5,11 @@ from __future__ import annotations
 import math
 import threading
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
+
+import jpype
 
 from jmsclient.concurrency.waits import WaitSteps, waits
 from jmsclient.destination import Destination
@@ -57,6 +60,8 @@ class JvmSender(Sender):
         self._address = destination.address
         self._commits = slot.is_transacted and not transacted
         self._producer: Any = slot.session.createProducer(to_java(slot.context, slot.session, destination))
+        self._may_override = destination.jndi or bool(destination.properties)
+        """The Java destination may have an expiry or a priority of its own."""
         self._delay = 0
         self._closed = False
 
@@ -117,7 +122,21 @@ class JvmSender(Sender):
         time_to_live = max(1, round((content.expiration - now) * 1000)) if content.expiration else 0
         self._producer.send(message, 2 if content.persistent else 1, content.priority, time_to_live)
         content.message_id = str(message.getJMSMessageID() or content.message_id)
+        self._read_back(content, message)
         return Receipt(content.message_id)
+
+    def _read_back(self, content: PlainContent, message: Any) -> None:
+        """Give a sent message the headers that its consumers see. Only those that may differ cost a Java call."""
+        timestamp = message.getJMSTimestamp()
+        content.timestamp = timestamp / 1000 or None
+        if content.expiration or self._may_override:
+            content.expiration = message.getJMSExpiration() / 1000 or None
+        if self._may_override:
+            content.priority = int(message.getJMSPriority())
+        if self._delay:
+            with suppress(AttributeError, jpype.JException):  # JMS 1.1 has no delivery time
+                if (delivery_time := message.getJMSDeliveryTime()) > timestamp:
+                    content.delivery_time = delivery_time / 1000
 
     def close(self, deadline: float | None) -> None:
         if not self._closed and not self._slot.is_closed:

@@ -666,6 +666,29 @@ class Transport(ABC):
             raise NotAQueueError.of(destination)
         return destination
 
+    def check_destination(self, destination: Destination, deadline: float | None) -> None:  # noqa: B027  optional
+        """Check that messages can be sent to a destination, if the backend can tell without sending one.
+
+        Args:
+            destination: The queue or topic.
+            deadline: The monotonic time at which to stop waiting.
+
+        Raises:
+            ConfigurationError: The destination is missing or forbidden.
+        """
+
+    def delivery_limit(self, destination: Destination, deadline: float | None) -> int | None:
+        """Ask after how many deliveries the provider removes a message, like IBM MQ's BOTHRESH.
+
+        Args:
+            destination: The queue.
+            deadline: The monotonic time at which to stop waiting.
+
+        Returns:
+            The limit, or None if there is none or the backend cannot tell.
+        """
+        return None
+
     def administration(self) -> Administration:
         """Access the broker's management API.
 

@@ -27,7 +27,7 @@ _NETWORKED = {
     "stomp+ssl": "stomp",
     "redis": "redis",
     "rediss": "redis",
-    **dict.fromkeys(("jvm", "artemis", "openwire", "ibmmq", "t3", "t3s", "nsp", "nsps", "ems", "emss"), "jvm"),
+    **dict.fromkeys(("jvm", "artemis", "openwire", "ibmmq", "t3", "t3s", "nsp", "nsps", "nhp", "nhps", "ems", "emss"), "jvm"),
 }
 _SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*")
 _RAW = re.compile(r"[\s#?/\[\]]|%(?![0-9A-Fa-f]{2})")  # what RFC 3986 wants encoded in user information

@@ -1,4 +1,4 @@
-"""WildFly, an application server whose JMS is reached through remote JNDI, as WebLogic's is. It creates no destination on demand."""
+"""WildFly, an application server that is reached through remote JNDI, as WebLogic is. It creates no destination on demand."""
 
 from __future__ import annotations
 

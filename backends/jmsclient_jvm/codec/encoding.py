@@ -13,11 +13,16 @@ from jmsclient.destination import parse_destination
 from jmsclient.errors import MessageFormatError
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.conversion import Byte, Float, Int, Short
+from jmsclient.message.copies import ORIGINAL_ID
 from jmsclient_jvm.codec.content import CONTENT_ENCODING, CONTENT_TYPE, SERIALIZED_OBJECT, OpaqueBody, escape_name, pack_properties
 from jmsclient_jvm.codec.destinations import to_java
 from jmsclient_jvm.context import JvmContext
+from jmsclient_jvm.errors import describe
+from jmsclient_jvm.profiles.base import Profile
 
 _SURROGATE = re.compile("[\ud800-\udfff]")
+_OWN_PREFIX = "JMS_jmsclient_"
+_LITERAL_OR_OWN_NAME = re.compile(rf"'[^']*'|(?<![\w$])({_OWN_PREFIX}[\w$]*)")
 
 
 def encode_message(context: JvmContext, session: Any, content: PlainContent) -> Any:
@@ -39,10 +44,14 @@ def encode_message(context: JvmContext, session: Any, content: PlainContent) -> 
     if wire and wire.content_encoding:
         properties[CONTENT_ENCODING] = wire.content_encoding
     properties.pop("JMSXDeliveryCount", None)
+    is_copy = ORIGINAL_ID in properties
     if context.profile.max_properties:
         properties = pack_properties(properties, context.profile.max_properties)
     for name, value in properties.items():
-        _set_property(message, name, value)
+        if name.startswith(context.profile.own_properties):
+            _set_vendor_property(context.profile, message, name, value, is_copy=is_copy)
+        else:
+            _set_property(message, name, value)
     if content.correlation_id is not None:
         message.setJMSCorrelationID(_string(content.correlation_id))
     if content.type is not None:
@@ -50,6 +59,17 @@ def encode_message(context: JvmContext, session: Any, content: PlainContent) -> 
     if content.reply_to is not None:
         message.setJMSReplyTo(to_java(context, session, parse_destination(content.reply_to)))
     return message
+
+
+def encode_selector(session: Any, selector: str | None) -> str | None:
+    """Return a selector that names this library's properties as the provider holds them. Raises a Java exception."""
+    if not selector or _OWN_PREFIX not in selector:
+        return selector
+    try:
+        session.createTextMessage("").setStringProperty(ORIGINAL_ID, "")
+    except jpype.JException:
+        return _LITERAL_OR_OWN_NAME.sub(lambda match: escape_name(match[1]) if match[1] else match[0], selector)
+    return selector
 
 
 def _create_message(session: Any, kind: MessageKind, body: Any) -> Any:
@@ -79,6 +99,19 @@ def _set_property(message: Any, name: str, value: Any) -> None:
     except (jpype.JException, UnicodeError):
         if value is not None:  # in JMS, a missing property also reads as null
             message.setObjectProperty(escape_name(name), _value(value))
+
+
+def _set_vendor_property(profile: Profile, message: Any, name: str, value: Any, *, is_copy: bool) -> None:
+    """Set a property that the vendor acts on. Only a copy, such as a dead letter, is sent although the client refuses it."""
+    if value is None:
+        return
+    try:
+        message.setObjectProperty(name, _value(profile.property_value(name, value)))
+    except (jpype.JException, UnicodeError, MessageFormatError) as error:
+        if not is_copy:
+            reason = describe(error) if isinstance(error, jpype.JException) else error
+            raise MessageFormatError(f"the provider refuses property {name!r}: {reason}; correct its name or value") from None
+        message.setObjectProperty(escape_name(name), _value(value))
 
 
 def _string(text: str) -> Any:

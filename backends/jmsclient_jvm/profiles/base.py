@@ -21,6 +21,8 @@ class Profile:
     """Prefixes of the vendor's factory class names, which select this profile for a `jvm:` URL."""
     internal_properties: ClassVar[tuple[str, ...]] = ()
     """Prefixes of message properties that are hidden from the application, so that copies do not repeat them."""
+    own_properties: ClassVar[tuple[str, ...]] = ()
+    """Prefixes of the message properties that the vendor acts on. If the client refuses one, it is not sent under another name."""
     error_destination: ClassVar[Destination | None] = Queue("DLQ")
     max_sessions: ClassVar[int] = 256
     """The default limit of JMS sessions, and so of unsettled messages, per receiver."""
@@ -34,6 +36,8 @@ class Profile:
     """The body of a TextMessage whose text is null."""
     drains_to_listener: ClassVar[bool] = False
     """The client reads ahead outside transactions, and on close delivers its buffer only to a MessageListener."""
+    individual_acknowledge: ClassVar[tuple[int, str] | None] = None
+    """A session mode in which read ahead can acknowledge chosen messages, and the chain of methods that it calls on each."""
 
     def parameters(self, endpoint: Endpoint) -> dict[str, str]:
         """Translate a short URL into the parameters of a `jvm:` URL."""
@@ -42,8 +46,17 @@ class Profile:
     def configure(self, factory: Any) -> None:
         """Turn the client's prefetch and reconnection off. The URL's `set.*` parameters are applied afterwards."""
 
+    def enable_prefetch(self, factory: Any) -> None:
+        """Turn the client's prefetch on again after `configure`, for a connection that only reads ahead."""
+
+    def confirm_acknowledgements(self, session: Any) -> None:
+        """Wait until the broker has applied the acknowledgements of an `individual_acknowledge` session."""
+
     def connected(self, connection: Any) -> None:
         """Adjust a new Java connection before its first session is created."""
+
+    def disconnected(self) -> None:
+        """Release the profile's Java resources. Idempotent."""
 
     def read_ahead_note(self, destination: Destination, *, takes: bool) -> str:
         """Return a sentence about the vendor's own read ahead for `ReadAhead.explain`."""
@@ -82,9 +95,21 @@ class Profile:
         """Translate a Java destination, such as a message's JMSReplyTo."""
         return Queue(str(destination.getQueueName())) if is_queue else Topic(str(destination.getTopicName()))
 
-    def selector(self, text: str) -> str:
-        """Return a selector with the property names that the provider sees."""
-        return text
+    def open_consumer(self, session: Any, source: Any, destination: Destination, selector: str | None) -> Any:
+        """Create a consumer of the queue `destination`, whose Java destination is `source`."""
+        return session.createConsumer(source, selector) if selector else session.createConsumer(source)
+
+    def open_browser(self, session: Any, source: Any, destination: Destination, selector: str | None) -> Any:
+        """Create a browser. The arguments are those of `open_consumer`."""
+        return session.createBrowser(source, selector) if selector else session.createBrowser(source)
+
+    def delivery_limit(self, source: Any, endpoint: Endpoint) -> int | None:
+        """Return the number of deliveries after which the provider removes a message from a Java queue, if it can tell."""
+        return None
+
+    def property_value(self, name: str, value: Any) -> Any:
+        """Return the value of one of `own_properties` in the type that the vendor needs. Raises MessageFormatError."""
+        return value
 
     def prepare_send(self, producer: Any, message: Any, properties: Mapping[str, Any]) -> None:
         """Adjust the producer or the Java message before each send."""

@@ -16,9 +16,9 @@ _NO_RECONNECT = {"nirvana.MaxReconnectAttempts": "0", "nirvana.conxExceptionOnRe
 
 
 class UniversalMessagingProfile(Profile):
-    """`nsp://host:9000,host:9000?factory=NAME`, or `nsps://` for TLS."""
+    """`nsp://host:9000,host:9000?factory=NAME`, or `nsps://` for TLS, `nhp://` for HTTP and `nhps://` for HTTPS."""
 
-    schemes = ("nsp", "nsps")
+    schemes = ("nsp", "nsps", "nhp", "nhps")
     packages = ("com.pcbsys.nirvana.",)
 
     def parameters(self, endpoint: Endpoint) -> dict[str, str]:

@@ -387,6 +387,12 @@ class ReconnectingTransport(Transport):
         present = self.present
         return [] if present is None else present.unreceivable_messages()
 
+    def check_destination(self, destination: Destination, deadline: float | None) -> None:
+        self._awaited(deadline).check_destination(destination, deadline)
+
+    def delivery_limit(self, destination: Destination, deadline: float | None) -> int | None:
+        return self._awaited(deadline).delivery_limit(destination, deadline)
+
     def administration(self) -> Administration:
         return self._awaited(self.clock.deadline(0.0)).administration()
 

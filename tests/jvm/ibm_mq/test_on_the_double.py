@@ -1,4 +1,4 @@
-"""Runs each `*_cases.py` of this folder against the IBM MQ double, in a process of its own, because the test process must not start Java."""
+"""Runs each `*_cases.py` of this folder against the IBM MQ double, in its own process: the test process must not start Java."""
 
 from pathlib import Path
 

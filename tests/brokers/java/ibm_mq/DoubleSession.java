@@ -72,6 +72,10 @@ public class DoubleSession {
     public synchronized void commit() throws JMSException {
         check();
         IbmMqDouble.commits.incrementAndGet();
+        if (IbmMqDouble.failingCommits.getAndUpdate(count -> Math.max(0, count - 1)) > 0) {
+            finish(onRollback);
+            throw IbmMqDouble.failure(2003, "the transaction was backed out");
+        }
         finish(onCommit);
     }
 

@@ -26,6 +26,8 @@ public class IbmMqDouble extends MQConnectionFactory {
     public static final Set<String> getDisabled = ConcurrentHashMap.newKeySet(), putDisabled = ConcurrentHashMap.newKeySet();
     /** The channel's limits: a further session gives 2537, and a longer message 2010. */
     public static final AtomicInteger maxSessions = new AtomicInteger(Integer.MAX_VALUE), maxLength = new AtomicInteger(Integer.MAX_VALUE);
+    /** The number of coming commits that are backed out instead (2003). */
+    public static final AtomicInteger failingCommits = new AtomicInteger();
 
     public static final AtomicInteger connects = new AtomicInteger(), openSessions = new AtomicInteger(), peakSessions = new AtomicInteger();
     public static final AtomicInteger opens = new AtomicInteger(), gets = new AtomicInteger(), commits = new AtomicInteger();
@@ -79,6 +81,7 @@ public class IbmMqDouble extends MQConnectionFactory {
         queues.values().forEach(Deque::clear);
         List.of(missing, forbidden, getDisabled, putDisabled).forEach(Set::clear);
         List.of(maxSessions, maxLength).forEach(limit -> limit.set(Integer.MAX_VALUE));
+        failingCommits.set(0);
         peakSessions.set(openSessions.get());
     }
 

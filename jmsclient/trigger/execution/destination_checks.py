@@ -1,0 +1,47 @@
+"""Warns when a trigger starts about broker settings that would otherwise show only when a message fails."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+
+from jmsclient.clock import Clock
+from jmsclient.destination import Destination, Queue
+from jmsclient.errors import ConfigurationError, JmsClientError
+from jmsclient.events import emit
+from jmsclient.transport.contract import Transport
+from jmsclient.trigger.declaration.spec import Declaration
+
+CHECK_TIMEOUT = 10.0
+
+
+def check_destinations(declaration: Declaration, transport: Transport, clock: Clock) -> None:
+    """Check the error destination and the queue's delivery limit. A check that gets no answer is skipped."""
+    deadline = clock.deadline(CHECK_TIMEOUT)
+    if (errors := declaration.error_destination or transport.error_destination) is not None:
+        with suppress(JmsClientError):
+            _check_error_destination(declaration.name, errors, transport, deadline)
+    if isinstance(declaration.destination, Queue):
+        with suppress(JmsClientError):
+            _check_delivery_limit(declaration, transport.delivery_limit(declaration.destination, deadline))
+
+
+def _check_error_destination(name: str, destination: Destination, transport: Transport, deadline: float | None) -> None:
+    try:
+        transport.check_destination(destination, deadline)
+    except ConfigurationError as error:
+        text = (
+            f"trigger {name!r}: failed messages cannot be copied to its error destination {destination.address}. "
+            f"Create it and allow this user to send to it, or set error_destination. {error}"
+        )
+        emit("trigger", "error_destination_refused", text, level=logging.WARNING, trigger=name, destination=destination.address)
+
+
+def _check_delivery_limit(declaration: Declaration, limit: int | None) -> None:
+    name, address, most = declaration.name, declaration.destination.address, declaration.max_deliveries
+    if limit is not None and limit <= most:  # the trigger gives up on the delivery after the last allowed one
+        text = (
+            f"trigger {name!r}: the provider removes a message from {address} after {limit} deliveries (BOTHRESH on IBM MQ), "
+            f"before max_deliveries={most} applies; set that limit to 0 or above {most}, or lower max_deliveries"
+        )
+        emit("trigger", "delivery_limit_low", text, level=logging.WARNING, trigger=name, destination=address, limit=limit)
