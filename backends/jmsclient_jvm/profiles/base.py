@@ -36,6 +36,8 @@ class Profile:
     """The body of a TextMessage whose text is null."""
     drains_to_listener: ClassVar[bool] = False
     """The client reads ahead outside transactions, and on close delivers its buffer only to a MessageListener."""
+    knows_delivery_limits: ClassVar[bool] = False
+    """The profile implements `delivery_limit`."""
     individual_acknowledge: ClassVar[tuple[int, str] | None] = None
     """A session mode in which read ahead can acknowledge chosen messages, and the chain of methods that it calls on each."""
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
@@ -10,16 +12,30 @@ from urllib.parse import unquote
 import jpype
 
 from jmsclient.destination import Destination, Queue, ReadAheadAllowed, Topic
-from jmsclient.errors import ConfigurationError, InvalidDestinationError, JmsClientError
+from jmsclient.errors import ConfigurationError, InvalidDestinationError, JmsClientError, MessageFormatError
+from jmsclient.message.conversion import Byte, Int
 from jmsclient.transport.contract import Endpoint
 from jmsclient_jvm.profiles.base import Profile
+from jmsclient_jvm.profiles.ibm_mq_inquiry import DEFAULT_PORT, backout_threshold
 from jmsclient_jvm.profiles.ibm_mq_reasons import reason_error
 from jmsclient_jvm.profiles.urls import CONTEXT_FACTORY, PROVIDER_URL, servers
 
-DEFAULT_PORT = 1414
 _CLIENT_TRANSPORT = "1"  # the default transport needs IBM's native library
 _RECONNECT_DISABLED = 0x2000000
 _SETTERS = {"channel": "channel", "cipher_suite": "SSLCipherSuite", "peer_name": "SSLPeerName", "application_name": "appName"}
+_DESTINATION_SETTERS = {
+    "mdReadEnabled": "MQMDReadEnabled",
+    "mdWriteEnabled": "MQMDWriteEnabled",
+    "mdMessageContext": "MQMDMessageContext",
+    "messageBody": "messageBodyStyle",
+}
+"""The URI properties whose setter has another name."""
+_BYTE_FIELDS = {
+    "JMS_IBM_MQMD_MsgId": 24,
+    "JMS_IBM_MQMD_CorrelId": 24,
+    "JMS_IBM_MQMD_GroupId": 24,
+    "JMS_IBM_MQMD_AccountingToken": 32,
+}
 
 
 class IbmMqProfile(Profile):
@@ -29,6 +45,8 @@ class IbmMqProfile(Profile):
     packages = ("com.ibm.mq.",)
     poll_interval = 0.5  # every empty receive is a request to the queue manager
     drains_to_listener = True
+    own_properties = ("JMS_IBM_",)
+    knows_delivery_limits = True
 
     def parameters(self, endpoint: Endpoint) -> dict[str, str]:
         given = dict(endpoint.parameters)
@@ -47,6 +65,8 @@ class IbmMqProfile(Profile):
         if hosts and "peer_name" in given and not given.get("cipher_suite"):
             raise ConfigurationError("peer_name has no effect without TLS; add tls=yes")
 
+        if "cipher_suite" in given:
+            given["cipher_suite"] = java_cipher_suite(given["cipher_suite"])
         derived = {f"set.{setter}": given.pop(name) for name, setter in _SETTERS.items() if name in given}
         if queue_manager:
             derived["set.queueManager"] = unquote(queue_manager)
@@ -66,13 +86,24 @@ class IbmMqProfile(Profile):
 
     def configure(self, factory: Any) -> None:
         factory.setClientReconnectOptions(_RECONNECT_DISABLED)
+        self._factory = factory
+
+    def connected(self, connection: Any) -> None:
+        self._is_direct = str(connection.getClass().getName()).startswith("com.ibm.")
+
+    def delivery_limit(self, source: Any, endpoint: Endpoint) -> int | None:
+        if not self._is_direct:  # a wrapper may not connect as the factory's settings say
+            return None
+        return backout_threshold(self._factory, str(source.getBaseQueueName()), endpoint) or None
 
     def prefetches(self, factory: Any) -> bool:
         return False
 
     def java_destination(self, session: Any, context: Any, destination: Destination, *, takes: bool) -> Any:
-        found = super().java_destination(session, context, destination, takes=takes)
-        for name, _ in destination.properties:  # IBM's setProperty accepts any name
+        properties = tuple((_DESTINATION_SETTERS.get(name, name), value) for name, value in destination.properties)
+        translated = replace(destination, name=_full_name(destination), properties=properties)
+        found = super().java_destination(session, context, translated, takes=takes)
+        for name, _ in properties:  # IBM's setProperty accepts any name
             if f"set{name.lower()}" not in map(str.lower, dir(found)):
                 raise InvalidDestinationError(f"{destination}: IBM MQ has no property {name!r}; use a setter of MQDestination")
         if destination.queue_manager and not isinstance(destination, Topic):
@@ -102,8 +133,26 @@ class IbmMqProfile(Profile):
         queue_manager = str(destination.getBaseQueueManagerName() or "").strip()
         return Queue(str(destination.getBaseQueueName()).strip(), queue_manager=queue_manager, properties=properties)
 
+    def property_value(self, name: str, value: Any) -> Any:
+        if (size := _BYTE_FIELDS.get(name)) is not None:
+            if not re.fullmatch(f"(ID:)?([0-9A-Fa-f]{{2}}){{0,{size}}}", value if isinstance(value, str) else "-"):
+                raise MessageFormatError(f"expected up to {size} bytes as hexadecimal text")
+            return bytes.fromhex(value.removeprefix("ID:")).ljust(size, b"\0")
+        if isinstance(value, int) and not isinstance(value, bool):
+            return Byte(value) if name == "JMS_IBM_Unmappable_Replacement" else Int(value)
+        return value
+
     def error(self, exception: Any, text: str) -> JmsClientError | None:
         return reason_error(exception, text)
+
+
+def java_cipher_suite(name: str) -> str:
+    """Return OpenJDK's name for a channel's SSLCIPH value, or for a cipher suite of IBM's Java. Other names are unchanged."""
+    if match := re.fullmatch(r"ANY(?:_(TLS1[23])(_OR_HIGHER)?)?", name):
+        return f"*{match[1] or 'ANY'}{'ORHIGHER' if match[2] else ''}"
+    if match := re.fullmatch(r"(ECDHE_(?:RSA|ECDSA))_(AES_\w+)", name):
+        return f"TLS_{match[1]}_WITH_{match[2]}"
+    return re.sub(r"^SSL_(?=\w+_WITH_AES_)", "TLS_", name)
 
 
 def connection_factory() -> Any:
@@ -114,6 +163,13 @@ def connection_factory() -> Any:
     raise ConfigurationError(
         "IBM's client is not on the classpath; add com.ibm.mq.jakarta.client or com.ibm.mq.allclient and its dependencies"
     )
+
+
+def _full_name(destination: Destination) -> str:
+    """Return the name in IBM's terms. A topic URI has no queue manager, so `topic://prices/tea` is the topic `prices/tea`."""
+    if isinstance(destination, Topic) and destination.queue_manager:
+        return f"{destination.queue_manager}/{destination.name}"
+    return destination.name
 
 
 def _existing(path: Path) -> Path:
