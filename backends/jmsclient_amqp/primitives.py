@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from jmsclient.errors import MessageFormatError
 from jmsclient.message.conversion import Byte, Float, Int, Short
+from jmsclient.message.text_codec import decode_utf8
 
 MAX_EMPTY_ELEMENTS = 4096
 """Zero-width array elements in a whole value: a count alone must not fill the memory."""
@@ -194,7 +195,7 @@ def _variable(kind: int, data: bytes) -> Any:
     if kind == 0x0:
         return data
     if kind == 0x1:
-        return data.decode("utf-8")
+        return decode_utf8(data)
     if kind == 0x3:
         return Symbol(data.decode("ascii"))
     raise MessageFormatError(f"0x.{kind:x} is not an AMQP type of variable width")

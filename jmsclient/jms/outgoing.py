@@ -25,7 +25,7 @@ from jmsclient.message import (
     checked_body,
 )
 from jmsclient.message.content import metadata_size
-from jmsclient.message.copies import ORIGINAL_ID
+from jmsclient.message.copy_rules import ORIGINAL_ID
 from jmsclient.message.wire import WireDetails
 from jmsclient.options import seconds
 
@@ -179,7 +179,7 @@ def overridden(
     content = copy._own()
     content.wire = _wire_to_send(old)
     copy._body = content._body = checked_body(old.body(), old.kind, nested=content.wire is not None)[1]
-    content._properties = {**old.properties(), **content.properties()}  # other clients may use names that JMS does not allow
+    content._properties = {**message._properties_to_send(), **content.properties()}
     content.content_type = old.header("content_type")
     if content_type is not None or content_encoding is not None:
         content.set_content_headers(content_type, content_encoding)
@@ -204,9 +204,9 @@ def _from_message(message: Message, sending: SendOptions, message_id: str, now: 
     wire = _wire_to_send(old)
     if type(body) is dict or type(body) is list:
         body = checked_body(body, old.kind, nested=wire is not None)[1]  # theirs could be changed since it was checked
-    properties = dict(old.properties()) or None
+    properties = message._properties_to_send() or None
     if properties:
-        properties.pop(ORIGINAL_ID, None)  # a forwarded message has a new identity
+        properties.pop(ORIGINAL_ID, None)  # every send has a new identity, even if the application copied this
     content = PlainContent.__new__(PlainContent)  # plain stores, as above
     content.kind = old.kind
     content._body = body

@@ -10,6 +10,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping, Sequence
 from copy import deepcopy
+from dataclasses import replace
 from enum import Enum
 from types import MappingProxyType
 from typing import Any, TypeAlias, overload
@@ -156,8 +157,10 @@ class PlainContent(Content):
             check_text(self._body, content_type, content_encoding)
             if content_type is not None:
                 self.content_type = json_type(content_type)
-        is_implied = content_encoding is None and content_type == self.content_type  # plain JSON keeps the fast paths
-        self.wire = None if is_implied else WireDetails(content_type=content_type, content_encoding=content_encoding)
+        if self.wire is not None:
+            self.wire = replace(self.wire, content_type=content_type, content_encoding=content_encoding, body_replaced=True)
+        elif content_encoding is not None or content_type != self.content_type:  # plain JSON keeps the fast paths
+            self.wire = WireDetails(content_type=content_type, content_encoding=content_encoding)
 
     def add_properties(self, checked: Mapping[str, PropertyValue]) -> None:
         """Add those of these properties that the message does not have; only before it is sent."""

@@ -12,6 +12,7 @@ import struct
 from collections.abc import Mapping
 from decimal import Decimal
 from typing import Any, ClassVar, Self, TypeAlias, TypeVar
+from uuid import UUID
 
 from jmsclient.errors import MessageFormatError
 
@@ -102,8 +103,9 @@ _AS_THEY_ARE = frozenset((bool, int, float, str, type(None), *WIDTHS.values()))
 
 # -- what may be a property or an element -------------------------------------------------------------------------------
 
-_NAME = re.compile(r"[^\W\d][\w$]*|\$[\w$]*")
-_KEYWORDS = frozenset(("NULL", "TRUE", "FALSE", "NOT", "AND", "OR", "BETWEEN", "LIKE", "IN", "IS", "ESCAPE"))
+_HEADERS = re.compile(
+    "JMS(MessageID|Timestamp|CorrelationID|ReplyTo|Destination|DeliveryMode|Redelivered|Type|Expiration|DeliveryTime|Priority)"
+)
 DELIVERY_COUNT = "JMSXDeliveryCount"
 """The property that only whoever delivers a message can know: what a sender writes under this name counts nowhere (IF-11)."""
 
@@ -118,19 +120,21 @@ def checked_scalar(value: object, where: str) -> PropertyValue:
             value = float(value)
         elif isinstance(value, str):
             value = str.__str__(value)
+        elif isinstance(value, UUID):
+            value = str(value)
         else:
-            raise MessageFormatError(f"{where} is a {kind.__name__}: expected bool, int, float, str or None")
+            raise MessageFormatError(f"{where} is a {kind.__name__}: expected bool, int, float, str or None, or a UUID")
     if isinstance(value, int) and not -(1 << 63) <= value < 1 << 63:
         raise MessageFormatError(f"{where} is an integer that does not fit in 64 bits; send it as a string")
     return value  # type: ignore[return-value]  # narrowed by _AS_THEY_ARE
 
 
 def checked_property(name: object, value: object) -> PropertyValue:
-    """The value as it may be sent under that name. Refuses what JMS refuses (3.5.1, 3.8.1.1): MessageFormatError naming it."""
-    if not isinstance(name, str) or not _NAME.fullmatch(name) or name.upper() in _KEYWORDS:
-        raise MessageFormatError(f"property name {name!r}: expected a Java identifier that is not a selector keyword")
-    if name.startswith("JMS") and not name.startswith(("JMSX", "JMS_")):
-        raise MessageFormatError(f"property name {name!r}: names that begin with JMS are reserved")
+    """Return the value as it is sent under that name. Raises MessageFormatError."""
+    if not isinstance(name, str) or not name or not name.isprintable():
+        raise MessageFormatError(f"property name {name!r}: expected a non-empty string of printable characters")
+    if name.startswith("JMS") and _HEADERS.fullmatch(name):
+        raise MessageFormatError(f"property name {name!r} is reserved for a JMS header; use the argument of send() for that header")
     if name == DELIVERY_COUNT:
         raise MessageFormatError(f"property name {name!r}: the broker sets it when it delivers the message")
     return checked_scalar(value, f"property {name!r}")

@@ -1,4 +1,4 @@
-"""Builds the copy of a message that is sent as a dead letter or requeued."""
+"""Builds the copy of a message that is sent as a dead letter or requeued. `copy_rules.py` decides what it keeps."""
 
 from __future__ import annotations
 
@@ -6,12 +6,10 @@ from collections.abc import Callable, Mapping
 
 from jmsclient.message.content import DEFAULT_PRIORITY, Content, PlainContent
 from jmsclient.message.conversion import PropertyValue
+from jmsclient.message.copy_rules import ORIGINAL_ID, kept_by_copy
 from jmsclient.message.unreadable import readable
 
-ORIGINAL_ID = "JMS_jmsclient_original_id"
-"""The first JMSMessageID of a copy on a provider that assigns a new id to every sent message."""
-_BROKER_INSTRUCTIONS = ("_AMQ_DUPL_ID", "_AMQ_ROUTING_TYPE", "_AMQ_ROUTE_TO", "_AMQ_SCHED_DELIVERY", "AMQ_SCHEDULED_")
-"""Prefixes of the properties that would make Artemis or ActiveMQ Classic discard, misroute or reschedule a copy."""
+__all__ = ["ORIGINAL_ID", "faithful_copy", "keep_identity"]
 
 
 def keep_identity(copy: PlainContent) -> None:
@@ -22,14 +20,17 @@ def keep_identity(copy: PlainContent) -> None:
 def faithful_copy(
     content: Content, address: str, new_id: Callable[[], str], added: Mapping[str, PropertyValue] | None = None
 ) -> PlainContent:
-    """Return a copy for `address` with the `added` properties and no expiry. `new_id` is called if the message has no id."""
-    source = readable(content)
-    kept = {name: value for name, value in source.properties().items() if not name.startswith(_BROKER_INSTRUCTIONS)}
+    """Return a copy for `address` with the `added` properties and no expiry.
+
+    An added property that is None is removed. `new_id` is called if the message has no id.
+    """
+    source, added = readable(content), added or {}
+    properties = {**kept_by_copy(source.properties()), **added}
     priority = source.header("priority")
     return PlainContent(
         kind=source.kind,
         body=source.body(),
-        properties={**kept, **(added or {})},
+        properties={name: value for name, value in properties.items() if value is not None or name not in added},
         message_id=source.message_id or new_id(),
         destination=address,
         persistent=bool(source.header("persistent")),

@@ -88,18 +88,20 @@ def _wire_to_json(wire: WireDetails, body: bytes) -> dict[str, Any]:
     """Return the details as JSON values. The original message usually ends with the body, which is then not stored twice."""
     fields: dict[str, Any] = {"content_type": wire.content_type, "content_encoding": wire.content_encoding}
     if wire.annotations:
-        fields["annotations"] = encode_body(dict(wire.annotations)).decode()
+        fields["annotations"] = encode_body(dict(wire.annotations)).decode("utf-8", "surrogatepass")
     if wire.original is not None:
-        fields["original"] = base64.b64encode(wire.original.removesuffix(body)).decode()
+        fields["forwarded" if wire.forwarded else "original"] = base64.b64encode(wire.original.removesuffix(body)).decode()
         fields["ends_with_body"] = wire.original.endswith(body)
         fields["body_replaced"] = wire.body_replaced
     return fields
 
 
 def _wire_from_json(fields: dict[str, Any], body: memoryview) -> WireDetails:
-    original = None
-    if "original" in fields:
-        original = base64.b64decode(fields["original"], validate=True) + (body if fields["ends_with_body"] else b"")
+    original = fields.get(
+        "forwarded", fields.get("original")
+    )  # two keys, so that earlier releases do not take a forward for a copy
+    if original is not None:
+        original = base64.b64decode(original, validate=True) + (body if fields["ends_with_body"] else b"")
     try:
         annotations = json.loads(fields.get("annotations", "{}"))
     except RecursionError as error:
@@ -110,6 +112,7 @@ def _wire_from_json(fields: dict[str, Any], body: memoryview) -> WireDetails:
         annotations={key: _element(value) for key, value in annotations.items()},
         original=original,
         body_replaced=fields.get("body_replaced", False),
+        forwarded="forwarded" in fields,
     )
 
 

@@ -28,6 +28,7 @@ from jmsclient.message.content import (
     kind_of,
 )
 from jmsclient.message.conversion import DELIVERY_COUNT, Int, PropertyValue, V, checked_properties, checked_property, convert
+from jmsclient.message.copy_rules import LARGE_COMPRESSED, LARGE_SIZE, kept_by_forward
 from jmsclient.message.json_text import from_json, json_type
 from jmsclient.message.wire import ORIGINAL_EXCHANGE, ORIGINAL_ROUTING_KEY
 
@@ -77,7 +78,7 @@ class Message:
         MessageFormatError: No message can carry the body or a property.
     """
 
-    __slots__ = ("__weakref__", "_acknowledge", "_body", "_content", "_locked", "arrival", "delivery_count")
+    __slots__ = ("__weakref__", "_acknowledge", "_body", "_content", "_locked", "_received", "arrival", "delivery_count")
 
     def __init__(
         self,
@@ -351,11 +352,20 @@ class Message:
         It includes `JMSXDeliveryCount` if the broker counts deliveries. A sender's value for that name is ignored.
         """
         properties = dict(self._content.properties())
-        properties.pop(DELIVERY_COUNT, None)
+        for name in (DELIVERY_COUNT, LARGE_COMPRESSED, LARGE_SIZE):  # passed on with another body, Artemis's marks would corrupt it
+            properties.pop(name, None)
         count = self._counted()
         if count is not None:
             properties[DELIVERY_COUNT] = count
         return MappingProxyType(properties)
+
+    def _properties_to_send(self) -> dict[str, PropertyValue]:
+        """Return the properties that the application set, or those that a forward keeps of the received ones."""
+        if not self._locked & _PROPERTIES:
+            return dict(self._content.properties())
+        source = self._content if self._locked & _SHARED else self._received  # a send changes the id of the message's own content
+        properties = source.properties()
+        return kept_by_forward(properties, source.message_id, source.header("destination")) if properties else {}
 
     def _counted(self) -> Int | None:
         """`JMSXDeliveryCount`: None for a message that was not received, or whose properties were cleared, or whose provider does
@@ -389,7 +399,7 @@ class Message:
 
         Raises:
             MessageNotWriteableError: The message was received, and `clear_properties` has not been called.
-            MessageFormatError: JMS does not allow the name or the value.
+            MessageFormatError: No message can carry the name or the value.
         """
         if self._locked & _PROPERTIES:
             raise MessageNotWriteableError(
@@ -403,6 +413,8 @@ class Message:
         """Remove all properties and make them writable."""
         own = self._own()
         own._properties = None
+        if own.wire is not None:
+            own.wire = replace(own.wire, annotations={})
         self._locked &= ~_PROPERTIES
 
     @property
@@ -413,7 +425,7 @@ class Message:
     def _own(self) -> PlainContent:
         """The content, to be written: a copy where others read it too. Raises MessageFormatError for a body that is none."""
         if self._locked & _SHARED:
-            old = self._content
+            old = self._received = self._content
             self._content = PlainContent(
                 kind=old.kind,
                 body=self._unparsed(),

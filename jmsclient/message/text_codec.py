@@ -1,6 +1,7 @@
 """Converts between text and bytes according to a message's content type and content encoding.
 
-The content encoding names a compression, as in HTTP, or a charset, as Spring AMQP and kombu use it.
+The content encoding names a compression, as in HTTP, or a charset, as Spring AMQP and kombu use it. Without a charset in
+either header, XML has the encoding that it declares (RFC 7303).
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from contextlib import suppress
 from typing import Final
 
 from jmsclient.errors import MessageFormatError, printable
+from jmsclient.message import xml_text
 
 MAX_DECOMPRESSED_BYTES: Final = 64 << 20
 MAX_COMPRESSIONS: Final = 2
@@ -34,20 +36,56 @@ _ENCODING_NAME = re.compile(r"[^,:\s]+")  # Spring AMQP writes "gzip, UTF-8" or 
 _LONGEST_HEADER = 1024
 
 
-def decode_text(data: bytes, content_type: str | None, content_encoding: str | None) -> str:
-    """Decompress and decode a body, and drop its byte order mark. Raises MessageFormatError."""
-    charset, compressions = _parse(content_type, content_encoding)
+def decode_text(data: bytes, content_type: str | None, content_encoding: str | None, *, default: str = "") -> str:
+    """Decompress and decode a body, and drop its byte order mark. Raises MessageFormatError.
+
+    `default` is the charset if the headers name none. Without it, the body's XML declaration decides, and then UTF-8.
+    """
+    charset, compressions = _parse(content_type, content_encoding, default)
     for compression in reversed(compressions):
         data = _decompress(data, compression)
-    if charset == "utf-8":
-        charset = next((name for mark, name in _BYTE_ORDER_MARKS if data.startswith(mark)), charset)
+    if charset in ("", "utf-8"):
+        marked = (name for mark, name in _BYTE_ORDER_MARKS if data.startswith(mark))
+        charset = next(marked, charset) or _declared_charset(data)
     try:
-        text = data.decode(charset)
+        text = decode_utf8(data) if charset == "utf-8" else data.decode(charset)
         if charset == "utf-7":
             text.encode()  # this codec lets lone surrogates through, which cannot be sent on
     except ValueError as error:
         raise MessageFormatError(f"the text of this message is not {charset}: {error}") from error
     return text.removeprefix(BOM)
+
+
+def decode_utf8(data: bytes) -> str:
+    """Decode UTF-8, or Java's modified UTF-8, which spells NUL and surrogate pairs differently. Raises UnicodeDecodeError."""
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        units = data.replace(b"\xc0\x80", b"\0").decode("utf-8", "surrogatepass")
+        return units.encode("utf-16", "surrogatepass").decode("utf-16")
+
+
+def as_bytes(text: str) -> bytes:
+    """Encode XML as it declares, and other text as UTF-8. Raises MessageFormatError."""
+    return _encode(*as_declared(text))
+
+
+def as_declared(text: str) -> tuple[str, str]:
+    """Return a text and the charset in which it is valid as bytes. XML that does not fit its declared encoding gets another."""
+    declared = xml_text.encoding_of_text(text)
+    if declared is None:
+        return text, "utf-8"
+    try:
+        charset = _codec(declared)
+        is_utf8 = charset == "utf-8" or _encode(text.removeprefix(BOM), charset) == _encode(text, "utf-8")
+    except MessageFormatError:
+        return xml_text.declaring_utf8(text), "utf-8"
+    return (text, "utf-8") if is_utf8 else (text.removeprefix(BOM), declared)
+
+
+def names_charset(content_type: str | None, content_encoding: str | None) -> bool:
+    """Return whether these headers name a charset. Raises MessageFormatError."""
+    return bool(_parse(content_type, content_encoding, "")[0])
 
 
 def encode_text(text: str, content_type: str | None, content_encoding: str | None) -> bytes:
@@ -74,9 +112,18 @@ def without_charset(content_type: str) -> str:
     return _PARAMETER.sub(lambda match: "" if match[1].strip().lower() == "charset" else match[0], content_type)
 
 
-def _parse(content_type: str | None, content_encoding: str | None) -> tuple[str, list[str]]:
+def _declared_charset(data: bytes) -> str:
+    declared = xml_text.encoding_of_bytes(data)
+    try:
+        return _codec(declared) if declared else "utf-8"
+    except MessageFormatError:
+        if data.isascii():  # then the unknown charset makes no difference
+            return "utf-8"
+        raise
+
+
+def _parse(content_type: str | None, content_encoding: str | None, charset: str = "utf-8") -> tuple[str, list[str]]:
     """Return the charset, and the compressions in the order in which they are applied. Names such as `binary` are ignored."""
-    charset = "utf-8"
     compressions: list[str] = []
     for name in _ENCODING_NAME.findall(content_encoding[:_LONGEST_HEADER].lower()) if content_encoding else ():
         if name not in _COMPRESSIONS:

@@ -7,13 +7,14 @@ sends the original message in its place if it can add properties to it.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, TypeVar
 
 from jmsclient.errors import MessageFormatError, in_words
 from jmsclient.message.content import Content, MessageKind, PlainContent
 from jmsclient.message.conversion import PropertyValue
+from jmsclient.message.copy_rules import FULL_SIZE, LARGE_SIZE
 from jmsclient.message.envelope import encode
-from jmsclient.message.wire import WireDetails
 
 UNREADABLE = "JMS_jmsclient_unreadable"
 """The property that says why."""
@@ -65,13 +66,16 @@ def stand_in(content: Content, error: MessageFormatError) -> PlainContent:
         correlation_id=header("correlation_id"),
         reply_to=header("reply_to"),
         type=header("type"),
-        wire=None if wire is None else WireDetails(annotations=wire.annotations, original=wire.original),
+        wire=None if wire is None else replace(wire, content_type=None, content_encoding=None, body_replaced=False),
     )
 
 
 def _sendable_properties(content: Content) -> dict[str, PropertyValue]:
     """Return the properties, with unsigned numbers that exceed a JMS long as text."""
-    return {name: str(value) if _exceeds_long(value) else value for name, value in content.properties().items()}
+    return {
+        FULL_SIZE if name == LARGE_SIZE else name: str(value) if _exceeds_long(value) else value
+        for name, value in content.properties().items()
+    }
 
 
 def _exceeds_long(value: object) -> bool:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from jmsclient.errors import MessageFormatError
+from jmsclient.message.copy_rules import kept_by_copy
 from jmsclient.message.text_codec import without_charset
 
 ORIGINAL_EXCHANGE: Final = "JMS_jmsclient_exchange"
@@ -19,6 +20,7 @@ class WireDetails:
     """Content type and encoding as the sender gave them, and what else a received message had.
 
     `original` is the whole AMQP message, from which copies are made. `body_replaced` is set when its body no longer applies.
+    If the message is `forwarded`, it has headers of its own, and takes only the producer's encodings from `original`.
     """
 
     content_type: str | None = None
@@ -26,16 +28,18 @@ class WireDetails:
     annotations: Mapping[str, Any] = field(default_factory=dict)
     original: bytes | None = field(default=None, repr=False)
     body_replaced: bool = False
+    forwarded: bool = False
 
     def for_new_message(self, *, is_text: bool) -> WireDetails | None:
-        """Return the details to send when an application forwards the message. Received text is forwarded as plain UTF-8."""
-        if self.original is None:
+        """Return the details to send when an application forwards the message. They describe text in its decoded form."""
+        if self.original is None or self.forwarded:
             return self
         content_type = self.content_type if _is_valid(self.content_type) else None
         encoding = self.content_encoding if _is_valid(self.content_encoding) and not is_text else None
         if content_type and is_text:
             content_type = without_charset(content_type) or None
-        return WireDetails(content_type=content_type, content_encoding=encoding)
+        annotations = kept_by_copy(self.annotations)
+        return replace(self, content_type=content_type, content_encoding=encoding, annotations=annotations, forwarded=True)
 
 
 def check_content_headers(content_type: object, content_encoding: object) -> None:

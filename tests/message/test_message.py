@@ -12,8 +12,8 @@ from jmsclient.errors import MessageFormatError, MessageNotWriteableError
 from jmsclient.message import Message, MessageKind, PlainContent, body_size, checked_body, checked_properties
 
 
-@pytest.mark.parametrize("name", ["my-prop", "1abc", "a.b", "", None, "NULL", "and", "Escape", "JMSFoo", "a b", "a\n"], ids=repr)
-def test_c06_names_that_are_no_identifiers_are_refused_when_set(name: Any) -> None:
+@pytest.mark.parametrize("name", ["", None, "JMSType", "a\n", "a\ud800"], ids=repr)
+def test_c06_invalid_and_reserved_names_are_refused_when_set(name: Any) -> None:
     with pytest.raises(MessageFormatError, match="property name") as caught:
         Message("x").set_property(name, 1)
     assert repr(name) in str(caught.value)

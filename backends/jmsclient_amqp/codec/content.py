@@ -16,6 +16,7 @@ from typing import Any, Final
 from jmsclient.errors import InvalidDestinationError, MessageFormatError
 from jmsclient.message import Body, Content, MessageKind, PropertyValue
 from jmsclient.message.conversion import Int
+from jmsclient.message.copy_rules import FULL_SIZE, LARGE_COMPRESSED, LARGE_SIZE
 from jmsclient.message.json_text import json_type
 from jmsclient.message.text_codec import BOM, decode_text
 from jmsclient.message.wire import WireDetails
@@ -45,7 +46,7 @@ _KINDS = {
     4: MessageKind.STREAM,
     5: MessageKind.TEXT,
 }
-_TEXT = MessageKind.TEXT  # a global is faster than an attribute of an enum
+_TEXT, _BYTES = MessageKind.TEXT, MessageKind.BYTES  # a global is faster than an attribute of an enum
 _BINARY_KINDS = (MessageKind.BYTES, MessageKind.OBJECT)
 _OBJECTS = (SERIALIZED, "application/x-python-serialize", "application/x-python-pickle", "application/python-pickle")
 _STRINGS = {0xA1: 2, 0xB1: 5}
@@ -53,6 +54,10 @@ _STRINGS = {0xA1: 2, 0xB1: 5}
 _TEXTS = ("application/json", "application/xml", "application/javascript", "application/ecmascript")
 _find_utf8_headers = re.compile(rb"\xa3(?:\x0atext/plain|\x10application/json)\x40").search
 """Finds a common content type followed by a null content encoding, without decoding the fields."""
+_MAY_NAME_ENCODING = frozenset((BOM, "<", "\0"))
+"""How text begins that has a byte order mark or an XML declaration, if it is read as UTF-8."""
+_SIZE_MARK = b"_LARGE_SIZE"
+"""The end of both `LARGE_SIZE` and `FULL_SIZE`."""
 _LARGEST_TIME = 1 << 62
 """Milliseconds. A larger value could overflow an AMQP timestamp when the message is copied."""
 _ID, _USER, _TO, _SUBJECT, _REPLY_TO, _CORRELATION, _CONTENT_TYPE, _ENCODING, _EXPIRY, _CREATED, _GROUP, _GROUP_SEQUENCE = range(12)
@@ -142,7 +147,19 @@ class AmqpContent(Content):
             content_type, encoding = _text(self._field(_CONTENT_TYPE)), _text(self._field(_ENCODING))
         with suppress(MessageFormatError):
             annotations = {str(name): as_annotation(value) for name, value in self.annotations().items()}
-        return WireDetails(content_type=content_type, content_encoding=encoding, annotations=annotations, original=self._raw)
+        return WireDetails(
+            content_type=content_type,
+            content_encoding=encoding,
+            annotations=annotations,
+            original=self._raw,
+            body_replaced=self._is_padded(),
+        )
+
+    def _is_padded(self) -> bool:
+        """Return whether the body may have bytes after its end, which `_whole` removes."""
+        with suppress(MessageFormatError):
+            return self.kind is _BYTES and LARGE_COMPRESSED in self.properties() and bool(self.body())
+        return False
 
     # -- headers ----------------------------------------------------------------------------------------------------
 
@@ -300,8 +317,10 @@ class AmqpContent(Content):
                     text = data.decode()
                 except UnicodeDecodeError:
                     return self._decoded(data)  # UTF-16 with a byte order mark, or an error
-                if text.isascii() or text[0] != BOM or KIND in self.annotations():  # from a JMS client, the mark is text
+                if text[:1] not in _MAY_NAME_ENCODING or KIND in self.annotations():  # from a JMS client, the mark is text
                     return text
+            elif application and kind is _BYTES and raw.find(_SIZE_MARK, application, at) > 0:
+                return self._whole(data)
             return self._from_data(kind, data)
         if section == SEQUENCE:
             return self._checked(kind, self._sequence(at))
@@ -316,6 +335,19 @@ class AmqpContent(Content):
         if kind is MessageKind.TEXT and isinstance(value, bytes):
             return self._decoded(value)
         return self._checked(kind, value)
+
+    def _whole(self, data: bytes) -> bytes:
+        """Check bytes against the size that Artemis recorded. It cuts or pads a compressed BytesMessage to its compressed size."""
+        properties = self.properties()
+        size = properties.get(LARGE_SIZE, properties.get(FULL_SIZE))
+        if not isinstance(size, int):
+            return data
+        if len(data) < size:
+            raise MessageFormatError(
+                f"the body is incomplete: the broker delivered {len(data)} of {size} bytes; "
+                "turn off compressLargeMessage in the producer, or receive with the core client (artemis://)"
+            )
+        return data[:size] if properties.get(LARGE_COMPRESSED) and size > 0 else data
 
     def _data(self, at: int, stop: int) -> bytes:
         """The bytes of all data sections, in order."""
@@ -355,7 +387,8 @@ class AmqpContent(Content):
         raise MessageFormatError(f"a {kind.name} message whose body is bytes")
 
     def _decoded(self, data: bytes) -> str:
-        return decode_text(data, _text(self._field(_CONTENT_TYPE)), _text(self._field(_ENCODING)))
+        default = "utf-8" if KIND in self.annotations() else ""  # a JMS client encodes a string, whatever that declares
+        return decode_text(data, _text(self._field(_CONTENT_TYPE)), _text(self._field(_ENCODING)), default=default)
 
     def _checked(self, kind: MessageKind, value: Any) -> Body:
         if value is None:

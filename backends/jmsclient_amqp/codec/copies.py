@@ -1,13 +1,15 @@
-"""Edits a received message for sending as a copy. Whatever is not edited keeps its exact bytes, and so its AMQP type."""
+"""Edits a received message for sending as a copy or a forward. Unedited values keep their bytes, and so their AMQP type."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from itertools import chain
 from typing import Final
 
 from jmsclient.message import PropertyValue
+from jmsclient.message.copy_rules import kept_by_copy
 from jmsclient.message.wire import ORIGINAL_EXCHANGE, ORIGINAL_ROUTING_KEY
+from jmsclient_amqp.codec.content import BASIC_TYPE, DESTINATION, ENCODED_TEXT, KIND, REPLY_TO
 from jmsclient_amqp.codec.sections import ANNOTATIONS, APPLICATION, DATA, HEADER, PROPERTIES, body_start, scan
 from jmsclient_amqp.codec.values import as_property, read_each, split_list, split_map
 from jmsclient_amqp.primitives import NULL, described, listed, mapped, simple, symbol, text
@@ -15,16 +17,10 @@ from jmsclient_amqp.primitives import NULL, described, listed, mapped, simple, s
 ORIGINAL_USER: Final = "JMS_jmsclient_user_id"
 IN_FIELDS: Final = ("JMSXGroupID", "JMSXGroupSeq", "JMSXUserID", "JMSXDeliveryCount")
 """JMS properties that AMQP carries outside the application properties."""
-_DROPPED_ANNOTATIONS: Final = (
-    # The broker's record of the last delivery. RabbitMQ discards a message whose deaths look like a cycle.
-    "x-exchange", "x-routing-key", "x-opt-deaths", "x-opt-rabbitmq-received-time", "x-delivery-count", "x-acquired-count",
-    "x-stream-offset", "x-opt-locked-until", "x-opt-lock-token",
-    *(f"x-{which}-death-{what}" for which in ("first", "last") for what in ("queue", "reason", "exchange")),
-    # Instructions that would misroute, deduplicate or delay the copy.
-    "x-cc", "x-opt-routing-type", "x-deduplication-header", "x-opt-delivery-time", "x-opt-delivery-delay",
-    "x-opt-delivery-repeat", "x-opt-delivery-period", "x-opt-delivery-cron", "x-opt-scheduled-enqueue-time",
-)  # fmt: skip
-_ID, _USER, _TO, _CONTENT_TYPE, _EXPIRY, _FIELD_COUNT = 0, 1, 2, 6, 8, 13
+_OF_THE_BODY: Final = (KIND, ENCODED_TEXT)
+_OF_THE_HEADERS: Final = (DESTINATION, REPLY_TO, BASIC_TYPE, "x-basic-delivery-mode", "x-basic-priority")
+"""Annotations that describe the body, and those that repeat or qualify a header."""
+_ID, _USER, _TO, _REPLY_TO, _CONTENT_TYPE, _EXPIRY, _REPLY_TO_GROUP, _FIELD_COUNT = 0, 1, 2, 4, 6, 8, 12, 13
 
 
 class MessageCopy:
@@ -34,11 +30,12 @@ class MessageCopy:
         sections = scan(raw)
         self._header = split_list(raw, sections.header)[:3]  # durable, priority, time to live
         self._received = split_map(raw, sections.annotations)
-        self._annotations = {name: entry for name, entry in self._received.items() if name not in _DROPPED_ANNOTATIONS}
+        self._annotations = kept_by_copy(self._received)
         self._fields = split_list(raw, sections.properties)
         self._fields += [NULL] * (_FIELD_COUNT - len(self._fields))
-        self._properties = split_map(raw, sections.application)
+        self._properties = kept_by_copy(split_map(raw, sections.application))
         self.has_data_body = sections.body_kind == DATA
+        self.is_from_jms = KIND in self._received
         self.body = raw[body_start(raw) :]
 
     def content_headers(self) -> list[str | None]:
@@ -65,6 +62,38 @@ class MessageCopy:
             for name, value in properties.items()
             if name in old or name not in IN_FIELDS
         }
+
+    def rabbitmq_reply_to(self) -> str | None:
+        """Return the reply address of a message from RabbitMQ 4, where other protocols write it in their own way."""
+        (address,) = read_each([self._fields[_REPLY_TO]])
+        return address if isinstance(address, str) and "x-exchange" in self._received else None
+
+    def renew(self, raw: bytes, annotations: Container[str], *, same_body: bool, same_reply_to: bool) -> None:
+        """Become the new message `raw`, but keep the listed `annotations` and the encoding of whatever is the same in both."""
+        sections = scan(raw)
+        self._header = split_list(raw, sections.header)
+        fields = split_list(raw, sections.properties)
+        fields += [NULL] * (_REPLY_TO_GROUP - len(fields)) + self._fields[_REPLY_TO_GROUP:]
+        if same_reply_to:
+            fields[_REPLY_TO] = self._fields[_REPLY_TO]
+        properties = split_map(raw, sections.application)
+        for name, entry in properties.items():
+            old = self._properties.get(name, entry)
+            if old != entry and simple(as_property(read_each([old[1]])[0])) == entry[1]:
+                properties[name] = old
+        kept = {
+            name: entry
+            for name, entry in self._annotations.items()
+            if name in annotations and name not in (*_OF_THE_BODY, *_OF_THE_HEADERS) and name not in properties and entry[1] != NULL
+        }
+        kept |= split_map(raw, sections.annotations)
+        if same_body:
+            fields[_CONTENT_TYPE:_EXPIRY] = self._fields[_CONTENT_TYPE:_EXPIRY]
+            kept = {name: entry for name, entry in kept.items() if name not in _OF_THE_BODY}
+            kept |= {name: entry for name, entry in self._annotations.items() if name in _OF_THE_BODY}
+        else:
+            self.body = raw[body_start(raw) :]
+        self._annotations, self._fields, self._properties = kept, fields, properties
 
     def adapt_to_rabbitmq(self) -> None:
         """Keep the route and the user in properties: RabbitMQ overwrites the route, and refuses another user's id.

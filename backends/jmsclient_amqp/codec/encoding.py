@@ -13,13 +13,14 @@ import re
 import uuid
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from functools import lru_cache
 from typing import Any, TypeGuard
 
 from jmsclient.destination import parse_destination
-from jmsclient.errors import MessageFormatError
+from jmsclient.errors import InvalidDestinationError, MessageFormatError
 from jmsclient.message import DEFAULT_PRIORITY, Body, MessageKind, PlainContent
-from jmsclient.message.text_codec import encode_text, is_plain_utf8
+from jmsclient.message.text_codec import as_declared, encode_text, is_plain_utf8, names_charset
 from jmsclient.message.wire import WireDetails
 from jmsclient_amqp.codec.content import (
     BASIC_TYPE,
@@ -31,8 +32,11 @@ from jmsclient_amqp.codec.content import (
     REPLY_TO,
     SERIALIZED,
     TYPED_IDS,
+    AmqpContent,
 )
 from jmsclient_amqp.codec.copies import IN_FIELDS, MessageCopy
+from jmsclient_amqp.codec.header import ABSENT
+from jmsclient_amqp.codec.sections import scan
 from jmsclient_amqp.primitives import (
     NULL,
     binary,
@@ -46,7 +50,8 @@ from jmsclient_amqp.primitives import (
     uint,
     ulong,
 )
-from jmsclient_amqp.products.addresses import Naming, kind_of_uri
+from jmsclient_amqp.products.addresses import QUEUE, Naming, kind_of_uri
+from jmsclient_amqp.products.profiles import GENERIC
 
 Encoded = bytes | tuple[bytes, bytes]
 """A message, in one piece or in two that make one."""
@@ -69,6 +74,7 @@ _OCTETS = symbol("application/octet-stream")
 _CONTENT_TYPES = {MessageKind.BYTES: _OCTETS, MessageKind.OBJECT: symbol(SERIALIZED)}
 _RABBITMQ_CONTENT_TYPES = {**_CONTENT_TYPES, MessageKind.TEXT: symbol("text/plain")}
 _DATA = b"\x00\x53\x75"
+_XML_STARTS = frozenset("<\ufeff")
 _GROUP, _GROUP_SEQUENCE = "JMSXGroupID", "JMSXGroupSeq"
 
 
@@ -83,7 +89,7 @@ def encode_all(contents: Iterable[PlainContent], address: str, naming: Naming, *
     openings: dict[int, bytes] = {}  # by the length of an id
     application = _Application()
     for content in contents:
-        properties = content.properties()
+        properties, body = content.properties(), content.body()
         if (
             content.type is not None
             or content.correlation_id is not None
@@ -91,6 +97,7 @@ def encode_all(contents: Iterable[PlainContent], address: str, naming: Naming, *
             or content.delivery_time is not None
             or content.wire is not None
             or (properties and _GROUP in properties)
+            or (rabbitmq and body.__class__ is str and body[:1] in _XML_STARTS)
         ):
             made.append(encode(content, address, naming, rabbitmq=rabbitmq))
             continue
@@ -106,7 +113,7 @@ def encode_all(contents: Iterable[PlainContent], address: str, naming: Naming, *
             kind, timestamp, expiration = content.kind, content.timestamp, content.expiration
             content_type = content.content_type
             persistent, priority, destination = content.persistent, content.priority, content.destination
-            _, *following = _fields(content, address, naming, properties, rabbitmq)
+            _, *following = _fields(content, None, address, naming, properties, rabbitmq)
             start, end, fields = (
                 _header(content) + _annotations(content, kind) + _PROPERTIES,
                 b"".join(following),
@@ -122,7 +129,6 @@ def encode_all(contents: Iterable[PlainContent], address: str, naming: Naming, *
                 continue
             opening = openings[len(identity)] = start + bytes((0xC0, size, fields))
         between = end + application.encoded(properties) if properties else end
-        body = content.body()
         if body.__class__ is bytes and len(body) >= _LONG:
             head = b"".join((opening, identity, between, _LONG_DATA, len(body).to_bytes(4, "big")))
             made.append((head, body) if len(body) >= _LONGER else head + body)
@@ -133,23 +139,41 @@ def encode_all(contents: Iterable[PlainContent], address: str, naming: Naming, *
 
 def encode(content: PlainContent, address: str, naming: Naming, *, rabbitmq: bool = False) -> bytes:
     """One whole message, for a sender to `address`."""
+    wire = content.wire
+    if wire is None or (copy := _copy_of(wire)) is None:
+        return _encode_new(content, address, naming, rabbitmq)
+    if wire.forwarded:
+        return _encode_forward(copy, wire, content, _encode_new(content, address, naming, rabbitmq), naming, rabbitmq)
+    if wire.body_replaced:
+        copy.body = _edited_body(copy, content, rabbitmq)
+    return _encode_copy(copy, content, address, rabbitmq)
+
+
+def _encode_new(content: PlainContent, address: str, naming: Naming, rabbitmq: bool) -> bytes:
     wire, body, kind = content.wire, content.body(), content.kind
     extra: tuple[bytes, ...] = (symbol(BASIC_TYPE), text(content.type)) if rabbitmq and _fits_short_string(content.type) else ()
-    if wire is not None and (copy := _copy_of(wire)) is not None:
-        if wire.body_replaced:
-            is_encoded = copy.has_data_body and isinstance(body, str)
-            copy.body = _body(kind, encode_text(str(body), *copy.content_headers()) if is_encoded else body, rabbitmq)
-        return _encode_copy(copy, content, address, rabbitmq)
+    if isinstance(body, str) and body[:1] in _XML_STARTS and (rabbitmq or (wire and wire.content_encoding)):  # sent as bytes
+        body, wire = _with_declared_charset(body, wire or WireDetails())
     if wire is not None and isinstance(body, str) and not is_plain_utf8(wire.content_type, wire.content_encoding):
         kind, body = MessageKind.BYTES, encode_text(body, wire.content_type, wire.content_encoding)
         extra += (symbol(ENCODED_TEXT), simple(True))
     properties = content.properties()
-    fields = _fields(content, address, naming, properties, rabbitmq)
+    fields = _fields(content, wire, address, naming, properties, rabbitmq)
     sections = [_header(content), _annotations(content, kind, extra), _PROPERTIES, listed(fields)]
     if properties:
         sections.append(_application_properties(properties))
     sections.append(_body(kind, body, rabbitmq))
     return b"".join(sections)
+
+
+def _with_declared_charset(body: str, wire: WireDetails) -> tuple[str, WireDetails]:
+    """Name the encoding that XML declares in its content type, unless the sender chose a charset."""
+    if names_charset(wire.content_type, wire.content_encoding):
+        return body, wire
+    body, charset = as_declared(body)
+    return body, wire if charset == "utf-8" else replace(
+        wire, content_type=f"{wire.content_type or 'text/plain'}; charset={charset}"
+    )
 
 
 def _fits_short_string(value: str | None) -> TypeGuard[str]:
@@ -163,6 +187,37 @@ def _copy_of(wire: WireDetails) -> MessageCopy | None:
         with suppress(MessageFormatError):
             return MessageCopy(wire.original)
     return None
+
+
+def _edited_body(copy: MessageCopy, content: PlainContent, rabbitmq: bool) -> bytes:
+    """Encode a copy's new body according to its old headers."""
+    body = content.body()
+    if copy.has_data_body and isinstance(body, str):
+        content_type, encoding = copy.content_headers()
+        if not copy.is_from_jms:
+            body, wire = _with_declared_charset(body, WireDetails(content_type=content_type, content_encoding=encoding))
+            content_type = wire.content_type
+        body = encode_text(body, content_type, encoding)
+    return _body(content.kind, body, rabbitmq)
+
+
+def _encode_forward(
+    copy: MessageCopy, wire: WireDetails, content: PlainContent, new: bytes, naming: Naming, rabbitmq: bool
+) -> bytes:
+    """Return the message `new` with the annotations, types and body bytes that its producer chose."""
+    body, same_body, same_reply_to = content.body(), False, False
+    needs_data_body = (
+        rabbitmq and not copy.has_data_body and not isinstance(body, dict | list) and content.kind is not MessageKind.OBJECT
+    )
+    if wire.original and not wire.body_replaced and not needs_data_body:
+        with suppress(MessageFormatError):  # a middleware may have changed the body in place
+            source = AmqpContent(wire.original, scan(wire.original), ABSENT, GENERIC, False, None)
+            same_body = source.kind is content.kind and source.body() == body
+    if rabbitmq and (reply_to := copy.rabbitmq_reply_to()):
+        with suppress(InvalidDestinationError):
+            same_reply_to = naming.uri(reply_to, QUEUE) == content.reply_to
+    copy.renew(new, wire.annotations, same_body=same_body, same_reply_to=same_reply_to)
+    return copy.encode()
 
 
 def _encode_copy(copy: MessageCopy, content: PlainContent, address: str, rabbitmq: bool) -> bytes:
@@ -255,15 +310,17 @@ def _annotation_map(parts: tuple[bytes, ...]) -> bytes:
     return b"\x00\x53\x72" + mapped(parts)
 
 
-def _fields(content: PlainContent, address: str, naming: Naming, properties: Mapping[str, Any], rabbitmq: bool) -> list[bytes]:
+def _fields(
+    content: PlainContent, wire: WireDetails | None, address: str, naming: Naming, properties: Mapping[str, Any], rabbitmq: bool
+) -> list[bytes]:
     """The fields of the properties section: message-id, user-id, to, subject, reply-to, correlation-id, content-type,
     content-encoding, absolute-expiry-time, creation-time, group-id, group-sequence; what follows the last that is set is left
     out."""
     reply = content.reply_to
     expiration = None if _time_to_live(content) else content.expiration
     content_type, encoding = content.content_type, None
-    if content.wire is not None:
-        content_type, encoding = content.wire.content_type or content_type, content.wire.content_encoding
+    if wire is not None:
+        content_type, encoding = wire.content_type or content_type, wire.content_encoding
     defaults = _RABBITMQ_CONTENT_TYPES if rabbitmq or encoding else _CONTENT_TYPES
     fields = [
         message_id(content.message_id),

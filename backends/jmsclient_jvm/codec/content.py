@@ -46,7 +46,7 @@ def unescape_name(name: str) -> str:
     """Reverse `escape_name`. Other names are returned unchanged."""
     if not name.startswith(ESCAPED):
         return name
-    return re.sub(r"_([0-9a-f]{1,5})_", lambda match: chr(int(match[1], 16)), name.removeprefix(ESCAPED))
+    return re.sub(r"_((?:10|[0-9a-f])?[0-9a-f]{1,4})_", lambda match: chr(int(match[1], 16)), name.removeprefix(ESCAPED))
 
 
 class OpaqueBody(bytes):

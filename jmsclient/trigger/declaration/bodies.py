@@ -24,7 +24,7 @@ from uuid import UUID
 from jmsclient.errors import ConfigurationError, MessageFormatError
 from jmsclient.message import Message, MessageKind
 from jmsclient.message.json_text import to_json
-from jmsclient.message.text_codec import BOM, decode_text
+from jmsclient.message.text_codec import BOM, as_bytes, decode_text
 
 Convert = Callable[[Any], Any]
 
@@ -123,7 +123,7 @@ def _plain(body: Any, wanted: type, parse_float: Convert | None = None) -> Any:
     if isinstance(body, wanted):
         return body
     if wanted is bytes and isinstance(body, str):
-        return body.encode()
+        return as_bytes(body)
     if isinstance(body, str | bytes) and wanted is dict:
         try:
             value = json.loads(body.removeprefix(BOM) if isinstance(body, str) else body, parse_float=parse_float)

@@ -1,0 +1,101 @@
+"""Decides which properties and annotations survive when a received message is sent again, on every backend.
+
+A *copy* (a dead letter, or a requeued or moved message) is the same message in another place, and keeps its identity. A *forward*
+is a new message that an application makes from a received one. Both keep the producer's data, and drop what steered or recorded
+the first journey. A parked message has not left its delivery, so the rules apply when it is sent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Final, TypeVar
+
+if TYPE_CHECKING:
+    from jmsclient.message.conversion import PropertyValue
+
+ORIGINAL_ID: Final = "JMS_jmsclient_original_id"
+"""The first JMSMessageID of a copy on a provider that assigns a new id to every sent message."""
+ROUNDS: Final = "JMS_jmsclient_rounds"
+"""How often a trigger has dead-lettered a message that kept coming back."""
+LARGE_SIZE: Final = "_AMQ_LARGE_SIZE"
+LARGE_COMPRESSED: Final = "_AMQ_LARGE_COMPRESSED"
+FULL_SIZE: Final = "JMS_jmsclient_LARGE_SIZE"
+"""Replaces Artemis's `LARGE_SIZE` in the copy of an incomplete message, so that the copy does not pass as whole."""
+
+_JOURNEY: Final = {
+    "jmsclient": (ROUNDS,),
+    "JMS": ("JMSXDeliveryCount", "JMSXRcvTimestamp", "JMSXProducerTXID", "JMSXConsumerTXID", "JMSXState"),
+    "Artemis": (
+        "_AMQ_DUPL_ID", "_AMQ_BRIDGE_DUP", "_AMQ_ROUTING_TYPE", "_AMQ_ROUTE_TO*", "_AMQ_ACK_ROUTE_TO*", "_AMQ_SCALEDOWN_TO*",
+        "_AMQ_PREFIX", "_AMQ_AD", "_AMQ_Fed_Hops", "_AMQ_SCHED_DELIVERY", "_AMQ_LARGE_*", "_AMQ_ORIG_*", "_AMQ_ACTUAL_EXPIRY",
+        "_AMQ_INGRESS_TIMESTAMP", "_AMQ_VALIDATED_USER", "__AMQ_CID", "__HDR_*", "JMS_AMQP_DA_*", "JMS_AMQP_FirstAcquirer",
+        "x-opt-routing-type", "x-opt-ORIG*", "x-opt-ACTUAL-EXPIRY", "x-opt-ingress-time", "x-opt-amq-*", "x-opt-delivery-*",
+    ),
+    "ActiveMQ Classic": (
+        "AMQ_SCHEDULED_*", "AMQ_SCHEDULER_ACTION", "scheduledJobId", "redeliveryDelay", "originalExpiration",
+        "dlqDeliveryFailureCause", "JMSActiveMQBroker*", "JMSXGroupFirstForConsumer",
+    ),
+    "RabbitMQ": (  # it discards a message whose deaths look like a cycle
+        "x-exchange", "x-routing-key", "x-cc", "x-death", "x-opt-deaths", "x-first-death-*", "x-last-death-*", "x-delivery-count",
+        "x-acquired-count", "x-stream-offset", "x-opt-rabbitmq-received-time", "x-basic-expiration", "x-delay",
+        "x-deduplication-header", "x-received-from", "x-shovelled*", "x-opt-shovel*",
+    ),
+    "Qpid": ("x-qpid-not-valid-before", "x-qpid.trace"),
+    "Service Bus": (
+        "x-opt-locked-until", "x-opt-lock-token", "x-opt-scheduled-enqueue-time", "x-opt-enqueued-time", "x-opt-sequence-number",
+        "x-opt-enqueue-sequence-number", "x-opt-message-state", "x-opt-deadletter-source",
+    ),
+    "IBM MQ": (  # the report options that request no report, Pass_Msg_ID and Pass_Correl_ID, are the producer's
+        *(f"JMS_IBM_Report_{one}" for one in ("COA", "COD", "Exception", "Expiration", "PAN", "NAN", "Discard_Msg")),
+        "JMS_IBM_MQMD_Report", "JMS_IBM_MQMD_Expiry", "JMS_IBM_MQMD_BackoutCount", "JMS_IBM_Retain",
+    ),
+    "WebLogic": ("JMS_BEA_DeliveryTime", "JMS_BEA_RedeliveryLimit", "JMS_BEA_DeliveryFailureReason"),
+    "OpenMQ": ("JMS_SUN_DMQ_*", "JMS_SUN_COMPRESS*", "JMS_SUN_UNCOMPRESSED_SIZE"),
+    "TIBCO EMS": ("JMS_TIBCO_COMPRESS", "JMS_TIBCO_IMPORTED", "JMS_TIBCO_CM_*"),
+    "SQS": ("JMS_SQS_DeduplicationId", "JMS_SQS_SequenceNumber"),
+}  # fmt: skip
+"""The names that steer or record one journey, by who defines them. A name that ends in `*` is a prefix."""
+_NAMES: Final = frozenset(name for names in _JOURNEY.values() for name in names)
+_PREFIXES: Final = tuple(name[:-1] for name in _NAMES if name.endswith("*"))
+_AS_PROPERTY: Final = "JMS_AMQP_MA_"
+"""Artemis and ActiveMQ Classic show an AMQP annotation to Java clients as a property with this prefix."""
+
+_IDS: Final = (ORIGINAL_ID, "NATIVE_MESSAGE_ID")
+"""Properties that hold the sender's message id if a provider has replaced it. Artemis sets the second."""
+_OF_THE_SENDER: Final = frozenset(
+    (*_IDS, "JMSXUserID", "JMSXAppID", "JMS_IBM_PutApplType", "JMS_IBM_PutDate", "JMS_IBM_PutTime", "JMS_TIBCO_SENDER")
+)
+"""Properties that identify one send. A forward is another."""
+_OURS: Final = "JMS_jmsclient_"
+_ORIGIN: Final = "JMS_jmsclient_original_destination"
+
+Value = TypeVar("Value")
+
+
+def describes_journey(name: str) -> bool:
+    """Return whether a property or annotation steers or records one journey of a message."""
+    name = name.removeprefix(_AS_PROPERTY)
+    return name in _NAMES or name.startswith(_PREFIXES)
+
+
+def kept_by_copy(entries: Mapping[str, Value]) -> dict[str, Value]:
+    """Return the properties or annotations that a copy keeps."""
+    return {name: value for name, value in entries.items() if not describes_journey(name)}
+
+
+def kept_by_forward(
+    properties: Mapping[str, PropertyValue], message_id: str | None, sent_to: str | None
+) -> dict[str, PropertyValue]:
+    """Return the properties that a forward keeps of a message with this id, which was sent to the address `sent_to`.
+
+    A dead letter keeps the record of its failure until it is back at its origin, so forwarding can archive or requeue it (TR-70).
+    """
+    is_dead_letter = properties.get(_ORIGIN, sent_to) != sent_to
+    kept = {
+        name: value
+        for name, value in kept_by_copy(properties).items()
+        if name not in _OF_THE_SENDER and (is_dead_letter or not name.startswith(_OURS))
+    }
+    if "uuid" in kept and f"ID:{kept['uuid']}" in (message_id, *map(properties.get, _IDS)):  # an outbox derived it from the id
+        del kept["uuid"]
+    return kept
