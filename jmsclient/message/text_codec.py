@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import codecs
 import gzip
-import io
 import re
 import zlib
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
@@ -18,6 +18,7 @@ from jmsclient.errors import MessageFormatError, printable
 from jmsclient.message import xml_text
 
 MAX_DECOMPRESSED_BYTES: Final = 64 << 20
+MAX_INNER_LAYER_BYTES: Final = 4 << 20
 MAX_COMPRESSIONS: Final = 2
 BOM: Final = "\ufeff"
 
@@ -34,6 +35,8 @@ _BYTE_ORDER_MARKS = (
 _PARAMETER = re.compile(r';([^=;]*)=\s*("(?:[^"\\]|\\.)*"|[^;]*)')
 _ENCODING_NAME = re.compile(r"[^,:\s]+")  # Spring AMQP writes "gzip, UTF-8" or "gzip:UTF-8"
 _LONGEST_HEADER = 1024
+_INFLATE_CHUNK = 4096  # expands to at most 4 MiB
+_PADDING = re.compile(b"\0+")
 
 
 def decode_text(data: bytes, content_type: str | None, content_encoding: str | None, *, default: str = "") -> str:
@@ -42,8 +45,8 @@ def decode_text(data: bytes, content_type: str | None, content_encoding: str | N
     `default` is the charset if the headers name none. Without it, the body's XML declaration decides, and then UTF-8.
     """
     charset, compressions = _parse(content_type, content_encoding, default)
-    for compression in reversed(compressions):
-        data = _decompress(data, compression)
+    if compressions:
+        data = _decompress(data, compressions)
     if charset in ("", "utf-8"):
         marked = (name for mark, name in _BYTE_ORDER_MARKS if data.startswith(mark))
         charset = next(marked, charset) or _declared_charset(data)
@@ -156,26 +159,36 @@ def _encode(text: str, charset: str) -> bytes:
         raise MessageFormatError(f"character {error.start} of the text cannot be sent as {charset}: {error.reason}") from None
 
 
-def _decompress(data: bytes, compression: str) -> bytes:
-    try:
-        if compression.endswith("gzip"):
-            with gzip.GzipFile(fileobj=io.BytesIO(data)) as file:
-                result = file.read(MAX_DECOMPRESSED_BYTES + 1)
-        else:
-            result = _inflate(data)
-    except (OSError, EOFError, zlib.error) as error:
-        raise MessageFormatError(f"the body is not valid {compression} data; check the sender's content encoding") from error
-    if len(result) > MAX_DECOMPRESSED_BYTES:
-        limit = MAX_DECOMPRESSED_BYTES >> 20
-        raise MessageFormatError(f"the {compression} body expands to more than {limit} MiB; send it as bytes or in smaller parts")
-    return result
+def _decompress(data: bytes, compressions: list[str]) -> bytes:
+    """Undo the compressions, last first. Compressed data shrinks little, so only the first one applied may expand fully."""
+    for layer, compression in reversed(list(enumerate(compressions))):
+        limit = min(MAX_DECOMPRESSED_BYTES, MAX_INNER_LAYER_BYTES + 2 * len(data)) if layer else MAX_DECOMPRESSED_BYTES
+        parts, size = [], 0
+        try:
+            for part in _inflate(data, is_gzip=compression.endswith("gzip")):
+                parts.append(part)
+                if (size := size + len(part)) > limit:
+                    advice = "compress it only once" if layer else "send it as bytes or in smaller parts"
+                    raise MessageFormatError(f"the {compression} body expands to more than {limit >> 20} MiB; {advice}")
+        except (EOFError, zlib.error) as error:
+            raise MessageFormatError(f"the body is not valid {compression} data; check the sender's content encoding") from error
+        data = b"".join(parts)
+    return data
 
 
-def _inflate(data: bytes) -> bytes:
-    """Decompress deflate data with a zlib header, or without one as .NET writes it."""
+def _inflate(data: bytes, *, is_gzip: bool) -> Iterator[bytes]:
+    """Decompress gzip members, or deflate data with a zlib header or without one as .NET writes it.
+
+    The module `gzip` would read headers and padding byte by byte."""
     has_header = len(data) >= 2 and data[0] & 0x0F == zlib.DEFLATED and int.from_bytes(data[:2]) % 31 == 0
-    inflater = zlib.decompressobj(zlib.MAX_WBITS if has_header else -zlib.MAX_WBITS)
-    result = inflater.decompress(data, MAX_DECOMPRESSED_BYTES + 1)
-    if not inflater.eof and len(result) <= MAX_DECOMPRESSED_BYTES:
-        raise EOFError("the data is truncated")
-    return result
+    window = 16 + zlib.MAX_WBITS if is_gzip else zlib.MAX_WBITS if has_header else -zlib.MAX_WBITS
+    position = 0
+    while position < len(data) if is_gzip else not position:
+        inflater = zlib.decompressobj(window)
+        while not inflater.eof:
+            if not (chunk := data[position : position + _INFLATE_CHUNK]):
+                raise EOFError("the data is truncated")
+            yield inflater.decompress(chunk)
+            position += len(chunk) - len(inflater.unused_data)
+        if padding := _PADDING.match(data, position):
+            position = padding.end()

@@ -61,7 +61,7 @@ def refused(done: object, *said: str) -> None:
         pytest.param(["send", "orders", "x", "--url", STORE, "--property", "uuid"], ["'uuid'", "NAME=VALUE"], id="property"),
         pytest.param(["send", "orders", "x", "--url", STORE, "--property", "n:int=x"], ["'n:int=x'", "int"], id="property value"),
         pytest.param(
-            ["send", "orders", "x", "--url", STORE, "--property", "my key=1"], ["'my key'", "identifier"], id="property name"
+            ["send", "orders", "x", "--url", STORE, "--property", "JMSType=1"], ["'JMSType'", "reserved"], id="property name"
         ),
         pytest.param(["send", "orders", "x", "--url", STORE, "--priority", "10"], ["10", "0<=x<=9"], id="priority"),
         pytest.param(["send", "orders", "[1]", "--url", STORE, "--kind", "map"], ["list", "object"], id="map that is none"),

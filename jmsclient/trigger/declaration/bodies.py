@@ -7,7 +7,6 @@ MessageFormatError with the field's name but never its value, to keep bodies out
 from __future__ import annotations
 
 import dataclasses
-import json
 import math
 import sys
 from collections.abc import Callable
@@ -23,7 +22,7 @@ from uuid import UUID
 
 from jmsclient.errors import ConfigurationError, MessageFormatError
 from jmsclient.message import Message, MessageKind
-from jmsclient.message.json_text import to_json
+from jmsclient.message.json_text import check_json_size, parse_json, to_json
 from jmsclient.message.text_codec import BOM, as_bytes, decode_text
 
 Convert = Callable[[Any], Any]
@@ -126,7 +125,7 @@ def _plain(body: Any, wanted: type, parse_float: Convert | None = None) -> Any:
         return as_bytes(body)
     if isinstance(body, str | bytes) and wanted is dict:
         try:
-            value = json.loads(body.removeprefix(BOM) if isinstance(body, str) else body, parse_float=parse_float)
+            value = parse_json(body, parse_float)
         except (ValueError, RecursionError) as error:  # the latter of one that is nested too deeply
             raise MessageFormatError(f"the body is not a JSON object: {error}") from error
         if isinstance(value, dict):
@@ -147,6 +146,7 @@ def _foreign(from_values: Convert, from_json: Convert, refused: type[Exception],
         is_json = isinstance(body, str | bytes)
         try:
             if is_json:
+                check_json_size(body)
                 return from_json(body.removeprefix(BOM) if isinstance(body, str) else body)
             return from_values(_plain(body, dict))
         except refused as error:

@@ -1,0 +1,79 @@
+"""One small message cannot exhaust a worker: the limits on keys, compression and JSON."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import zlib
+
+import pytest
+
+from jmsclient import AcknowledgeMode, Message, MessageFormatError, Worker, connect
+from jmsclient.message import json_text
+from jmsclient.message.text_codec import decode_text
+from jmsclient.trigger.declaration.keys import key_function
+
+EMPTY_OBJECTS = b"[" + b"{}," * json_text.MAX_JSON_CONTAINERS + b"{}]"
+
+
+def book(message: Message) -> None: ...
+
+
+@pytest.mark.parametrize(
+    ("body", "encoding", "reason"),
+    [
+        (b'{"id":' + b"[" * 28 + b"1" + b"]" * 28 + b"}", None, "nested more than 10 levels"),
+        (json.dumps({"id": [[[["\\" * 200_000]]]]}).encode(), None, "more than 1,000,000 characters"),
+        (gzip.compress(EMPTY_OBJECTS), "gzip", "more than 1,000,000 objects and arrays"),
+        (gzip.compress(b"[" + b"1," * 5_000_000 + b"1]", 1), "gzip", "more than 5,000,000 values"),
+        (gzip.compress(gzip.compress(b"") * 300_000, 1), "gzip, gzip", "compress it only once"),
+    ],
+    ids=["depth", "length", "objects", "values", "members"],
+)
+def test_a_message_beyond_a_limit_is_dead_lettered_with_the_reason(jms, body, encoding, reason):
+    worker = Worker(history="memory:")
+    worker.trigger("orders", id_from="body.id")(book)
+    jms.run(worker)
+    jms.send("orders", body, content_encoding=encoding)
+    (letter,) = jms.dead_letters
+    assert reason in letter.properties["JMS_jmsclient_error_text"]
+
+
+def test_a_nested_key_within_the_limits_keeps_its_stored_form():
+    assert key_function("id_from", "body.id")(Message({"id": [1, ["a", 2]]})) == r'["1","[\"a\",\"2\"]"]'
+
+
+@pytest.mark.parametrize("charset", [None, "utf-8", "utf-16"])
+def test_json_limits_ignore_strings(charset):
+    def parse(text):
+        return json_text.parse_json(text.encode(charset) if charset else text)
+
+    quoted = ["\u2222", "\\", '"', "{" * (json_text.MAX_JSON_CONTAINERS + 1)]
+    assert parse(json.dumps(quoted, ensure_ascii=False)) == quoted
+    with pytest.raises(MessageFormatError, match="objects and arrays"):
+        parse(json.dumps(quoted[:3], ensure_ascii=False)[:-1] + f",{EMPTY_OBJECTS.decode()}]")
+
+
+def test_gzip_members_padding_and_layers_are_read():
+    text = "".join(map(str, range(20_000)))
+    members = gzip.compress(text.encode()) + b"\0\0" + gzip.compress(b"") + gzip.compress(b"end") + b"\0"
+    assert decode_text(zlib.compress(members), None, "gzip, deflate") == text + "end"
+    for broken in (members[:-5], members + b"junk"):
+        with pytest.raises(MessageFormatError, match="not valid gzip"):
+            decode_text(broken, None, "gzip")
+
+
+def test_key_functions_are_not_called_again_for_a_message_that_kills_workers(jms):
+    jms.send("orders", "poison")
+    for _ in range(4):
+        with connect() as connection:
+            assert connection.create_session(AcknowledgeMode.CLIENT).create_consumer("orders").receive(30)
+    worker, called = Worker(history="memory:"), []
+
+    def key(message: Message):
+        called.append(message.body)
+
+    worker.trigger("orders", id_from=key, order_by=key, max_deliveries=2)(book)
+    jms.run(worker)
+    assert [letter.properties["JMS_jmsclient_reason"] for letter in jms.dead_letters] == ["delivery_limit"]
+    assert called == []
