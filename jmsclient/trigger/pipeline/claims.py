@@ -11,10 +11,10 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Sequence
 
-from jmsclient.errors import IllegalStateError, MessageFormatError, in_words
+from jmsclient.errors import HistoryDataError, IllegalStateError, MessageFormatError, in_words
 from jmsclient.events import emit
 from jmsclient.history.contract import ParkedMessage, stored_id
-from jmsclient.history.entries import KNOWN, Reply
+from jmsclient.history.entries import KNOWN, Command, Reply
 from jmsclient.message import Message
 from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.declaration.keys import key_function, may_compute_key
@@ -68,6 +68,8 @@ class ClaimBatcher:
         self._says_run = declaration.in_doubt == "run"
         self._takes_over = duplicate_policy.join_spec is not None or declaration.runs_abandoned or self._says_run
         """An abandoned run is no hindrance; to join twice is to join once."""
+        if context.history is not None:
+            context.history.on_refused = self._refused
 
     def consider(self, arrivals: Iterable[Arrival]) -> None:
         """Claim what is to be checked by the history, those that are alike together; decide the rest at once."""
@@ -184,6 +186,10 @@ class ClaimBatcher:
     def _unanswered(self, work: WorkItem) -> None:
         del self.waiting[work.token]
         self._outage.unclaimed(work)
+
+    def _refused(self, work: WorkItem, command: Command, error: HistoryDataError) -> None:
+        self.waiting.pop(work.token, None)
+        self._policy_runner.begin(work, self._duplicate_policy.failure_policy.history_policy.refused(work, command, error))
 
     # -- what the claims say ----------------------------------------------------------------------------------------
 

@@ -30,6 +30,7 @@ from jmsclient.trigger.decision import ROLLED_BACK
 from jmsclient.trigger.execution.timeouts import HandlerAbandonedError
 from jmsclient.trigger.execution.transaction import RolledBackError, UnrecordedError
 from jmsclient.trigger.policies.disposal import IN_DOUBT, Disposal
+from jmsclient.trigger.policies.history_failures import HistoryFailurePolicy
 from jmsclient.trigger.policies.sends import SendPolicy
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.effects import Ending, MarkCompleted, PolicySteps, QueryHistory, Redeliver, Step, Wait
@@ -50,6 +51,7 @@ class FailurePolicy:
         self._tell = in_flight.tell
         self._disposal = disposal
         self._suspend = suspend
+        self.history_policy = HistoryFailurePolicy(context, in_flight, disposal)
         self.send_policy = SendPolicy(context, in_flight, disposal)
 
     def handler_failed(self, work: WorkItem, error: BaseException) -> PolicySteps:
@@ -60,7 +62,7 @@ class FailurePolicy:
         if isinstance(error, HandlerAbandonedError):
             way = self.timed_out(work, error)
         elif isinstance(error, UnrecordedError):
-            way = self._unrecorded(work, error)
+            way = self.history_policy.unrecorded(work, error, comes_again=self._comes_again(work))
         elif declaration.transacted and self._ended_the_transaction(error):
             way = self._not_committed(work, error)
         elif isinstance(error, SendInDoubtError):
@@ -210,15 +212,6 @@ class FailurePolicy:
         return not work.arrival.settled or work.parked is not None or policy is ReadAheadClosePolicy.DELIVER_CURRENT
 
     # -- transactions and sends (TR-36, TR-37) -------------------------------------------------------------------------
-
-    def _unrecorded(self, work: WorkItem, error: UnrecordedError) -> PolicySteps:
-        """The transaction of its history is rolled back, or in doubt: the message comes again, and then the entry says which
-        (TR-36)."""
-        if error.lease_lost:
-            return Ending.LEASE_LOST
-        text = f"ran in a transaction that failed: {error}"
-        self._tell("not_recorded", work, logging.ERROR, text, error=error.__cause__)
-        return (yield from self._disposal.redeliver(work, error, self._in_flight.failures.note(work.arrival, error).wait))
 
     def _ended_the_transaction(self, error: BaseException) -> bool:
         """While its handler ran, the session may have been closed under it (TR-61), which any call of that session then says."""

@@ -459,7 +459,7 @@ def test_tr36_tr39_a_message_that_was_taken_over_is_rolled_back_and_not_acknowle
     assert effects(source, name) == 0
 
 
-def test_tr36_a_commit_that_fails_is_told_and_the_message_comes_again_as_new(
+def test_tr36_a_commit_that_fails_is_reported_and_the_handler_runs_again_without_a_redelivery(
     backend: ScriptedBackend, source: Any, events: list[Event]
 ) -> None:
     name = uuid4().hex
@@ -473,8 +473,7 @@ def test_tr36_a_commit_that_fails_is_told_and_the_message_comes_again_as_new(
         with worker:
             backend.deliver(Q, "one")
             until(lambda: Verb.ACCEPT in verbs(backend))
-            assert worker.triggers[Q].pipeline.counters.new == 2
-    assert [verb for verb in verbs(backend) if verb is not Verb.ACCEPT] == [Verb.RETRY]
+    assert verbs(backend) == [Verb.ACCEPT]
     assert effects(source, name) == 1
     (told,) = [event for event in events if event.name == "not_recorded"]
     assert told.fields["error_type"] == "HistoryUnavailableError"

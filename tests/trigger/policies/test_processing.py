@@ -409,8 +409,8 @@ WAYS = {
     "tr36-not-recorded": (
         {"handler": [UnrecordedError("no answer")]},
         nothing,
-        ["run", "release"],
-        "retry",
+        ["run", "release", "pause 0", "claim", "run"],
+        "accept",
         ["not_recorded"],
     ),
     "tr36-another-recorded-it": (
