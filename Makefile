@@ -78,8 +78,8 @@ simulate: $(QUICK_STAMP)  ## simulate a million random fault schedules (overnigh
 
 # The jar is committed, so that installing needs no compiler. It includes its source, which a test compares with the current one.
 jar:  ## rebuild the JVM backend's reader.jar; needs a JDK
-	cd backends/jmsclient_jvm/java && javac --release 11 -d build MessageReader.java && \
-		jar --create --no-manifest --file reader.jar MessageReader.java -C build . && rm -r build
+	cd backends/jmsclient_jvm/java && javac --release 11 -d build *.java && \
+		jar --create --no-manifest --file reader.jar *.java -C build . && rm -r build
 
 format: $(STAMP)  ## format the code and apply lint fixes
 	$(BIN)/ruff check --fix --quiet || true

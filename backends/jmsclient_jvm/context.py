@@ -2,21 +2,33 @@
 
 from __future__ import annotations
 
+import logging
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import cached_property
 from typing import Any
 
 import jpype
 
 from jmsclient.concurrency.future import SignalSafeFuture
-from jmsclient.errors import ConfigurationError, ConnectionLostError, JmsClientError, in_words
+from jmsclient.errors import (
+    ConfigurationError,
+    ConnectionLostError,
+    DestinationPausedError,
+    JmsClientError,
+    MessageFormatError,
+    MessageTooLargeError,
+    in_words,
+)
+from jmsclient.events import emit
 from jmsclient.transport.contract import Endpoint
 from jmsclient_jvm.errors import describe, find_secrets, standard_error
 from jmsclient_jvm.factory import api_package, class_names, configure_factory, create_factory, open_naming
 from jmsclient_jvm.profiles import profile_for_factory, profile_for_scheme
 from jmsclient_jvm.profiles.base import Profile
 from jmsclient_jvm.runtime import attach_thread, detach_thread
+from jmsclient_jvm.session_supply import SessionSupply
 from jmsclient_jvm.settings import parse_settings
 
 TRANSACTED, AUTO, CLIENT = 0, 1, 2
@@ -39,6 +51,10 @@ class JvmContext:
         self.naming_lock = threading.Lock()  # a JNDI context is not thread-safe
         self.failure: str | None = None
         self.pending: set[SignalSafeFuture[Any]] = set()
+        self.sessions = SessionSupply(self)
+        self.has_warned_of_prefetch = False
+        self.dependents: set[Any] = set()
+        """Java objects to close before the connection."""
         self._secrets = find_secrets(endpoint.password, parameters)
         self._on_lost = on_lost
         self._ended = threading.Lock()  # acquired once and never released
@@ -47,7 +63,7 @@ class JvmContext:
         """Open and start the Java connection. Raises Java exceptions."""
         settings, endpoint = self.settings, self.endpoint
         self.naming = open_naming(settings.jndi)
-        factory = create_factory(settings.factory, self.naming)
+        self.factory = factory = create_factory(settings.factory, self.naming)
         self.api = api_package(factory)
         self.vendor = type(factory).__name__.rpartition(".")[0]
         if type(self.profile) is Profile and settings.detects_profile:
@@ -56,42 +72,110 @@ class JvmContext:
         self.prefetches = self.profile.prefetches(factory)
         self.max_sessions = settings.sessions or self.profile.max_sessions
         self.poll_milliseconds = max(1, round(1000 * (settings.poll_interval or self.profile.poll_interval)))
-        credentials = () if endpoint.username is None else (endpoint.username, endpoint.password or "")
-        # Casts to the JMS interfaces hide vendor overloads, which would make a None argument ambiguous.
-        self.connection = self.api.Connection @ (self.api.ConnectionFactory @ factory).createConnection(*credentials)
+        self.connection = self._create_connection(factory)
         if endpoint.client_id is not None:
             self.connection.setClientID(endpoint.client_id)
-        self.profile.connected(self.connection)
-        self.connection.setExceptionListener(jpype.JProxy(self.api.ExceptionListener, dict={"onException": self.lose}))
-        self.connection.start()
-        self.has_transactions = settings.transactions and self._can_open(TRANSACTED)
+        self._start(self.connection)
+        self.has_transactions = settings.transactions and self._supports_transactions()
+        self.receive_mode = TRANSACTED if self.has_transactions else CLIENT
         if not self.has_transactions:
             self.create_session(CLIENT).close()
 
+    def _create_connection(self, factory: Any) -> Any:
+        endpoint = self.endpoint
+        credentials = () if endpoint.username is None else (endpoint.username, endpoint.password or "")
+        # Casts to the JMS interfaces hide vendor overloads, which would make a None argument ambiguous.
+        return self.api.Connection @ (self.api.ConnectionFactory @ factory).createConnection(*credentials)
+
+    def _start(self, connection: Any) -> None:
+        self.profile.connected(connection)
+        connection.setExceptionListener(jpype.JProxy(self.api.ExceptionListener, dict={"onException": self._on_exception}))
+        connection.start()
+
+    def _supports_transactions(self) -> bool:
+        try:
+            self.create_session(TRANSACTED).close()
+        except jpype.JException as error:
+            if self.sessions.is_limit(error):
+                raise
+            return False
+        return True
+
+    def _on_exception(self, error: Exception) -> None:
+        """Handle an asynchronous error. Some clients also report the problems of a listener's queue here."""
+        translated = self.translate(error)
+        if isinstance(translated, DestinationPausedError | MessageTooLargeError | MessageFormatError):
+            emit("connection", "receive_failed", f"a consumer of {self.endpoint} is waiting: {translated}", level=logging.WARNING)
+        else:
+            self.lose(translated)
+
+    @cached_property
+    def prefetching_factory(self) -> Any:
+        """A second factory, with the client's prefetch on. None if the profile has no switch, or the first one prefetches."""
+        if self.prefetches:
+            return None
+        with self.naming_lock:
+            factory = create_factory(self.settings.factory, self.naming)
+        identify = jpype.JClass("java.lang.System").identityHashCode
+        if identify(factory) == identify(self.factory):
+            return None
+        configure_factory(factory, self.profile, self.settings.properties, prefetch=True)
+        return factory if self.profile.prefetches(factory) else None
+
+    def connect_prefetching(self) -> Any:
+        """Open a second connection from `prefetching_factory`. Close it with `close_connection`. Raises Java exceptions."""
+        connection = self._create_connection(self.prefetching_factory)
+        self.dependents.add(connection)
+        try:
+            self._start(connection)
+            self.check()
+        except Exception:
+            self.close_connection(connection)
+            raise
+        return connection
+
+    def close_connection(self, connection: Any) -> None:
+        """Close a Java connection, which returns its unsettled messages to the broker."""
+        self.dependents.discard(connection)
+        with suppress(jpype.JException):
+            connection.setExceptionListener(None)  # neither collector can free a cycle through Java and Python
+        with suppress(jpype.JException):
+            connection.close()
+
     def disconnect(self) -> None:
-        """Close the Java connection, which returns all unsettled messages to the broker."""
+        """Close all Java resources."""
+        self.profile.disconnected()
+        for dependent in self.dependents.copy():
+            if isinstance(dependent, self.api.Connection):
+                self.close_connection(dependent)
+            else:
+                dependent.close()
         connection, self.connection = self.connection, None
         if connection is not None:
+            self.close_connection(connection)
+        if self.naming is not None:
             with suppress(jpype.JException):
-                connection.setExceptionListener(None)  # neither collector can free a cycle through Java and Python
-        for resource in (connection, self.naming):
-            if resource is not None:
-                with suppress(jpype.JException):
-                    resource.close()
+                self.naming.close()
 
-    def create_session(self, mode: int) -> Any:
-        """Create a JMS session."""
-        return self.api.Session @ self.connection.createSession(mode == TRANSACTED, mode)
+    def create_session(self, mode: int, connection: Any = None) -> Any:
+        """Create a JMS session, by default on the main connection. `sessions` also copes with the broker's limit."""
+        return self.api.Session @ (connection or self.connection).createSession(mode == TRANSACTED, mode)
+
+    def close_consumer(self, consumer: Any) -> None:
+        """Close a Java consumer. A failure matters only if the connection is lost."""
+        try:
+            consumer.close()
+        except jpype.JException as error:
+            self.diagnose(error)
 
     def is_alive(self) -> bool:
         """Test the connection. JMS has no exception class for a lost one."""
-        return self.failure is None and self._can_open(TRANSACTED if self.has_transactions else CLIENT)
-
-    def _can_open(self, mode: int) -> bool:
-        try:
-            self.create_session(mode).close()
-        except jpype.JException:
+        if self.failure is not None:
             return False
+        try:
+            self.create_session(self.receive_mode).close()
+        except jpype.JException as error:
+            return self.sessions.is_limit(error)
         return True
 
     @contextmanager

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Callable
 from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
@@ -21,6 +22,7 @@ class SerialExecutor:
     """Runs tasks in order on one thread, which exists only while there is work. Thread-safe."""
 
     def __init__(self, context: JvmContext, name: str) -> None:
+        self._timers: dict[Callable[[], object], float] = {}  # used only by the thread
         self._context = context
         self._name = name
         self._tasks: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
@@ -38,6 +40,10 @@ class SerialExecutor:
             self._enqueue(task)
         except ConnectionLostError as error:
             self._context.lose(error)
+
+    def post_later(self, delay: float, task: Callable[[], object]) -> None:
+        """Run a task after `delay` seconds, replacing an earlier call for it. Only a running task may call this."""
+        self._timers[task] = time.monotonic() + delay
 
     def _enqueue(self, task: Callable[[], object]) -> None:
         self._context.check()
@@ -72,7 +78,7 @@ class SerialExecutor:
         return future
 
     def release_thread(self) -> None:
-        """End the thread after the queued tasks, without waiting for the idle timeout."""
+        """End the thread after the queued tasks, without waiting for the idle timeout or for delayed tasks."""
         self._tasks.put(None)
 
     def _run(self) -> None:
@@ -81,13 +87,11 @@ class SerialExecutor:
                 pass
 
     def _run_next(self) -> bool:
-        try:
-            task = self._tasks.get(timeout=IDLE_TIMEOUT)
-        except Empty:
-            task = None
+        task = self._next_task()
         if task is None:
             with self._lock:
                 if self._tasks.empty():
+                    self._timers.clear()
                     self._thread = None
                     return False
         elif self._context.failure is None:
@@ -96,3 +100,18 @@ class SerialExecutor:
             except Exception as error:  # noqa: BLE001  reported as the cause of the loss
                 self._context.lose(error)
         return True
+
+    def _next_task(self) -> Callable[[], object] | None:
+        """Wait for a task. Return None if the thread may end."""
+        timers = self._timers
+        while True:
+            timeout = min(timers.values()) - time.monotonic() if timers else IDLE_TIMEOUT
+            if timeout <= 0:
+                task = min(timers, key=timers.__getitem__)
+                del timers[task]
+                return task
+            try:
+                return self._tasks.get(timeout=min(timeout, IDLE_TIMEOUT))
+            except Empty:
+                if not timers or self._context.failure is not None:
+                    return None

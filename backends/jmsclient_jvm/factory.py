@@ -54,12 +54,14 @@ def api_package(factory: Any) -> Any:
     raise ConfigurationError(f"{type(factory).__name__} is not a JMS ConnectionFactory; check the factory parameter")
 
 
-def configure_factory(factory: Any, profile: Profile, properties: Mapping[str, str]) -> None:
+def configure_factory(factory: Any, profile: Profile, properties: Mapping[str, str], *, prefetch: bool = False) -> None:
     """Apply the profile's defaults and the user's properties. A broker URL goes first, because it may reset the others."""
     urls = [name for name in properties if name.lower() == "brokerurl"]
     for name in urls:
         set_property(factory, name, properties[name])
     profile.configure(factory)
+    if prefetch:
+        profile.enable_prefetch(factory)
     for name, value in properties.items():
         if name not in urls:
             set_property(factory, name, value)

@@ -23,6 +23,7 @@ from jmsclient_jvm.context import AUTO, TRANSACTED, JvmContext
 from jmsclient_jvm.receivers.automatic import BrowsingReceiver, ListeningReceiver, SettledReceiver, TopicReceiver
 from jmsclient_jvm.receivers.base import PollingReceiver
 from jmsclient_jvm.receivers.pooled import PooledReceiver
+from jmsclient_jvm.receivers.streaming import StreamingReceiver
 from jmsclient_jvm.receivers.transacted import TransactedReceiver, Transaction
 from jmsclient_jvm.sender import JvmSender
 from jmsclient_jvm.slot import Slot
@@ -64,9 +65,13 @@ class JvmSession(TransportSession):
             return TransactedReceiver(self._transaction, spec, sink)
         if spec.pre_settled and (default := default_outcome(spec.default_outcome)).outcome is not ACCEPT:
             raise default.error or UnsupportedFeatureError("JMS providers support only default_outcome='accepted'")
+        listens = context.profile.drains_to_listener and spec.kind not in ("topic", "shared")
+        if (spec.pre_settled or spec.takes_all) and listens:
+            return ListeningReceiver(context, spec, sink)
+        if spec.read_ahead and not spec.pre_settled and spec.kind != "topic":
+            return StreamingReceiver(context, spec, sink)
         if spec.pre_settled or spec.takes_all:
-            listens = context.profile.drains_to_listener and spec.kind not in ("topic", "shared")
-            return (ListeningReceiver if listens else SettledReceiver)(context, spec, sink)
+            return SettledReceiver(context, spec, sink)
         return (TopicReceiver if spec.kind == "topic" else PooledReceiver)(context, spec, sink)
 
     def open_sender(self, destination: Destination, deadline: float | None) -> Sender:
@@ -76,9 +81,16 @@ class JvmSession(TransportSession):
 
     @waits
     def flush(self, deadline: float | None) -> WaitSteps[None]:
-        for future in [future for receiver in self._receivers.copy() for future in receiver.pending_settlements()]:
+        receivers = self._receivers.copy()
+        for future in [future for receiver in receivers for future in receiver.pending_settlements()]:
             yield from future.wait_in_steps(deadline, "acknowledging messages")
         self._context.check()
+        for receiver in receivers:
+            receiver.check_settlements()
+
+    def problems(self) -> list[str]:
+        """Say which receivers cannot receive, and why."""
+        return [problem for receiver in self._receivers.copy() if (problem := receiver.problem)]
 
     @waits
     def commit(self, deadline: float | None) -> WaitSteps[None]:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import threading
 from dataclasses import dataclass
-from functools import cached_property
 from typing import Any
 
 import jpype
 
-from jmsclient_jvm.context import CLIENT, TRANSACTED, JvmContext
+from jmsclient.errors import IllegalStateError
+from jmsclient_jvm.context import AUTO, CLIENT, TRANSACTED, JvmContext
 from jmsclient_jvm.executor import SerialExecutor
 
 
@@ -32,34 +33,42 @@ class UnitOfWork:
 class Slot:
     """A JMS session, created on first use, and an executor for its calls. Its owner lets one thread at a time use it."""
 
-    def __init__(self, context: JvmContext, mode: int) -> None:
+    def __init__(self, context: JvmContext, mode: int, session: Any = None) -> None:
         self.context = context
         self.executor = SerialExecutor(context, "session")
         self.work = UnitOfWork()
         self.is_transacted = mode == TRANSACTED
         self.is_closed = False
         self._mode = mode
+        self._session = session
 
-    @cached_property
+    @property
+    def has_session(self) -> bool:
+        """Whether the Java session is open."""
+        return self._session is not None
+
+    @property
     def session(self) -> Any:
         """The Java session."""
-        return self.context.create_session(self._mode)
+        if self._session is None:
+            if self.is_closed:
+                raise IllegalStateError("this session is closed")
+            self._session = self.context.sessions.open(self._mode)
+        return self._session
 
     def commit(self) -> None:
         """Consume every message that the session has received."""
         work, self.work = self.work, UnitOfWork()
-        if self.is_transacted:
-            self.session.commit()
+        if self.is_transacted and self._session is not None:
+            self._session.commit()
         elif work.last_message is not None:
             work.last_message.acknowledge()
 
     def rollback(self) -> None:
         """Have every message that the session has received redelivered."""
         self.work = UnitOfWork()
-        if self.is_transacted:
-            self.session.rollback()
-        elif self._mode == CLIENT:
-            self.session.recover()
+        if self._session is not None and self._mode != AUTO:
+            (self._session.rollback if self.is_transacted else self._session.recover)()
 
     def abort(self) -> None:
         """Roll back. If that fails, end the connection, so that no later commit can include this work."""
@@ -68,11 +77,70 @@ class Slot:
         except jpype.JException as error:
             self.context.lose(error)
 
+    def reset(self) -> None:
+        """Close the Java session, which rolls it back. The next use opens another."""
+        session, self._session, self.work = self._session, None, UnitOfWork()
+        if session is not None:
+            session.close()
+
     def close(self) -> None:
         """Roll back and close the session. Idempotent."""
-        was_open, self.is_closed = not self.is_closed and "session" in vars(self), True
-        if was_open:
-            if not self.work.is_empty:
-                self.abort()  # without it, OpenMQ counts two deliveries
-            self.session.close()
+        self.is_closed = True
+        if not self.work.is_empty:
+            self.abort()  # without it, OpenMQ counts two deliveries
+        self.reset()
         self.executor.release_thread()
+
+
+class ConsumerSlot(Slot):
+    """A session with at most one consumer. `lock` is held around Java calls."""
+
+    acknowledges_individually = False
+
+    def __init__(self, context: JvmContext, mode: int, session: Any = None) -> None:
+        super().__init__(context, mode, session)
+        self.lock = threading.RLock()
+        self.consumer: Any = None
+        self.idle_since = 0.0
+
+    def close_consumer(self) -> None:
+        """Close the consumer, unless that would release unsettled messages, as it does on some providers in CLIENT mode."""
+        with self.lock:
+            if self.consumer is not None and (self.is_transacted or self.work.is_empty):
+                consumer, self.consumer = self.consumer, None
+                self.context.close_consumer(consumer)
+
+    def reset(self) -> None:
+        with self.lock:
+            self.consumer = None
+            super().reset()
+
+    def close(self) -> None:
+        with self.lock:
+            super().close()
+
+
+class PrefetchingSlot(ConsumerSlot):
+    """A session on a connection of its own, on which the client prefetches. The constructor raises Java exceptions."""
+
+    def __init__(self, context: JvmContext, mode: int) -> None:
+        self._connection = context.connect_prefetching()
+        try:
+            super().__init__(context, mode, context.create_session(mode, self._connection))
+        except Exception:
+            context.close_connection(self._connection)
+            raise
+        self.acknowledges_individually = mode not in (TRANSACTED, AUTO, CLIENT)
+
+    def commit(self) -> None:
+        if self.acknowledges_individually:
+            self.context.profile.confirm_acknowledgements(self._session)
+        else:
+            super().commit()
+
+    def close(self) -> None:
+        try:
+            self.close_consumer()
+            super().close()
+        finally:
+            self.context.close_connection(self._connection)

@@ -3,17 +3,24 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable
 from contextlib import suppress
+from typing import Any, TypeVar
 
 from jmsclient.concurrency.future import SignalSafeFuture
-from jmsclient.errors import ConnectionLostError, UnsupportedFeatureError
+from jmsclient.destination import Destination
+from jmsclient.errors import ConnectionLostError, ResourceAllocationError, UnsupportedFeatureError
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Endpoint, Peer, Transport, TransportListener, TransportSession
-from jmsclient_jvm.context import JvmContext
+from jmsclient_jvm.codec.destinations import to_java
+from jmsclient_jvm.context import AUTO, JvmContext
 from jmsclient_jvm.runtime import attach_thread, detach_thread, start_jvm
 from jmsclient_jvm.session import JvmSession
+from jmsclient_jvm.slot import Slot
 from jmsclient_jvm.temporaries import TemporaryDestinations
 from jmsclient_jvm.threads import JavaThread
+
+T = TypeVar("T")
 
 
 class JvmTransport(Transport):
@@ -42,6 +49,25 @@ class JvmTransport(Transport):
             raise UnsupportedFeatureError(f"{self.peer.product} has no transactions; use another acknowledge mode")
         return JvmSession(self.context, self._sessions, self._temporaries, transacted=transacted)
 
+    def check_destination(self, destination: Destination, deadline: float | None) -> None:
+        self._inspect(destination, deadline, lambda session, found: session.createProducer(found).close())
+
+    def delivery_limit(self, destination: Destination, deadline: float | None) -> int | None:
+        context = self.context
+        if not context.profile.knows_delivery_limits:
+            return None
+        return self._inspect(destination, deadline, lambda _, found: context.profile.delivery_limit(found, context.endpoint))
+
+    def _inspect(self, destination: Destination, deadline: float | None, call: Callable[[Any, Any], T]) -> T:
+        """Call `call` with a short-lived session and the Java destination."""
+        slot = Slot(self.context, AUTO)
+        future = slot.executor.submit(lambda: call(slot.session, to_java(self.context, slot.session, destination)))
+        slot.executor.submit(slot.close)
+        return future.wait(deadline, f"checking {destination.address}")
+
+    def unreceivable_messages(self) -> list[str]:
+        return [problem for session in self._sessions.copy() for problem in session.problems()]
+
     def close(self, deadline: float | None) -> None:
         try:
             for future in [future for session in self._sessions.copy() for future in session.begin_close()]:
@@ -68,7 +94,8 @@ class JvmTransport(Transport):
             context.connect()
             self._describe_provider()
         except Exception as error:  # noqa: BLE001  raised by the constructor
-            connected.fail(context.translate(error))
+            failure = context.translate(error)  # a broker at its limit counts as unavailable, so connecting is retried
+            connected.fail(ConnectionLostError(str(failure)) if isinstance(failure, ResourceAllocationError) else failure)
         else:
             connected.give()
             if loss := self._ended.wait(None):

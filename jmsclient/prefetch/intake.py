@@ -585,7 +585,8 @@ class Intake:
     @property
     def read_ahead_note(self) -> str:
         """See `Receiver.read_ahead_note`."""
-        return "" if self._receiver is None else self._receiver.read_ahead_note
+        receiver = self._present or self._receiver
+        return "" if receiver is None else receiver.read_ahead_note
 
     @property
     def buffered(self) -> int:

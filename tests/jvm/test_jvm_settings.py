@@ -65,4 +65,5 @@ def test_secrets_are_found_inside_vendor_urls():
 def test_the_jar_was_built_from_the_current_source():
     folder = Path(jmsclient_jvm.__file__).with_name("java")
     with zipfile.ZipFile(folder / "reader.jar") as jar:
-        assert jar.read("MessageReader.java").splitlines() == (folder / "MessageReader.java").read_bytes().splitlines(), "make jar"
+        for source in folder.glob("*.java"):
+            assert jar.read(source.name).splitlines() == source.read_bytes().splitlines(), "make jar"

@@ -50,42 +50,68 @@ class MessageDecoder:
     def __init__(self, context: JvmContext, address: str) -> None:
         self._context = context
         self._address = address
-        self._reader = jpype.JClass("jmsclient.MessageReader")(context.api.Message.class_)
+        self._reader = jpype.JClass("jmsclient.MessageReader")(context.api.Message.class_, context.profile.internal_properties)
+        self.failure: Exception | None = None
+        """The Java exception that ended the last batch early."""
 
     @property
     def last_message(self) -> Any:
         """The Java message that was read last."""
         return self._reader.message
 
-    def receive(self, consumer: Any, milliseconds: int) -> Received | None:
-        """Receive and read a message in one Java call. Return None after the timeout."""
-        if not self._context.profile.can_wait:
-            if (message := consumer.receiveNoWait()) is not None:
-                return self.read(message)
-            time.sleep(milliseconds / 1000)
-            return None
-        encoded = self._reader.receive(consumer, milliseconds)
-        return None if encoded is None else self._decode(bytes(encoded))
+    def receive(self, consumer: Any, milliseconds: int | None = None) -> Received | None:
+        """Receive and read a message in one Java call. Return None after the timeout, by default the poll interval."""
+        encoded = self._poll(self._reader.receive, consumer, milliseconds or self._context.poll_milliseconds)
+        return None if encoded is None else self._decode_all(encoded)[0]
+
+    def receive_many(self, source: Any, limit: int) -> list[Received]:
+        """Wait for a message, and return it with those that follow at once. Check `failure` afterwards."""
+        return self._receive_batch(source, limit, False, None)
+
+    def receive_non_persistent(self, consumer: Any, limit: int, *, acknowledge: bool) -> list[Received]:
+        """Like `receive_many`, but a persistent message is the last. `acknowledge`: acknowledge the others individually."""
+        individual = self._context.profile.individual_acknowledge
+        return self._receive_batch(consumer, limit, True, individual[1] if individual and acknowledge else None)
 
     def read(self, message: Any) -> Received:
         """Read a Java message."""
-        return self._decode(bytes(self._reader.read(message)))
+        return self._decode_all(self._reader.read(message))[0]
 
-    def _decode(self, encoded: bytes) -> Received:
-        head, _, raw = encoded.partition(b"\n")
+    def _receive_batch(self, source: Any, *arguments: object) -> list[Received]:
+        encoded = self._poll(self._reader.receiveMany, source, self._context.poll_milliseconds, *arguments)
+        self.failure = self._reader.failure
+        return [] if encoded is None else self._decode_all(encoded)
+
+    def _poll(self, receive: Callable[..., Any], source: Any, milliseconds: int, *arguments: object) -> Any:
+        if self._context.profile.can_wait:
+            return receive(source, milliseconds, *arguments)
+        if (encoded := receive(source, 0, *arguments)) is None:
+            time.sleep(milliseconds / 1000)
+        return encoded
+
+    def _decode_all(self, encoded: Any) -> list[Received]:
+        head, _, bodies = bytes(encoded).partition(b"\n")
+        batch, start = [], 0
+        for index, fields in enumerate(_parse_json(head.decode())[0]):
+            end = start + fields[-1]
+            batch.append(self._decode(index, fields, bodies[start:end]))
+            start = end
+        return batch
+
+    def _decode(self, index: int, fields: list[Any], raw: bytes) -> Received:
         (
             message_id, mode, priority, timestamp, expiration, delivery_time, correlation_id, message_type,
-            count, has_reply_to, entries, kind, body, error,
-        ) = _parse_json(head.decode())[0]  # fmt: skip
+            count, has_reply_to, properties, kind, body, error, _,
+        ) = fields  # fmt: skip
         if body is None and kind == "text":
             body = self._context.profile.null_text
-        hidden = self._context.profile.internal_properties
-        properties = {unescape_name(name): _property(value) for name, value in entries.items() if not name.startswith(hidden)}
-        if PACKED in properties:
-            properties = unpack_properties(properties)
+        if properties:
+            properties = {unescape_name(name): _property(value) for name, value in properties.items()}
+            if PACKED in properties:
+                properties = unpack_properties(properties)
         content = (UnreadableContent if error else PlainContent)(
             kind=_KINDS[kind],
-            body=body if kind == "text" else self._opaque(raw) if error or kind == "object" else _body(kind, body, raw),
+            body=body if kind == "text" else self._opaque(index, raw) if error or kind == "object" else _body(kind, body, raw),
             message_id=message_id,
             destination=self._address,
             persistent=mode != NON_PERSISTENT,
@@ -94,7 +120,7 @@ class MessageDecoder:
             expiration=expiration / 1000 if expiration else None,
             delivery_time=delivery_time / 1000 if delivery_time and delivery_time > (timestamp or 0) else None,
             correlation_id=correlation_id,
-            reply_to=self._reply_to() if has_reply_to else None,
+            reply_to=self._reply_to(index) if has_reply_to else None,
             type=message_type,
             wire=_pop_wire_details(properties) if properties else None,
             properties=properties,
@@ -110,14 +136,14 @@ class MessageDecoder:
             content.reason = error
         return content, count if count is not None and count > 0 else -1
 
-    def _opaque(self, raw: bytes) -> OpaqueBody:
+    def _opaque(self, index: int, raw: bytes) -> OpaqueBody:
         body = OpaqueBody(raw)
-        body.message, body.vendor = self.last_message, self._context.vendor
+        body.message, body.vendor = self._reader.messages[index], self._context.vendor
         return body
 
-    def _reply_to(self) -> str | None:
+    def _reply_to(self, index: int) -> str | None:
         try:
-            return from_java(self._context, self.last_message.getJMSReplyTo()).route
+            return from_java(self._context, self._reader.messages[index].getJMSReplyTo()).route
         except (jpype.JException, InvalidDestinationError, AttributeError, UnicodeError):  # not a usable queue or topic
             return None
 

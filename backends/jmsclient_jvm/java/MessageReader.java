@@ -7,20 +7,24 @@ import java.lang.reflect.Field;
 import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
+import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
+import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Base64;
 import java.util.Collections;
 import java.util.Enumeration;
 import java.util.HashMap;
+import java.util.List;
 import java.util.Map;
 import java.util.StringJoiner;
+import java.util.function.Predicate;
 
 /**
- * Reads a whole message in one call from Python, because every call releases the GIL and has to win it back.
+ * Receives and reads whole messages in one call from Python, because every call releases the GIL and has to win it back.
  *
- * <p>The result is a JSON array, a line feed and the raw body; decoding.py reads it. Reflection lets one class serve javax.jms and
- * jakarta.jms. Not thread-safe. Run `make jar` after a change.
+ * <p>The result is a JSON array with one array per message, a line feed and the raw bodies; decoding.py reads it. Reflection lets
+ * one class serve javax.jms and jakarta.jms. Not thread-safe. Run `make jar` after a change.
  */
 public final class MessageReader {
     private static final String[] HEADERS = {
@@ -30,17 +34,30 @@ public final class MessageReader {
     private static final String DELIVERY_COUNT = "JMSXDeliveryCount";
     private static final byte[] EMPTY = {};
     private static final byte[] SERIALIZATION_MAGIC = {(byte) 0xAC, (byte) 0xED, 0, 5};
+    private static final Object NON_PERSISTENT = 1;
+    private static final int MAX_BATCH_BYTES = 1 << 20;
+    private static final long MAX_BATCH_NANOSECONDS = 20_000_000;
 
+    /** The messages of the last call. */
+    public final List<Object> messages = new ArrayList<>();
     /** The message that was read last. */
     public Object message;
+    /** The exception that ended the last batch early, or null. */
+    public Exception failure;
 
     private final Map<String, Method> methods = new HashMap<>();
     private final Class<?> text, bytes, map, stream, object, endOfStream;
-    private final Method receive;
+    private final Method receive, receiveNoWait;
+    private final String[] hidden;
+    private final Map<Class<?>, Method> acknowledgers = new HashMap<>();
+    private StringBuilder json;
+    private final List<byte[]> bodies = new ArrayList<>();
+    private int bodyBytes;
     private byte[] raw;
 
-    /** @param api the provider's Message interface */
-    public MessageReader(Class<?> api) throws ReflectiveOperationException {
+    /** Takes the provider's Message interface, and the prefixes of properties to leave out. */
+    public MessageReader(Class<?> api, String[] hidden) throws ReflectiveOperationException {
+        this.hidden = hidden;
         text = sibling(api, "TextMessage");
         bytes = sibling(api, "BytesMessage");
         map = sibling(api, "MapMessage");
@@ -48,43 +65,118 @@ public final class MessageReader {
         object = sibling(api, "ObjectMessage");
         endOfStream = sibling(api, "MessageEOFException");
         receive = sibling(api, "MessageConsumer").getMethod("receive", long.class);
+        receiveNoWait = sibling(api, "MessageConsumer").getMethod("receiveNoWait");
         for (Class<?> type : new Class<?>[] {text, bytes, map, stream}) {
             for (Method method : type.getMethods()) methods.put(method.getName(), method);
         }
         methods.put("readBytes", bytes.getMethod("readBytes", byte[].class));
     }
 
-    /** Returns the consumer's next message, or null after the timeout. */
+    /** Returns the consumer's next message, or null after the timeout. A timeout of 0 does not wait. */
     public byte[] receive(Object consumer, long milliseconds) throws Exception {
-        Object received = invoke(receive, consumer, milliseconds);
+        Object received = next(consumer, milliseconds, 1);
         return received == null ? null : read(received);
     }
 
-    /** Encodes the headers, delivery count, whether there is a JMSReplyTo, properties, kind, body and any read error. */
+    /**
+     * Returns up to `limit` messages from a consumer or an Inbox, or null after the timeout. Only the first is waited for.
+     *
+     * @param endsAtPersistent a persistent message is the last one
+     * @param acknowledge null, or the methods to call in a chain on each non-persistent message, joined by dots
+     */
+    public byte[] receiveMany(Object source, long milliseconds, int limit, boolean endsAtPersistent, String acknowledge)
+            throws Exception {
+        failure = null;
+        Object received = next(source, milliseconds, limit);
+        if (received == null) return null;
+        begin();
+        String[] chain = acknowledge == null ? new String[0] : acknowledge.split("\\.");
+        long end = System.nanoTime() + MAX_BATCH_NANOSECONDS;
+        while (received != null) {
+            append(received);
+            if (endsAtPersistent && !NON_PERSISTENT.equals(optional("getJMSDeliveryMode"))) break;
+            callChain(chain);
+            int left = limit - messages.size();
+            if (left == 0 || json.length() + bodyBytes > MAX_BATCH_BYTES || System.nanoTime() - end > 0) break;
+            try {
+                received = next(source, Math.min(milliseconds, 1), left);
+            } catch (Exception thrown) {
+                failure = thrown;  // the earlier messages may be acknowledged, so they must be returned
+                break;
+            }
+        }
+        return end();
+    }
+
+    /** Encodes one message. */
     public byte[] read(Object received) {
-        message = received;
+        begin();
+        append(received);
+        return end();
+    }
+
+    private Object next(Object source, long milliseconds, int wanted) throws Exception {
+        if (source instanceof Inbox) return ((Inbox) source).receive(milliseconds, wanted);
+        return milliseconds == 0 ? invoke(receiveNoWait, source) : invoke(receive, source, milliseconds);
+    }
+
+    private void callChain(String[] names) throws Exception {
+        Object target = message;
+        for (String name : names) {
+            Method method = acknowledgers.get(target.getClass());
+            if (method == null) acknowledgers.put(target.getClass(), method = target.getClass().getMethod(name));
+            target = invoke(method, target);
+        }
+    }
+
+    private void begin() {
+        messages.clear();
+        json = new StringBuilder(512).append('[');
+        bodies.clear();
+        bodyBytes = 0;
+    }
+
+    /** Encodes the headers, delivery count, whether there is a JMSReplyTo, properties, kind, body, any read error and raw length. */
+    private void append(Object received) {
+        json.append(messages.isEmpty() ? "[" : ",[");
+        messages.add(message = received);
         raw = EMPTY;
-        StringJoiner json = new StringJoiner(",", "[", "]\n");
-        for (String header : HEADERS) json.add(plain(optional(header)));
-        json.add(plain(optional("getIntProperty", DELIVERY_COUNT))).add(plain(optional("getJMSReplyTo") != null));
+        for (String header : HEADERS) json.append(plain(optional(header))).append(',');
+        json.append(plain(optional("getIntProperty", DELIVERY_COUNT))).append(',').append(optional("getJMSReplyTo") != null);
         String properties = "{}", body = "\"message\",null", error = null;
         try {
-            properties = entries("getPropertyNames", "getObjectProperty", DELIVERY_COUNT);
+            properties = entries("getPropertyNames", "getObjectProperty", this::isHidden);
             body = body();
-        } catch (Exception failure) {
-            error = failure.toString();
+        } catch (Exception unreadable) {
+            error = unreadable.toString();
             raw = serializedMessage();
         }
-        byte[] head = json.add(properties).add(body).add(plain(error)).toString().getBytes(StandardCharsets.UTF_8);
-        byte[] result = Arrays.copyOf(head, head.length + raw.length);
-        System.arraycopy(raw, 0, result, head.length, raw.length);
+        json.append(',').append(properties).append(',').append(body).append(',').append(plain(error));
+        json.append(',').append(raw.length).append(']');
+        bodies.add(raw);
+        bodyBytes += raw.length;
+    }
+
+    private byte[] end() {
+        byte[] head = json.append("]\n").toString().getBytes(StandardCharsets.UTF_8);
+        ByteBuffer result = ByteBuffer.allocate(head.length + bodyBytes).put(head);
+        bodies.forEach(result::put);
+        bodies.clear();
+        json = null;
         raw = EMPTY;
-        return result;
+        return result.array();
+    }
+
+    private boolean isHidden(String property) {
+        for (String prefix : hidden) {
+            if (property.startsWith(prefix)) return true;
+        }
+        return property.equals(DELIVERY_COUNT);
     }
 
     private String body() throws Exception {
         if (text.isInstance(message)) return "\"text\"," + plain(call("getText"));
-        if (map.isInstance(message)) return "\"map\"," + entries("getMapNames", "getObject", null);
+        if (map.isInstance(message)) return "\"map\"," + entries("getMapNames", "getObject", name -> false);
         if (stream.isInstance(message)) return "\"stream\"," + elements();
         if (bytes.isInstance(message)) {
             raw = new byte[Math.toIntExact((Long) call("getBodyLength"))];
@@ -99,10 +191,10 @@ public final class MessageReader {
         return "\"message\",null";
     }
 
-    private String entries(String lister, String getter, String skipped) throws Exception {
+    private String entries(String lister, String getter, Predicate<String> isSkipped) throws Exception {
         StringJoiner json = new StringJoiner(",", "{", "}");
         for (Object name : Collections.list((Enumeration<?>) call(lister))) {
-            if (!name.equals(skipped)) json.add(plain(name) + ":" + typed(call(getter, name)));
+            if (!isSkipped.test(name.toString())) json.add(plain(name) + ":" + typed(call(getter, name)));
         }
         return json.toString();
     }
@@ -111,8 +203,8 @@ public final class MessageReader {
         StringJoiner json = new StringJoiner(",", "[", "]");
         try {
             while (true) json.add(typed(call("readObject")));
-        } catch (Exception failure) {
-            if (!endOfStream.isInstance(failure)) throw failure;
+        } catch (Exception thrown) {
+            if (!endOfStream.isInstance(thrown)) throw thrown;
         }
         return json.toString();
     }

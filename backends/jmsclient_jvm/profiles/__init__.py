@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from jmsclient_jvm.profiles.activemq import ArtemisProfile, OpenWireProfile
 from jmsclient_jvm.profiles.base import Profile
+from jmsclient_jvm.profiles.generic import GenericProfile
 from jmsclient_jvm.profiles.ibm_mq import IbmMqProfile
 from jmsclient_jvm.profiles.openmq import OpenMqProfile
 from jmsclient_jvm.profiles.sqs import SqsProfile
@@ -26,10 +27,10 @@ PROFILES: tuple[type[Profile], ...] = (
 
 
 def profile_for_scheme(scheme: str) -> Profile:
-    """Return the profile of a short URL, or the generic one."""
+    """Return the profile of a short URL, or the plain one."""
     return next((profile for profile in PROFILES if scheme in profile.schemes), Profile)()
 
 
 def profile_for_factory(class_names: Iterable[str]) -> Profile:
     """Return the profile for a factory's class or one of its base classes, or the generic one."""
-    return next((profile for name in class_names for profile in PROFILES if name.startswith(profile.packages)), Profile)()
+    return next((profile for name in class_names for profile in PROFILES if name.startswith(profile.packages)), GenericProfile)()

@@ -5,8 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+import jpype
+
 from jmsclient.destination import Queue
-from jmsclient.errors import ConfigurationError
+from jmsclient.errors import ConfigurationError, JmsClientError, ResourceAllocationError
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Endpoint
 from jmsclient_jvm.profiles.base import Profile
@@ -20,6 +22,7 @@ class ArtemisProfile(Profile):
     schemes = ("artemis",)
     packages = ("org.apache.activemq.artemis.",)
     internal_properties = ("__AMQ_CID", "_AMQ_SCHED_DELIVERY", "_AMQ_LARGE_SIZE", "_AMQ_ROUTING_TYPE")
+    individual_acknowledge = (101, "getCoreMessage.acknowledge")  # the core client gathers these until the commit
 
     def parameters(self, endpoint: Endpoint) -> dict[str, str]:
         return _parameters(endpoint, "org.apache.activemq.artemis.jms.client.ActiveMQConnectionFactory")
@@ -28,8 +31,17 @@ class ArtemisProfile(Profile):
         factory.setConsumerWindowSize(0)
         factory.setReconnectAttempts(0)
 
+    def enable_prefetch(self, factory: Any) -> None:
+        factory.setConsumerWindowSize(1 << 20)
+
     def prefetches(self, factory: Any) -> bool:
         return bool(factory.getConsumerWindowSize())
+
+    def confirm_acknowledgements(self, session: Any) -> None:
+        jpype.JObject(session, session.getClass()).getCoreSession().commit()
+
+    def error(self, exception: Any, text: str) -> JmsClientError | None:
+        return ResourceAllocationError(text) if "SESSION_CREATION_REJECTED" in text else None
 
 
 class OpenWireProfile(Profile):
@@ -50,6 +62,9 @@ class OpenWireProfile(Profile):
         policy.setMaximumRedeliveries(-1)
         policy.setInitialRedeliveryDelay(0)
         policy.setRedeliveryDelay(0)
+
+    def enable_prefetch(self, factory: Any) -> None:
+        factory.getPrefetchPolicy().setQueuePrefetch(1000)
 
     def prefetches(self, factory: Any) -> bool:
         return bool(factory.getPrefetchPolicy().getQueuePrefetch())

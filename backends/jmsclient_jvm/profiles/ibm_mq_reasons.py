@@ -25,8 +25,10 @@ _STOPPING = (ConnectionLostError, "retry after the queue manager has restarted")
 REASONS: dict[int, tuple[type[JmsClientError], str]] = {
     2003: (TransactionRolledBackError, "retry; if it recurs, check the queue manager's log space"),
     2009: (ConnectionLostError, "retry; if it recurs, check the network and the queue manager's error log"),
-    2016: (ConnectionLostError, "retry after the queue is set to GET(ENABLED)"),  # reconnecting reopens the consumer
+    2010: (MessageTooLargeError, "raise the channel's MAXMSGL, on the server and in the client's channel definition"),
+    2016: (DestinationPausedError, "retry after the queue is set to GET(ENABLED)"),
     2024: (ResourceAllocationError, "commit more often or raise the queue manager's MAXUMSGS"),
+    2025: (ResourceAllocationError, "retry; raise the queue manager's limit of connections"),
     2030: (MessageTooLargeError, "raise the queue's MAXMSGL"),
     2031: (MessageTooLargeError, "raise the queue manager's MAXMSGL"),
     2035: (ConfigurationError, "check the user, the password, the CHLAUTH rules and the user's authority on the object"),
@@ -51,7 +53,7 @@ REASONS: dict[int, tuple[type[JmsClientError], str]] = {
     2429: (IllegalStateError, "retry after the subscription's other consumer has closed"),
     2459: (InvalidSelectorError, "correct the selector"),
     2495: (ConfigurationError, "use an ibmmq:// URL or set.transportType=1, which need no native library"),
-    2537: (ConnectionLostError, "retry; check that the channel is started and below MAXINST, MAXINSTC and MaxChannels"),
+    2537: (ResourceAllocationError, "retry; check that the channel is started and below MAXINST, MAXINSTC and MaxChannels"),
     2538: (ConnectionLostError, "retry; check the host, the port and that the listener is running"),
     2539: (ConfigurationError, "use a channel of type SVRCONN"),
     2540: (ConfigurationError, "correct the channel's name, which is case-sensitive"),

@@ -20,5 +20,9 @@ class OpenMqProfile(Profile):
             factory.setProperty(_PREFETCH, "false")
             factory.setProperty("imqReconnectEnabled", "false")
 
+    def enable_prefetch(self, factory: Any) -> None:
+        if not factory.isReadOnly():
+            factory.setProperty(_PREFETCH, "true")
+
     def prefetches(self, factory: Any) -> bool:
         return str(factory.getProperty(_PREFETCH)) != "false"

@@ -2,52 +2,75 @@
 
 from __future__ import annotations
 
-import threading
 from collections import deque
 from collections.abc import Sequence
 from typing import Any
 
 import jpype
 
+from jmsclient.errors import JmsClientError
 from jmsclient.transport.contract import Arrival, Outcome, ReceiverSpec, Sink, Verb
 from jmsclient_jvm.codec.decoding import Received
 from jmsclient_jvm.context import AUTO, JvmContext
-from jmsclient_jvm.receivers.base import PollingReceiver
-from jmsclient_jvm.slot import Slot
+from jmsclient_jvm.receivers.base import MAX_BATCH, PollingReceiver
+from jmsclient_jvm.slot import ConsumerSlot, PrefetchingSlot
 
 
 class SettledReceiver(PollingReceiver):
     """Delivers acknowledged messages: for `at_most_once`, and for read ahead from a non-persistent destination."""
 
-    takes = True
-
     def __init__(self, context: JvmContext, spec: ReceiverSpec, sink: Sink) -> None:
-        self._slot = Slot(context, AUTO)
+        self._slot = ConsumerSlot(context, AUTO)
         super().__init__(context, self._slot.executor, spec, sink)
+        self._takes = True
+
+    @property
+    def read_ahead_note(self) -> str:  # type: ignore[override]
+        if not self.spec.read_ahead:
+            return super().read_ahead_note
+        prefetch = ", with the Java client's prefetch" if isinstance(self._slot, PrefetchingSlot) else ""
+        return f"Messages are fetched in batches and acknowledged by the Java client{prefetch}. {super().read_ahead_note}".rstrip()
 
     def open(self) -> None:
-        self._resolve(self._slot.session, takes=self.takes)
-        self._consumer = self._create_consumer(self._slot.session)
+        self._resolve(self._slot.session)
+        prefetches = self.spec.read_ahead and self.spec.kind == "topic" and self._can_use_second_connection()
+        if prefetches and (slot := self._open_prefetching_slot(AUTO)):
+            self._slot.reset()
+            self._slot = slot
+        self._consumer()
 
     def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
         """Do nothing, because the messages are settled."""
 
+    def _consumer(self) -> Any:
+        if self._slot.consumer is None:
+            self._slot.consumer = self._create_consumer(self._slot.session)
+        return self._slot.consumer
+
     def _fetch(self) -> None:
-        if received := self._decoder.receive(self._consumer, self._context.poll_milliseconds):
-            self._deliver(received, settled=True)
+        self._deliver_batch(self._decoder.receive_many(self._consumer(), self._batch_size()))
+        if self._decoder.failure is not None:
+            raise self._decoder.failure
+
+    def _deliver_batch(self, batch: list[Received]) -> None:
+        self._deliver_settled(batch)
+
+    def _recover(self, error: JmsClientError) -> None:
+        if self._outlives_consumers or self._backoff:  # the subscription may end with its consumer
+            self._slot.close_consumer()
 
     def _detach(self) -> None:
         self.is_disposed = True
         self._slot.close()
+        self.executor.release_thread()
 
 
 class TopicReceiver(SettledReceiver):
     """A non-durable subscription. Its messages end with the consumer anyway, so they are redelivered from memory."""
 
-    takes = False
-
     def __init__(self, context: JvmContext, spec: ReceiverSpec, sink: Sink) -> None:
         super().__init__(context, spec, sink)
+        self._takes = False
         self._redeliveries: deque[Received] = deque()
 
     def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
@@ -63,11 +86,12 @@ class TopicReceiver(SettledReceiver):
 
     def _fetch(self) -> None:
         if self._redeliveries:
-            received: Received | None = self._redeliveries.popleft()
+            self._deliver_batch([self._redeliveries.popleft()])
         else:
-            received = self._decoder.receive(self._consumer, self._context.poll_milliseconds)
-        if received:
-            self._deliver(received, received)
+            super()._fetch()
+
+    def _deliver_batch(self, batch: list[Received]) -> None:
+        self._push([self._arrival(received, received) for received in batch])
 
 
 class ListeningReceiver(SettledReceiver):
@@ -78,41 +102,29 @@ class ListeningReceiver(SettledReceiver):
 
     def __init__(self, context: JvmContext, spec: ReceiverSpec, sink: Sink) -> None:
         super().__init__(context, spec, sink)
-        self._changed = threading.Condition()  # guards the next two
-        self._inbox: deque[Received] = deque()
-        self._is_listening = False
+        self._inbox: Any = None
 
     def _fetch(self) -> None:
-        if not self._is_listening:
-            self._is_listening = True
-            if self._consumer is None:
-                self._consumer = self._create_consumer(self._slot.session)
-            self._consumer.setMessageListener(jpype.JProxy(self._context.api.MessageListener, dict={"onMessage": self._on_message}))
-        with self._changed:
-            if not self._changed.wait_for(lambda: self._inbox, self._context.poll_milliseconds / 1000):
-                return
-            received = self._inbox.popleft()
-            self._changed.notify()
-        self._deliver(received, settled=True)
+        if self._inbox is None:
+            inbox = jpype.JClass("jmsclient.Inbox")()
+            self._consumer().setMessageListener(inbox.listener(self._context.api.MessageListener.class_))
+            self._context.dependents.add(inbox)  # a blocked listener would keep the connection from closing
+            self._inbox = inbox
+        self._deliver_settled(self._decoder.receive_many(self._inbox, self._batch_size()))
 
-    def _on_message(self, message: Any) -> None:
-        received = self._decoder.read(message)
-        with self._changed:
-            self._inbox.append(received)
-            self._changed.notify()
-            while self._inbox and self._is_listening and self._context.failure is None:
-                self._changed.wait(1.0)  # a lost connection does not notify
+    def _recover(self, error: JmsClientError) -> None:
+        self._rest()
+        super()._recover(error)
 
     def _rest(self) -> None:
-        if not self._is_listening:
+        inbox, self._inbox = self._inbox, None
+        if inbox is None:
             return
-        with self._changed:
-            self._is_listening = False
-            self._changed.notify()
-        consumer, self._consumer = self._consumer, None
-        consumer.close()
-        while self._inbox:
-            self._deliver(self._inbox.popleft(), settled=True)
+        inbox.close()
+        self._context.dependents.discard(inbox)
+        self._slot.close_consumer()
+        while not inbox.isEmpty():
+            self._deliver_settled(self._decoder.receive_many(inbox, MAX_BATCH))
 
     def _detach(self) -> None:
         self._rest()
@@ -123,9 +135,10 @@ class BrowsingReceiver(SettledReceiver):
     """Shows a queue's messages without consuming them."""
 
     def open(self) -> None:
-        session, selector = self._slot.session, self.spec.selector
+        session = self._slot.session
+        self._takes = False
         self._resolve(session)
-        self._browser = session.createBrowser(self._source, selector) if selector else session.createBrowser(self._source)
+        self._browser = self._context.profile.open_browser(session, self._source, self.spec.destination, self._selector)
         self._messages = self._browser.getEnumeration()
         self._has_more = True
 
@@ -136,4 +149,9 @@ class BrowsingReceiver(SettledReceiver):
         while self._has_demand():
             self._has_more = bool(self._messages.hasMoreElements())
             if self._has_more and (message := self._messages.nextElement()) is not None:
-                self._deliver(self._decoder.read(message), settled=True)
+                self._deliver_settled([self._decoder.read(message)])
+
+    def _fail(self, error: JmsClientError) -> None:
+        """End with the error, because an incomplete list would look complete."""
+        self._has_more = False
+        self._sink.closed(error)

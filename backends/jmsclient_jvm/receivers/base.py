@@ -1,28 +1,38 @@
 """Demand and polling, which all receivers share.
 
 A JMS listener has no flow control, so a receiver calls `receive` with a short timeout while it has demand. Each poll is one task of
-its executor. A drain or close is another task, so it waits for one poll at most.
+its executor. A drain or close is another task, so it waits for one poll at most. If a poll fails while the
+connection works, only this receiver waits, with a growing delay, and then polls again.
 """
 
 from __future__ import annotations
 
+import logging
 import threading
 from abc import abstractmethod
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
+import jpype
+
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.concurrency.waits import WaitSteps, waits
-from jmsclient.errors import ConnectionLostError
+from jmsclient.errors import ConnectionLostError, JmsClientError
+from jmsclient.events import emit
 from jmsclient.transport.contract import Arrival, Receiver, ReceiverSpec, Sink, Verb
 from jmsclient_jvm.codec.decoding import MessageDecoder, Received
 from jmsclient_jvm.codec.destinations import to_java
+from jmsclient_jvm.codec.encoding import encode_selector
 from jmsclient_jvm.context import JvmContext
 from jmsclient_jvm.executor import SerialExecutor
+from jmsclient_jvm.slot import PrefetchingSlot
 
 CONSUMING = (Verb.ACCEPT, Verb.EXPIRE)
 """The outcomes that remove a message. JMS can express the others only as a redelivery."""
+MAX_BATCH = 500
+FIRST_BACKOFF = 0.1
+MAX_BACKOFF = 5.0
 
 
 class PollingReceiver(Receiver):
@@ -40,8 +50,22 @@ class PollingReceiver(Receiver):
         self._requested = 0
         self._served = 0
         self._is_polling = False
+        self._is_backing_off = False
+        self._backoff = 0.0
+        self._problem: str | None = None
+        self._takes = False
+        """The vendor's own read ahead is safe, because every message is acknowledged on arrival."""
         self._outlives_consumers = spec.kind in ("queue", "shared_durable")
         """The source allows several consumers, and keeps its messages while it has none."""
+
+    @property
+    def problem(self) -> str | None:
+        """Why the requested messages cannot be received, or None."""
+        return self._problem if self._requested > self._served and not self.is_closed else None
+
+    @property
+    def read_ahead_note(self) -> str:  # type: ignore[override]
+        return self._context.profile.read_ahead_note(self.spec.destination, takes=self._takes)
 
     @abstractmethod
     def open(self) -> None:
@@ -55,9 +79,16 @@ class PollingReceiver(Receiver):
         """Return futures that complete once the settlements so far have reached the broker."""
         return []
 
+    def check_settlements(self) -> None:
+        """Raise TransactionRolledBackError, once, if accepted messages will be redelivered although the connection works."""
+
     @abstractmethod
     def _fetch(self) -> None:
-        """Poll once, and deliver the message if there is one."""
+        """Poll once, and deliver the messages."""
+
+    @abstractmethod
+    def _recover(self, error: JmsClientError) -> None:
+        """Prepare the next poll after a failed one. The client may have consumed a message that it could not return."""
 
     @abstractmethod
     def _detach(self) -> None:
@@ -104,7 +135,10 @@ class PollingReceiver(Receiver):
                 future.wait(deadline, f"closing the consumer of {self.spec.destination.address}")
 
     def _has_demand(self) -> bool:
-        return self._requested > self._served and not self.is_closed and self._can_fetch()
+        return self._requested > self._served and not (self.is_closed or self._is_backing_off) and self._can_fetch()
+
+    def _batch_size(self) -> int:
+        return max(1, min(self._requested - self._served, MAX_BATCH))
 
     def _end_demand(self, requested: int) -> None:
         with self._lock:
@@ -115,39 +149,99 @@ class PollingReceiver(Receiver):
         with self._lock:
             has_demand = self._has_demand()
         if has_demand:
-            self._fetch()
+            try:
+                self._fetch()
+            except Exception as error:  # noqa: BLE001  logged, or reported as a lost connection
+                self._fail(self._diagnose(error))
+            else:
+                if self._problem is not None:
+                    self._clear_problem()
         with self._lock:
             self._is_polling = self._has_demand()
             if self._is_polling:
                 self.executor.post(self._poll)
 
-    def _resolve(self, session: Any, *, takes: bool = False) -> None:
+    def _diagnose(self, error: Exception) -> JmsClientError:
+        """Translate an error that concerns only this receiver. Raises ConnectionLostError for any other."""
+        diagnosed = self._context.diagnose(error)
+        self._context.check()
+        return diagnosed
+
+    def _fail(self, error: JmsClientError) -> None:
+        address = self.spec.destination.address
+        is_new, self._problem = self._problem is None, f"cannot receive from {address}: {error}"
+        if is_new:
+            text = f"{self._problem}; this consumer waits and resumes by itself"
+            emit("connection", "receive_failed", text, level=logging.WARNING, destination=address)
+        self._recover(error)
+        self._backoff = min(2 * self._backoff or FIRST_BACKOFF, MAX_BACKOFF)
+        self._pause(self._backoff)
+
+    def _clear_problem(self) -> None:
+        self._problem, self._backoff = None, 0.0
+        address = self.spec.destination.address
+        emit("connection", "receive_resumed", f"receiving from {address} again", level=logging.WARNING, destination=address)
+
+    def _pause(self, seconds: float) -> None:
+        self._is_backing_off = True
+        self.executor.post_later(seconds, self._end_pause)
+
+    def _end_pause(self) -> None:
+        self._is_backing_off = False
+        self.resume()
+
+    def _resolve(self, session: Any) -> None:
         self._decoder = MessageDecoder(self._context, self.spec.destination.address)
-        self._source = to_java(self._context, session, self.spec.destination, takes=takes)
-        self.read_ahead_note = self._context.profile.read_ahead_note(self.spec.destination, takes=takes)
+        self._source = to_java(self._context, session, self.spec.destination, takes=self._takes)
+        self._selector = encode_selector(session, self.spec.selector)
+
+    def _can_use_second_connection(self) -> bool:
+        """Return whether read ahead can get the client's prefetch from a second connection."""
+        context = self._context
+        if self.spec.no_local or isinstance(self._source, (context.api.TemporaryQueue, context.api.TemporaryTopic)):
+            return False
+        return context.prefetching_factory is not None
+
+    def _open_prefetching_slot(self, mode: int) -> PrefetchingSlot | None:
+        try:
+            return PrefetchingSlot(self._context, mode)
+        except jpype.JException as error:
+            address, reason = self.spec.destination.address, self._context.translate(error)
+            text = f"read ahead from {address} is slower, because a second connection was refused: {reason}"
+            emit("connection", "prefetch_unavailable", text, level=logging.WARNING, destination=address)
+            return None
 
     def _create_consumer(self, session: Any) -> Any:
-        spec, source = self.spec, self._source
+        spec, source, selector = self.spec, self._source, self._selector
         match spec.kind:
             case "topic":
-                return session.createConsumer(source, spec.selector, spec.no_local)
+                return session.createConsumer(source, selector, spec.no_local)
             case "durable":
-                return session.createDurableSubscriber(source, spec.name, spec.selector, spec.no_local)
+                return session.createDurableSubscriber(source, spec.name, selector, spec.no_local)
             case "shared":
-                return session.createSharedConsumer(source, spec.name, spec.selector)
+                return session.createSharedConsumer(source, spec.name, selector)
             case "shared_durable":
-                return session.createSharedDurableConsumer(source, spec.name, spec.selector)
-        return session.createConsumer(source, spec.selector) if spec.selector else session.createConsumer(source)
+                return session.createSharedDurableConsumer(source, spec.name, selector)
+        return self._context.profile.open_consumer(session, source, spec.destination, selector)
 
-    def _deliver(self, received: Received, tag: object = None, *, settled: bool = False) -> None:
+    def _arrival(self, received: Received, tag: object = None, *, settled: bool = False) -> Arrival:
         content, count = received
         expires_at = content.expiration
         if expires_at is not None and expires_at <= self._context.clock.wall():
             expires_at = None  # the provider just judged it alive; a wrong local clock must not consume it unseen
-        with self._lock:
-            self._served = min(self._served + 1, self._requested)
-        arrival = Arrival(
+        return Arrival(
             self, tag, content, delivery_count=count, persistent=content.persistent, size=content.size, settled=settled,
             expires_at=expires_at,
         )  # fmt: skip
-        self._sink.delivered([arrival])
+
+    def _deliver(self, received: Received, tag: object) -> None:
+        self._push([self._arrival(received, tag)])
+
+    def _deliver_settled(self, batch: list[Received]) -> None:
+        self._push([self._arrival(received, settled=True) for received in batch])
+
+    def _push(self, arrivals: list[Arrival]) -> None:
+        if arrivals:
+            with self._lock:
+                self._served = min(self._served + len(arrivals), self._requested)
+            self._sink.delivered(arrivals)

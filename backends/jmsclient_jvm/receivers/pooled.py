@@ -2,46 +2,35 @@
 
 One thread receives, on one session at a time, which keeps the queue's order. An accept commits that session, and any other outcome
 rolls it back. If messages are settled together, or the source allows only one consumer, they share a session. It then commits when
-all of them are accepted.
+all of them are accepted. Sessions are opened on demand, as far as the broker allows, and closed when they are idle.
 """
 
 from __future__ import annotations
 
-import threading
+import logging
+import time
 from collections.abc import Sequence
 from functools import partial
-from typing import Any
+
+import jpype
 
 from jmsclient.concurrency.future import SignalSafeFuture
+from jmsclient.errors import DestinationPausedError, JmsClientError, TransactionRolledBackError
+from jmsclient.events import emit
 from jmsclient.transport.contract import Arrival, Outcome, ReceiverSpec, Sink
-from jmsclient_jvm.context import CLIENT, TRANSACTED, JvmContext
+from jmsclient_jvm.context import JvmContext
 from jmsclient_jvm.executor import SerialExecutor
+from jmsclient_jvm.profiles.generic import prefetch_advice
 from jmsclient_jvm.receivers.base import CONSUMING, PollingReceiver
-from jmsclient_jvm.slot import Slot
+from jmsclient_jvm.session_supply import RETRY_INTERVAL
+from jmsclient_jvm.slot import ConsumerSlot
 
 MAX_PENDING_COMMITS = 4
 """With this many commits in progress, the receiver waits for one of their sessions instead of opening another."""
-
-
-class _ConsumerSlot(Slot):
-    """A session with at most one consumer. `lock` is held around Java calls."""
-
-    def __init__(self, context: JvmContext) -> None:
-        super().__init__(context, TRANSACTED if context.has_transactions else CLIENT)
-        self.lock = threading.RLock()
-        self.consumer: Any = None
-
-    def close_consumer(self) -> None:
-        with self.lock:
-            # In CLIENT mode, some providers redeliver the unacknowledged messages of a closed consumer.
-            if self.consumer is not None and (self.is_transacted or self.work.is_empty):
-                consumer, self.consumer = self.consumer, None
-                consumer.close()
-
-    def close(self) -> None:
-        with self.lock:
-            super().close()
-            self.consumer = None
+IDLE_TIMEOUT = 15.0
+"""Seconds between checks for unused sessions. A session that was not used between two checks is closed."""
+CHURN_BACKLOG = 50
+"""After this many messages without an empty poll, a client that prefetches is worth a warning."""
 
 
 class PooledReceiver(PollingReceiver):
@@ -50,11 +39,16 @@ class PooledReceiver(PollingReceiver):
     def __init__(self, context: JvmContext, spec: ReceiverSpec, sink: Sink) -> None:
         super().__init__(context, SerialExecutor(context, "receiver"), spec, sink)
         self._shares_session = spec.settled_together or not self._outlives_consumers
-        self._slots = [_ConsumerSlot(context)]
-        self._current: _ConsumerSlot | None = self._slots[0]
+        self._slots = [ConsumerSlot(context, context.receive_mode)]
+        self._current: ConsumerSlot | None = self._slots[0]
         """Polled until it has a message, because after a timeout the broker may still send the next one there."""
-        self._free: list[_ConsumerSlot] = []
-        self._finishing: dict[_ConsumerSlot, SerialExecutor] = {}
+        self._free: list[ConsumerSlot] = []
+        self._finishing: dict[ConsumerSlot, SerialExecutor] = {}
+        self._max_sessions = context.max_sessions if self._outlives_consumers else 1
+        self._is_at_limit = False
+        self._backlog = 0
+        self._lost_acknowledgement: str | None = None
+        """Why accepted messages will be redelivered, until a flush has reported it."""
 
     def open(self) -> None:
         slot = self._slots[0]
@@ -91,78 +85,177 @@ class PooledReceiver(PollingReceiver):
             executors = set(self._finishing.values())
         return [executor.submit(lambda: None) for executor in executors]
 
+    def check_settlements(self) -> None:
+        reason, self._lost_acknowledgement = self._lost_acknowledgement, None
+        if reason is not None:
+            raise TransactionRolledBackError(reason)
+
     def dispose(self) -> None:
         self.is_disposed = True
         for slot in tuple(self._slots):
             self._finish(slot)
             slot.close()
+        self._context.sessions.extra_closed(self._request_shrink, len(self._slots) - 1)
         self.executor.release_thread()
 
     def _can_fetch(self) -> bool:
         if self._current is not None or self._free:
             return True
-        return len(self._slots) < self._context.max_sessions and len(self._finishing) < MAX_PENDING_COMMITS
+        return not self._is_at_limit and len(self._slots) < self._max_sessions and len(self._finishing) < MAX_PENDING_COMMITS
 
     def _fetch(self) -> None:
         slot = self._current or self._next_slot()
+        if slot is None:
+            return
         if slot in self._finishing:  # a shared session commits before it takes the next message
             self._finish(slot)
         with slot.lock:
             if slot.consumer is None:
                 slot.consumer = self._create_consumer(slot.session)
-            received = self._decoder.receive(slot.consumer, self._context.poll_milliseconds)
+            received = self._decoder.receive(slot.consumer)
             if received is not None:
                 self._occupy(slot)
             elif slot.work.is_empty:
                 slot.commit()  # IBM MQ moves poison messages to the backout queue within this transaction
         if received is not None:
             self._deliver(received, slot)
-            return
-        for other in tuple(self._slots):  # the broker may reserve messages for them, such as the rest of a group
-            if other is not slot:
-                other.close_consumer()
+        else:
+            self._close_other_consumers(slot)
 
-    def _next_slot(self) -> _ConsumerSlot:
+    def _close_other_consumers(self, polled: ConsumerSlot | None) -> None:
+        """Free the messages that the broker may reserve for other consumers, such as the rest of a group."""
+        self._backlog = 0
+        for slot in tuple(self._slots):
+            if slot is not polled:
+                slot.close_consumer()
+
+    def _recover(self, error: JmsClientError) -> None:
+        slot = self._current
+        if slot is None:
+            return
+        with slot.lock:
+            if slot.work.is_empty:
+                try:
+                    slot.rollback()
+                except jpype.JException:
+                    slot.reset()
+                if self._outlives_consumers or self._backoff:  # the subscription may end with its consumer
+                    slot.close_consumer()
+            elif not isinstance(error, DestinationPausedError):  # a commit could consume the message that was not returned
+                slot.work.has_releases = True
+                self._lost_acknowledgement = f"unacknowledged messages will be redelivered after a failed receive: {error}"
+
+    def _next_slot(self) -> ConsumerSlot | None:
+        """Return a free session or a new one. None: the broker refused another."""
         with self._lock:
             if self._free:
                 self._current = self._free.pop()
-            else:
-                self._current = _ConsumerSlot(self._context)
-                self._slots.append(self._current)
-            return self._current
+                return self._current
+        context = self._context
+        session = context.sessions.open_extra(self._request_shrink)
+        if session is None:
+            self._is_at_limit = True
+            self.executor.post_later(RETRY_INTERVAL, self._allow_growth)
+            return None
+        with self._lock:
+            self._current = ConsumerSlot(context, context.receive_mode, session)
+            self._slots.append(self._current)
+            if len(self._slots) == 2:
+                self.executor.post_later(IDLE_TIMEOUT, self._close_idle)
+        return self._current
 
-    def _occupy(self, slot: _ConsumerSlot) -> None:
+    def _allow_growth(self) -> None:
+        self._is_at_limit = False
+        self.resume()
+
+    def _close_idle(self) -> None:
+        while self._close_free(time.monotonic() - IDLE_TIMEOUT):
+            pass
+        if len(self._slots) > 1:
+            self.executor.post_later(IDLE_TIMEOUT, self._close_idle)
+
+    def _request_shrink(self) -> None:
+        self.executor.post(self._shrink)
+
+    def _shrink(self) -> None:
+        if self._context.sessions.is_short:
+            self._close_free(time.monotonic())
+
+    def _close_free(self, idle_since: float) -> bool:
+        """Close one session that has been free since that time, unless it is the last. Return whether there was one."""
+        with self._lock:
+            if self.is_disposed or len(self._slots) == 1 or not self._free or self._free[0].idle_since > idle_since:
+                return False
+            slot = self._free.pop(0)
+            self._slots.remove(slot)
+        slot.close()
+        self._context.sessions.extra_closed(self._request_shrink)
+        return True
+
+    def _occupy(self, slot: ConsumerSlot, count: int = 1) -> None:
         if not slot.is_transacted:
             slot.work.last_message = self._decoder.last_message
         with self._lock:
-            slot.work.unsettled += 1
+            slot.work.unsettled += count
             if self._shares_session:
                 self._finishing.pop(slot, None)  # a commit that was requested during the poll would consume this message
                 return
-            self._current = None
-        if self._context.prefetches:
+            if slot is self._current:
+                self._current = None
+        if self._context.prefetches and self._outlives_consumers:
             slot.close_consumer()
+            self._backlog += 1
+            if self._backlog == CHURN_BACKLOG:
+                self._warn_of_prefetch()
 
-    def _finish(self, slot: _ConsumerSlot) -> None:
+    def _warn_of_prefetch(self) -> None:
+        context = self._context
+        if not context.has_warned_of_prefetch:
+            context.has_warned_of_prefetch = True
+            text = (
+                f"the Java client of {context.endpoint} may prefetch, and then downloads each waiting message many times; "
+                f"{prefetch_advice(context.factory)}, and check with 'jmsclient probe'"
+            )
+            emit("connection", "client_prefetches", text, level=logging.WARNING)
+
+    def _finish(self, slot: ConsumerSlot) -> None:
         """Commit or roll back a session whose messages are all settled, and reuse it."""
         with slot.lock:
             if slot not in self._finishing:
                 return
-            if released := slot.work.has_releases:
-                slot.rollback()
-            else:
-                slot.commit()
-            # Some clients keep a rolled back message for the same consumer until that is closed.
-            if self._outlives_consumers and (released or (self._context.prefetches and not self._shares_session)):
-                slot.close_consumer()
-            with self._lock:
-                del self._finishing[slot]
-                if not self._shares_session:
-                    self._free.append(slot)
+            try:
+                self._end_work(slot)
+            except Exception as error:  # noqa: BLE001  logged, or reported as a lost connection
+                self._report_failed_settlement(self._diagnose(error))
+                slot.reset()
+            self._reuse(slot)
+        if self._context.sessions.is_short:
+            self._shrink()
         if not self.is_closed:
             self.resume()
         elif not self.is_disposed:
             self.executor.post(self._detach)
+
+    def _end_work(self, slot: ConsumerSlot) -> None:
+        if released := slot.work.has_releases:
+            slot.rollback()
+        else:
+            slot.commit()
+        # Some clients keep a rolled back message for the same consumer until that is closed.
+        if self._outlives_consumers and (released or (self._context.prefetches and not self._shares_session)):
+            slot.close_consumer()
+
+    def _report_failed_settlement(self, error: JmsClientError) -> None:
+        address = self.spec.destination.address
+        text = self._lost_acknowledgement = f"a message of {address} could not be settled and will be redelivered: {error}"
+        emit("connection", "settlement_failed", text, level=logging.WARNING, destination=address)
+
+    def _reuse(self, slot: ConsumerSlot) -> None:
+        with self._lock:
+            del self._finishing[slot]
+            if not self._shares_session:
+                slot.idle_since = time.monotonic()
+                self._free.append(slot)
 
     def _rest(self) -> None:
         slot = self._current
@@ -170,11 +263,11 @@ class PooledReceiver(PollingReceiver):
             slot.close_consumer()
 
     def _detach(self) -> None:
-        for slot in self._slots:
+        for slot in tuple(self._slots):
             with slot.lock:
                 if slot.work.is_empty:
                     slot.close()
                 else:
                     slot.close_consumer()
-        if all(slot.is_closed for slot in self._slots):
+        if all(slot.is_closed for slot in tuple(self._slots)):
             self.dispose()

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from jmsclient.concurrency.future import SignalSafeFuture
-from jmsclient.errors import TransactionRolledBackError
+from jmsclient.errors import DestinationPausedError, JmsClientError, TransactionRolledBackError
 from jmsclient.transport.contract import Arrival, Outcome, ReceiverSpec, Sink
 from jmsclient_jvm.receivers.base import CONSUMING, PollingReceiver
 from jmsclient_jvm.slot import Slot
@@ -120,7 +120,7 @@ class TransactedReceiver(PollingReceiver):
 
     def _fetch(self) -> None:
         slot, transaction = self._slot, self._transaction
-        timeout = self._context.poll_milliseconds
+        timeout = None
         if self._consumer is None:
             self._consumer = self._create_consumer(slot.session)
         elif len(transaction.receivers) > 1:
@@ -134,10 +134,19 @@ class TransactedReceiver(PollingReceiver):
         elif slot.work.is_empty:
             slot.session.commit()  # IBM MQ moves poison messages to the backout queue within this transaction
 
+    def _recover(self, error: JmsClientError) -> None:
+        if self._slot.work.is_empty:
+            self._transaction.rollback()
+            if self._backoff:  # only now, because a subscription may end with its consumer
+                self._close_consumer()
+        elif not isinstance(error, DestinationPausedError):  # a commit could consume the message that was not returned
+            with self._transaction.lock:
+                self._slot.work.has_releases = True
+
     def _close_consumer(self) -> None:
         consumer, self._consumer = self._consumer, None
         if consumer is not None:
-            consumer.close()
+            self._context.close_consumer(consumer)
 
     def _detach(self) -> None:
         self._close_consumer()

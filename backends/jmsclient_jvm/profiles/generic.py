@@ -1,0 +1,56 @@
+"""The profile for a client that has none of its own. It finds the client's prefetch settings by their names."""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from typing import Any
+
+import jpype
+
+from jmsclient_jvm.beans import set_property
+from jmsclient_jvm.profiles.base import Profile
+
+SWITCHES = {"prefetchPolicy.queuePrefetch": 1000, "prefetchPolicy.durableTopicPrefetch": 1000, "consumerWindowSize": 1 << 20}
+"""Settings for which 0 is known to mean no prefetch, with their usual values. Qpid JMS, HornetQ and their forks have them."""
+_PREFETCH_GETTER = re.compile(r"get\w*(?:prefetch|consumerWindow|readAhead)\w*", re.IGNORECASE)
+
+
+class GenericProfile(Profile):
+    """Applies to any other factory."""
+
+    def configure(self, factory: Any) -> None:
+        for name in SWITCHES.keys() & prefetch_settings(factory):
+            set_property(factory, name, "0")
+
+    def enable_prefetch(self, factory: Any) -> None:
+        for name in SWITCHES.keys() & prefetch_settings(factory):
+            set_property(factory, name, str(SWITCHES[name]))
+
+    def prefetches(self, factory: Any) -> bool:
+        values = [value for name, value in prefetch_settings(factory).items() if name in SWITCHES]
+        return not values or any(values)
+
+
+def prefetch_advice(factory: Any) -> str:
+    """Say how to turn a client's prefetch off."""
+    active = [name for name, value in prefetch_settings(factory).items() if value]
+    if known := [name for name in SWITCHES if name in active]:
+        return f"add {'&'.join(f'set.{name}=0' for name in known)} to the URL"
+    if active:
+        return f"turn it off in the URL with {' or '.join(f'set.{name}' for name in active)}"
+    return "turn it off as the vendor documents, on the connection factory or the queue"
+
+
+def prefetch_settings(bean: Any, depth: int = 2) -> dict[str, int]:
+    """Return the numeric properties whose names suggest a prefetch, named as in `set.NAME`."""
+    found: dict[str, int] = {}
+    for getter in filter(_PREFETCH_GETTER.fullmatch, dir(bean)):
+        name = getter[3].lower() + getter[4:]
+        with suppress(jpype.JException, TypeError):  # TypeError: the getter has parameters
+            value = getattr(bean, getter)()
+            if isinstance(value, int):
+                found[name] = int(value)
+            elif value is not None and depth > 1:
+                found |= {f"{name}.{inner}": number for inner, number in prefetch_settings(value, depth - 1).items()}
+    return found

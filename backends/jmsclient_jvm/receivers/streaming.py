@@ -1,0 +1,216 @@
+"""The receiver for read ahead. It fetches and acknowledges non-persistent messages in batches, before it delivers them.
+
+JMS cannot show a message's delivery mode without receiving it, and a commit consumes all that a session has received. So batches
+begin only after a run of non-persistent messages, and a persistent message ends them for a while. If it arrives within a batch:
+
+- With a profile's `individual_acknowledge`, the messages before it are acknowledged, and it returns to the broker uncounted.
+- Otherwise the whole batch is delivered unsettled, and commits once all of it is accepted. After a rollback, its accepted messages
+  are received again and dropped.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import takewhile
+
+from cachetools import LRUCache
+
+from jmsclient.errors import DestinationPausedError, JmsClientError
+from jmsclient.message import Content
+from jmsclient.transport.contract import Arrival, Outcome, ReceiverSpec, Sink
+from jmsclient_jvm.codec.decoding import Received
+from jmsclient_jvm.context import JvmContext
+from jmsclient_jvm.receivers.base import CONSUMING, MAX_BATCH
+from jmsclient_jvm.receivers.pooled import IDLE_TIMEOUT, PooledReceiver
+from jmsclient_jvm.slot import ConsumerSlot
+
+FIRST_RUN = 16
+"""Non-persistent messages that are received one by one at the start, and after an idle period."""
+RUN_AFTER_PERSISTENT = 100
+
+
+class StreamingReceiver(PooledReceiver):
+    """Persistent messages are handled as by its base class. Batches use a second connection if the client can prefetch."""
+
+    def __init__(self, context: JvmContext, spec: ReceiverSpec, sink: Sink) -> None:
+        super().__init__(context, spec, sink)
+        self._shares_session = False  # a taken message must not wait for the commit of a persistent one
+        self._may_prefetch = False
+        self._prefetching: ConsumerSlot | None = None
+        self._is_flowing = False
+        """The second connection has delivered a message since the last check for idleness."""
+        self._singles = FIRST_RUN
+        """How many more non-persistent messages must arrive before batches begin."""
+        self._mixed: dict[ConsumerSlot, list[Content]] = {}
+        """The unsettled batches that end in a persistent message."""
+        self._accepted: LRUCache[object, bool] = LRUCache(maxsize=10 * MAX_BATCH)
+        """Accepted messages of such batches, until they are committed. Guarded by the lock."""
+
+    @property
+    def read_ahead_note(self) -> str:  # type: ignore[override]
+        if self._singles:
+            path = f"Messages are fetched one by one until {self._singles} more non-persistent ones have arrived, then in batches"
+        else:
+            path = "Messages are fetched and acknowledged in batches"
+        prefetch = "with" if self._may_prefetch or self._context.prefetches else "without"
+        return f"{path}, {prefetch} the Java client's prefetch. {super().read_ahead_note}".rstrip()
+
+    def open(self) -> None:
+        super().open()
+        self._may_prefetch = self.spec.kind == "queue" and self._can_use_second_connection()
+        if self._may_prefetch and self._context.profile.individual_acknowledge:
+            self._singles = 0
+
+    def dispose(self) -> None:
+        for slot in tuple(self._mixed):
+            with self._lock:
+                slot.work.has_releases |= bool(slot.work.unsettled)
+                self._finishing[slot] = self.executor
+            self._finish(slot)
+        self._stop_prefetching()
+        super().dispose()
+
+    def _record_outcome(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
+        if self._mixed and outcome.verb in CONSUMING:
+            for arrival in arrivals:
+                if arrival.tag in self._mixed and not arrival.settled and arrival.content.header("message_id"):
+                    self._accepted[_identity(arrival.content)] = True
+        super()._record_outcome(arrivals, outcome)
+
+    def _can_fetch(self) -> bool:
+        if self._prefetching is not None:  # some clients keep prefetched messages until the commit, and later ones would pass them
+            return self._prefetching not in self._mixed
+        return super()._can_fetch()
+
+    def _fetch(self) -> None:
+        if not self._singles and self._may_prefetch and self._prefetching is None:
+            self._start_prefetching()
+        slot = self._prefetching or self._current or self._next_slot()
+        if slot is None:
+            return
+        with slot.lock:
+            batch = self._receive_batch(slot, 1 if self._singles else self._batch_size())
+            failure = self._decoder.failure
+            if failure is not None and not isinstance(self._context.translate(failure), DestinationPausedError):
+                raise failure  # the transaction may hold a message that could not be read
+            if not batch:
+                slot.commit()
+                self._close_other_consumers(slot)
+            elif batch[-1][0].persistent and not self._was_accepted(batch[-1]):
+                self._end_batches(slot, batch)
+            else:
+                self._singles = max(0, self._singles - len(batch))
+                self._is_flowing = True
+                self._take(slot, batch)
+
+    def _receive_batch(self, slot: ConsumerSlot, limit: int) -> list[Received]:
+        if slot.consumer is None:
+            slot.consumer = self._create_consumer(slot.session)
+        batch = self._decoder.receive_non_persistent(slot.consumer, limit, acknowledge=slot.acknowledges_individually)
+        if batch and not slot.is_transacted:
+            slot.work.last_message = self._decoder.last_message
+        return batch
+
+    def _take(self, slot: ConsumerSlot, batch: list[Received]) -> None:
+        slot.commit()
+        self._deliver_settled(self._without_accepted(batch))
+
+    def _end_batches(self, slot: ConsumerSlot, batch: list[Received]) -> None:
+        """Deal with a batch whose last message is persistent."""
+        self._singles = RUN_AFTER_PERSISTENT
+        if slot.acknowledges_individually:
+            self._take(slot, batch[:-1])
+            self._stop_prefetching()
+            return
+        batch = self._without_accepted(batch)
+        if len(batch) > 1 or slot is self._prefetching:
+            self._mixed[slot] = [content for content, _ in batch]
+        self._occupy(slot, len(batch))
+        arrivals = [self._arrival(received, slot) for received in batch]
+        for arrival in arrivals:
+            arrival.persistent = True  # so that the core keeps it instead of taking it
+        self._push(arrivals)
+
+    def _was_accepted(self, received: Received) -> bool:
+        content, count = received
+        with self._lock:
+            return count != 1 and _identity(content) in self._accepted
+
+    def _without_accepted(self, batch: list[Received]) -> list[Received]:
+        return [received for received in batch if not self._was_accepted(received)] if self._accepted else batch
+
+    def _end_work(self, slot: ConsumerSlot) -> None:
+        is_released = slot.work.has_releases
+        super()._end_work(slot)
+        if is_released and slot in self._mixed:
+            self._drop_accepted(slot)
+
+    def _drop_accepted(self, slot: ConsumerSlot) -> None:
+        """Consume the accepted messages at the start of a rolled back batch now, before another consumer gets them."""
+        with self._lock:
+            left = len(list(takewhile(lambda content: _identity(content) in self._accepted, self._mixed[slot])))
+        while left and (batch := self._receive_batch(slot, left)):
+            if self._decoder.failure is not None or not all(map(self._was_accepted, batch)):
+                slot.rollback()
+                break
+            slot.commit()
+            left -= len(batch)
+        if self._outlives_consumers:
+            slot.close_consumer()
+
+    def _reuse(self, slot: ConsumerSlot) -> None:
+        if slot is not self._prefetching:
+            self._mixed.pop(slot, None)
+            super()._reuse(slot)
+            return
+        self._stop_prefetching()
+        with self._lock:
+            del self._finishing[slot], self._mixed[slot]
+
+    def _recover(self, error: JmsClientError) -> None:
+        self._singles = max(self._singles, FIRST_RUN)
+        if self._prefetching is not None:
+            self._stop_prefetching()
+        else:
+            super()._recover(error)
+
+    def _rest(self) -> None:
+        if self._prefetching is not None and self._prefetching not in self._mixed:
+            self._prefetching.close_consumer()
+        super()._rest()
+
+    def _detach(self) -> None:
+        if self._prefetching not in self._mixed:
+            self._stop_prefetching()
+            super()._detach()
+
+    def _start_prefetching(self) -> None:
+        self._close_other_consumers(None)
+        individual = self._context.profile.individual_acknowledge
+        self._prefetching = slot = self._open_prefetching_slot(individual[0] if individual else self._context.receive_mode)
+        if slot is None:
+            self._may_prefetch, self._singles = False, FIRST_RUN
+        else:
+            self.executor.post_later(IDLE_TIMEOUT, self._check_flow)
+
+    def _check_flow(self) -> None:
+        """Close an idle second connection, which also frees the messages that the client holds for a stalled application."""
+        slot = self._prefetching
+        if slot is None:
+            return
+        if self._is_flowing or slot in self._mixed:
+            self._is_flowing = False
+            self.executor.post_later(IDLE_TIMEOUT, self._check_flow)
+        else:
+            self._singles = FIRST_RUN
+            self._stop_prefetching()
+
+    def _stop_prefetching(self) -> None:
+        if (slot := self._prefetching) is not None:
+            slot.close()
+            self._prefetching = None  # only now, so that no poll passes the messages that the client held
+
+
+def _identity(content: Content) -> object:
+    """Identify a message. IBM MQ lets senders choose ids, so the id alone may not be unique."""
+    return content.header("message_id"), content.header("timestamp"), content.header("persistent")

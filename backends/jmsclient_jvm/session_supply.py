@@ -1,0 +1,157 @@
+"""Opens the JMS sessions of one connection, within a limit that shows only when the broker refuses one.
+
+A sender or a consumer needs one session to work at all. Further ones are *extra*: they only add concurrency. While there are
+extra sessions, one more is held in reserve. Otherwise handlers could occupy every session and then wait for one to send with.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Protocol
+
+import jpype
+
+from jmsclient.errors import ConnectionLostError, JmsClientError, ResourceAllocationError
+from jmsclient.events import emit
+from jmsclient.transport.contract import Endpoint
+
+RETRY_INTERVAL = 10.0
+"""Seconds after a refusal in which no extra session is requested."""
+WAIT_TIMEOUT = 10.0
+"""Seconds that a needed session waits for an extra one to close."""
+WAIT_INTERVAL = 0.1
+
+Shrink = Callable[[], object]
+"""Asks the holder of extra sessions to close the unused ones, and identifies it. Returns at once."""
+
+
+class SessionSource(Protocol):
+    """The part of `JvmContext` that a supply uses."""
+
+    endpoint: Endpoint
+    failure: str | None
+    has_transactions: bool
+    receive_mode: int
+
+    def create_session(self, mode: int) -> Any: ...
+    def translate(self, error: Exception, default: type[JmsClientError] = ...) -> JmsClientError: ...
+    def check(self) -> None: ...
+
+
+class SessionSupply:
+    """Thread-safe. All methods call Java."""
+
+    def __init__(self, context: SessionSource) -> None:
+        self._context = context
+        self._lock = threading.RLock()  # guards the rest, and the use of the reserve
+        self._reserve: Any = None
+        self._extras: Counter[Shrink] = Counter()
+        self._waiting: set[int] = set()
+        self._retry_at = 0.0
+        self._has_warned = False
+
+    @property
+    def is_short(self) -> bool:
+        """Whether an extra session should be closed instead of reused. Does not call Java."""
+        return bool(self._waiting or (self._extras and self._reserve is None))
+
+    def open(self, mode: int) -> Any:
+        """Open a needed session, at the cost of an extra one. Raises ResourceAllocationError at the limit, or a Java exception."""
+        deadline = time.monotonic() + WAIT_TIMEOUT
+        try:
+            while True:
+                try:
+                    return self._context.create_session(mode)
+                except jpype.JException as error:
+                    if not self.is_limit(error):
+                        raise
+                    if not self._make_room() or time.monotonic() > deadline:
+                        raise self._context.translate(error, ResourceAllocationError) from None
+                time.sleep(WAIT_INTERVAL)
+                self._context.check()
+        finally:
+            self._waiting.discard(threading.get_ident())
+
+    def open_extra(self, holder: Shrink) -> Any:
+        """Open an extra session for receiving, or return None at the limit. Pair it with `extra_closed`."""
+        with self._lock:
+            if self._waiting or time.monotonic() < self._retry_at:
+                return None
+            try:
+                self._fill_reserve()
+                session = self._context.create_session(self._context.receive_mode)
+            except jpype.JException as error:
+                self._refused(error)
+                return None
+            else:
+                self._extras[holder] += 1
+            finally:
+                if not self._extras:
+                    self._close_reserve()
+        return session
+
+    def extra_closed(self, holder: Shrink, count: int = 1) -> None:
+        """Record that extra sessions were closed."""
+        with self._lock:
+            self._extras -= Counter({holder: count})
+            if not self._extras:
+                self._close_reserve()
+            elif not self._waiting:
+                with suppress(jpype.JException):
+                    self._fill_reserve()
+
+    def is_limit(self, error: Any) -> bool:
+        """Return whether a session was refused by a limit, and not because the connection is lost.
+
+        Many clients throw a plain JMSException for both, so the reserve serves as a test of the connection.
+        """
+        if isinstance(self._context.translate(error), ResourceAllocationError):
+            return True
+        with self._lock:
+            if self._reserve is None:
+                return time.monotonic() < self._retry_at
+            try:
+                (self._reserve.commit if self._context.has_transactions else self._reserve.recover)()
+            except jpype.JException:
+                return False
+        return True
+
+    def _make_room(self) -> bool:
+        """Free the reserve, and ask for extra sessions to be closed. Return False if there are none."""
+        with self._lock:
+            self._waiting.add(threading.get_ident())
+            holders = tuple(self._extras)
+            if self._reserve is not None:
+                self._close_reserve()
+                self._retry_at = time.monotonic() + RETRY_INTERVAL
+        for shrink in holders:
+            shrink()
+        return bool(holders)
+
+    def _refused(self, error: Any) -> None:
+        reason = self._context.translate(error, ResourceAllocationError)
+        if isinstance(reason, ConnectionLostError):
+            raise reason from None
+        self._retry_at = time.monotonic() + RETRY_INTERVAL
+        if not self._has_warned and self._context.failure is None:
+            self._has_warned = True
+            text = (
+                f"{self._context.endpoint} refused a further session, so fewer messages are processed at once; "
+                f"raise the broker's limit, or lower concurrency: {reason}"
+            )
+            emit("connection", "session_limit", text, level=logging.WARNING)
+
+    def _fill_reserve(self) -> None:
+        if self._reserve is None:
+            self._reserve = self._context.create_session(self._context.receive_mode)
+
+    def _close_reserve(self) -> None:
+        reserve, self._reserve = self._reserve, None
+        if reserve is not None:
+            with suppress(jpype.JException):
+                reserve.close()
