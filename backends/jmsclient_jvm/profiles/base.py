@@ -93,6 +93,10 @@ class Profile:
             set_property(found, name.removeprefix("vendor."), value)
         return found
 
+    def address(self, destination: Destination) -> str:
+        """Return the address that a message from this destination shows."""
+        return destination.address
+
     def python_destination(self, destination: Any, *, is_queue: bool) -> Destination:
         """Translate a Java destination, such as a message's JMSReplyTo."""
         return Queue(str(destination.getQueueName())) if is_queue else Topic(str(destination.getTopicName()))

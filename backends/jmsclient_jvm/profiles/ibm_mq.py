@@ -126,6 +126,9 @@ class IbmMqProfile(Profile):
             "could lose a persistent message. To allow that, use readAheadAllowed=YES with persistence=NON, or at_most_once=True."
         )
 
+    def address(self, destination: Destination) -> str:
+        return replace(destination, name=_full_name(destination)).address
+
     def python_destination(self, destination: Any, *, is_queue: bool) -> Destination:
         properties = {"targetClient": 1} if destination.getTargetClient() else {}
         if not is_queue:

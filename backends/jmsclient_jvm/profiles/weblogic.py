@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import jpype
@@ -14,6 +15,7 @@ from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Endpoint
 from jmsclient_jvm.profiles.base import Profile
 from jmsclient_jvm.profiles.urls import jndi_parameters, servers
+from jmsclient_jvm.profiles.weblogic_members import MemberBrowsers, MemberConsumers, QueueMembers
 
 UNIT_OF_ORDER = "JMS_BEA_UnitOfOrder"
 TRANSACTION_TIMEOUT = 3600.0
@@ -32,6 +34,9 @@ class WebLogicProfile(Profile):
         self._lock = threading.Lock()  # guards changes to `_received`
         self._received: dict[Destination, Any] = {}
         """Recent reply destinations. Their names are not JNDI names, so they cannot be looked up."""
+        self._environment: Mapping[str, str] = {}
+        self._members_lock = threading.Lock()  # guards `_members`, and is held until a queue's members are known
+        self._members: dict[str, QueueMembers] = {}
 
     def parameters(self, endpoint: Endpoint) -> dict[str, str]:
         scheme = endpoint.scheme
@@ -43,19 +48,44 @@ class WebLogicProfile(Profile):
         _uncast(connection).setReconnectPolicy("none")
         self._default_units = jpype.java.util.Collections.synchronizedMap(jpype.java.util.WeakHashMap())
 
+    def disconnected(self) -> None:
+        for members in self._members.copy().values():
+            members.close()
+
     def capabilities(self, detected: Capabilities) -> Capabilities:
         return replace(detected, hold_limit=TRANSACTION_TIMEOUT, delayed_delivery=True)
 
     def enter_thread(self, environment: Mapping[str, str]) -> Any:
         """Open a JNDI context, because WebLogic authorises each call as the user of the calling thread's context."""
+        self._environment = environment
         return jpype.JClass("javax.naming.InitialContext")(jpype.java.util.Hashtable(dict(environment))) if environment else None
 
     def java_destination(self, session: Any, context: Any, destination: Destination, *, takes: bool) -> Any:
         if (received := self._received.get(destination)) is not None:
             return received
-        if context is not None and "!" not in destination.name:  # Server/Module!Queue is a name for createQueue
+        if context is not None and _is_jndi_name(destination):
             destination = replace(destination, jndi=True)
         return super().java_destination(session, context, destination, takes=takes)
+
+    def open_consumer(self, session: Any, source: Any, destination: Destination, selector: str | None) -> Any:
+        api = jpype.JPackage(type(session).__name__.removesuffix(".Session"))
+        open_one = partial(super().open_consumer, session, destination=destination, selector=selector)
+        if isinstance(source, api.TemporaryQueue) or (members := self._members_of(destination)).is_physical:
+            return open_one(source)
+        return api.MessageConsumer @ jpype.JProxy(api.MessageConsumer, inst=MemberConsumers(members, source, open_one))
+
+    def open_browser(self, session: Any, source: Any, destination: Destination, selector: str | None) -> Any:
+        open_one = partial(super().open_browser, session, destination=destination, selector=selector)
+        return MemberBrowsers([open_one(member) for member in self._members_of(destination).available.values() or [source]])
+
+    def _members_of(self, destination: Destination) -> QueueMembers:
+        if not (self._environment and _is_jndi_name(destination)):
+            return QueueMembers(destination.name)
+        with self._members_lock:
+            if (members := self._members.get(destination.name)) is None:
+                members = self._members[destination.name] = QueueMembers(destination.name)
+                members.watch(self._environment)
+            return members
 
     def python_destination(self, destination: Any, *, is_queue: bool) -> Destination:
         translated = super().python_destination(destination, is_queue=is_queue)
@@ -78,6 +108,10 @@ class WebLogicProfile(Profile):
 
     def set_delay(self, producer: Any, message: Any, milliseconds: int) -> None:
         _uncast(producer).setTimeToDeliver(milliseconds or -1)  # -1 restores the connection factory's default
+
+
+def _is_jndi_name(destination: Destination) -> bool:
+    return destination.jndi or "!" not in destination.name  # Server/Module!Queue is a name for createQueue
 
 
 def _uncast(java_object: Any) -> Any:

@@ -16,6 +16,9 @@ public class WebLogicStandIn implements javax.naming.spi.InitialContextFactory {
 
     public static volatile String reconnectPolicy;
     public static volatile int anonymousCalls;
+    /** Consumers of the queues whose names contain this text cannot be opened. */
+    public static volatile String unreachable = "none";
+    private static final java.util.concurrent.atomic.AtomicInteger balanced = new java.util.concurrent.atomic.AtomicInteger();
     private static final ThreadLocal<Integer> contexts = ThreadLocal.withInitial(() -> 0);
 
     public Context getInitialContext(Hashtable<?, ?> environment) throws NamingException {
@@ -53,7 +56,15 @@ public class WebLogicStandIn implements javax.naming.spi.InitialContextFactory {
                 case "getUnitOfOrder": return unit;
                 case "setUnitOfOrder": unit = arguments[0]; return null;
                 case "setTimeToDeliver": delay = arguments[0]; return null;
-                case "createQueue": throw new InvalidDestinationException("expected Server/Module!Queue");
+                case "createQueue":
+                    if (!arguments[0].toString().contains("!")) throw new InvalidDestinationException("expected Server/Module!Queue");
+                    break;
+                case "createConsumer":
+                    if (arguments[0].toString().contains(unreachable)) throw new JMSException("the server is unreachable");
+                    if (arguments[0].toString().endsWith("!Balanced")) {  // a distributed queue binds each consumer to one member
+                        arguments[0] = new ActiveMQQueue("Module!" + balanced.getAndIncrement() % 3 + "@Balanced");
+                    }
+                    break;
                 case "send": ((Message) arguments[0]).setStringProperty("sentWith", unit + " " + delay);
             }
             try {

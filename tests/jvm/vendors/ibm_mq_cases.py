@@ -13,11 +13,17 @@ import pytest
 
 from jmsclient import ConfigurationError, ConnectionLostError, connect
 from jmsclient.destination import parse_destination
+from jmsclient.transport.registry import parse_url
 from jmsclient_jvm.profiles.ibm_mq import IbmMqProfile, connection_factory
+from jmsclient_jvm.profiles.ibm_mq_inquiry import backout_threshold
 from jmsclient_jvm.profiles.ibm_mq_reasons import REASONS
 
 JAKARTA = "jakarta.client" in os.environ["CLASSPATH"]
 PACKAGE = "com.ibm.mq.jakarta.jms" if JAKARTA else "com.ibm.mq.jms"
+CIPHER_NAMES = (
+    "ANY", "ANY_TLS12", "ANY_TLS12_OR_HIGHER", "ANY_TLS13", "ANY_TLS13_OR_HIGHER", "ECDHE_ECDSA_AES_256_GCM_SHA384",
+    "SSL_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384",
+)  # fmt: skip
 SESSION = SimpleNamespace(
     createQueue=lambda name: jpype.JClass(f"{PACKAGE}.MQQueue")(name),
     createTopic=lambda name: jpype.JClass(f"{PACKAGE}.MQTopic")(name),
@@ -104,6 +110,7 @@ def test_a_bindings_file(server, tmp_path):
     ("issuer", "query", "refusal"),
     [
         ("trusted", "tls=yes", None),
+        *(("trusted", f"cipher_suite={name}", None) for name in CIPHER_NAMES),
         ("trusted", "tls=yes&peer_name=CN%3Dlocalhost", None),
         ("trusted", "tls=yes&peer_name=CN%3Dother", "2398"),
         ("trusted", "cipher_suite=nonsense", "2400"),
@@ -119,6 +126,19 @@ def test_tls(server, issuer, query, refusal):
         with pytest.raises(ConfigurationError, match=refusal):
             connect(f"{server.url}&{query}")
         assert not server.received
+
+
+def test_the_inquiry_for_bothresh_uses_the_factorys_hosts_channel_and_tls(server, closed_port):
+    server.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    server.tls.load_cert_chain("trusted/server.pem", "trusted/server.key")
+    factory = connection_factory()
+    factory.setTransportType(1)
+    factory.setConnectionNameList(f"127.0.0.1({closed_port}),127.0.0.1({server.port})")
+    factory.setChannel("DEV.APP")
+    factory.setSSLCipherSuite("*TLS12ORHIGHER")
+    assert backout_threshold(factory, "Q", parse_url(server.url)) is None
+    assert server.received.startswith(b"TSH")
+    assert b"DEV.APP" in server.received
 
 
 def test_the_client_does_not_reconnect():

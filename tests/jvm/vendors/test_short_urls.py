@@ -30,12 +30,31 @@ def url_of(table, folder):
         ("t3s://app:p%40@a", "jndi.java.naming.security.credentials", "p@"),
         ("t3://a?factory=jms/F", "factory", "jms/F"),
         ("nsp://a,b?factory=F", "jndi.java.naming.provider.url", "nsp://a:9000,nsp://b:9000"),
+        ("nhp://a:80?factory=F", "jndi.java.naming.provider.url", "nhp://a:80"),
+        ("nhps://a:443,b:443?factory=F", "jndi.java.naming.provider.url", "nhps://a:443,nhps://b:443"),
         ("ems://a,b", "set.serverUrl", "tcp://a:7222,tcp://b:7222"),
         ("emss://a", "set.serverUrl", "ssl://a:7243"),
     ],
 )
 def test_a_short_url(url, name, value):
     assert parameters(url)[name] == value
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("given", "java"),
+    [
+        ("ANY", "*ANY"),
+        ("ANY_TLS12", "*TLS12"),
+        ("ANY_TLS12_OR_HIGHER", "*TLS12ORHIGHER"),
+        ("ANY_TLS13_OR_HIGHER", "*TLS13ORHIGHER"),
+        ("ECDHE_ECDSA_AES_128_CBC_SHA256", "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA256"),
+        ("SSL_RSA_WITH_AES_256_GCM_SHA384", "TLS_RSA_WITH_AES_256_GCM_SHA384"),
+        ("TLS_AES_256_GCM_SHA384", "TLS_AES_256_GCM_SHA384"),
+    ],
+)
+def test_ibm_cipher_names(given, java):
+    assert parameters(f"ibmmq://a?channel=C&cipher_suite={given}")["set.SSLCipherSuite"] == java
 
 
 @pytest.mark.slow

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.brokers.certificates import STORE_PASSWORD, make_certificates
+from tests.brokers.jms_providers import build
 from tests.brokers.launching import compiled
 
 HERE = Path(__file__).parent
@@ -21,6 +22,7 @@ pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(600)]
 )
 def test_vendor(cases, excluded_jars, tmp_path):
     jars = compiled(HERE / "pom.xml", HERE / "WebLogicStandIn.java", "vendor-clients").split(":")
+    jars.append(str(build(HERE / "weblogic_helper", jars)))
     environment = {**os.environ, "CLASSPATH": ":".join(jar for jar in jars if excluded_jars not in Path(jar).name)}
     if cases == "ibm_mq":
         for name in ("trusted", "untrusted"):

@@ -1,11 +1,12 @@
 """The WebLogic profile against `WebLogicStandIn.java`. No code of Oracle's runs, and no socket is opened."""
 
 import time
+from collections import Counter
 
 import jpype
 import pytest
 
-from jmsclient import ConfigurationError, InvalidDestinationError, Worker, connect
+from jmsclient import ConfigurationError, InvalidDestinationError, Worker, connect, events
 from jmsclient.destination import Queue
 from jmsclient.message.copies import ORIGINAL_ID
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue
@@ -14,12 +15,24 @@ from jmsclient.trigger.state.work_item import history_id
 URL = "t3://app:s3cret@unused.invalid?jndi.java.naming.factory.initial=WebLogicStandIn&sessions=8"
 
 
+def helper():
+    return jpype.JClass("weblogic.jms.extensions.JMSDestinationAvailabilityHelper")
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + 30
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.02)
+
+
 @pytest.fixture(scope="module")
 def connection():
     with connect(URL) as connection:
         yield connection
     stand_in = jpype.JClass("WebLogicStandIn")
     assert (stand_in.reconnectPolicy, stand_in.anonymousCalls) == ("none", 0)
+    assert not helper().registrations
 
 
 @pytest.fixture
@@ -64,10 +77,7 @@ def test_dead_letters_keep_their_identity_and_may_outnumber_the_sessions(connect
         raise ValueError(order)
 
     with worker:
-        deadline = time.monotonic() + 30
-        while len(list(session.create_browser("jms/Failed"))) < 20:
-            assert time.monotonic() < deadline
-            time.sleep(0.05)
+        wait_until(lambda: len(list(session.create_browser("jms/Failed"))) == 20)
     with DeadLetterQueue(connection, Queue("jms/Failed")) as letters:
         letters.drop(letters.find(lambda one: one.body == "0", None))
         letters.put_back(letters.find(lambda one: one.body != "1", None), Queue("jms/Orders"))
@@ -76,3 +86,54 @@ def test_dead_letters_keep_their_identity_and_may_outnumber_the_sessions(connect
     assert all(history_id(one.content) == identities[one.body] for one in (left, *requeued))
     session.create_producer("jms/Forwarded").send(left)
     assert ORIGINAL_ID not in session.create_consumer("jms/Forwarded").receive(30).properties
+
+
+def fill(session, name, servers, count):
+    """Start members of the distributed queue `jms/NAME`, and give each `count` messages that name its server."""
+    for server in servers:
+        session.create_producer(f"Module!{server}@{name}").send_many([server] * count)
+        helper().startMember(f"jms/{name}", server)
+
+
+@pytest.mark.parametrize("options", [{"concurrency": 1}, {"concurrency": 4}, {"transacted": True}], ids=str)
+def test_a_trigger_serves_every_member_of_a_distributed_queue(session, options):
+    name = "Spread" + "".join(map(str, options.values()))
+    worker, done = Worker(URL), []
+    fill(session, name, "ab", 5)
+
+    @worker.trigger(f"jms/{name}", error_destination="jms/Unused", **options)
+    def book(server: str):
+        done.append(server)
+
+    with worker:
+        wait_until(lambda: len(done) == 10)
+        helper().stopMember(f"jms/{name}", "a")
+        fill(session, name, "c", 5)
+        wait_until(lambda: len(done) == 15)
+    assert Counter(done) == {"a": 5, "b": 5, "c": 5}
+
+
+def test_a_busy_member_does_not_starve_the_others_and_a_browser_shows_all(session):
+    fill(session, "Fair", "ab", 20)
+    assert Counter(one.body for one in session.create_browser("jms/Fair")) == {"a": 20, "b": 20}
+    consumer = session.create_consumer("jms/Fair")
+    assert {consumer.receive(30).body for _ in range(15)} == {"a", "b"}
+
+
+def test_a_failing_member_is_reported_once_and_served_when_it_is_back(session, request):
+    stand_in, heard = jpype.JClass("WebLogicStandIn"), []
+    fill(session, "Partly", "ab", 3)
+    stand_in.unreachable = "a@Partly"
+    request.addfinalizer(events.subscribe(heard.append))
+    consumer = session.create_consumer("jms/Partly")
+    assert [consumer.receive(30).body for _ in range(3)] == ["b"] * 3
+    stand_in.unreachable = "none"
+    assert [consumer.receive(30).body for _ in range(3)] == ["a"] * 3
+    assert [event.fields["member"] for event in heard if event.name == "queue_member_failed"] == ["a@jms/Partly"]
+
+
+def test_a_consumer_moves_between_members_that_it_cannot_list(session):
+    for member in "012":
+        session.create_producer(f"Module!{member}@Balanced").send(member)
+    consumer = session.create_consumer("Module!Balanced")
+    assert sorted(consumer.receive(30).body for _ in range(3)) == ["0", "1", "2"]

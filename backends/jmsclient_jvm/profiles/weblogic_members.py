@@ -1,0 +1,173 @@
+"""Consumes and browses all members of a WebLogic distributed queue. WebLogic's own consumer is bound to one member."""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any
+
+import jpype
+
+from jmsclient.events import emit
+from jmsclient_jvm.errors import describe, find_secrets
+
+DISCOVERY_TIMEOUT = 5.0
+REBALANCE_INTERVAL = 1.0
+"""While the members are unknown, a consumer is reopened after this many seconds, so that WebLogic binds it to another member."""
+_EXTENSIONS = "weblogic.jms.extensions"
+_UNKNOWN = ""
+
+
+class QueueMembers:
+    """The available members of one queue, as Oracle's destination availability helper reports them. Thread-safe."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.is_physical = False
+        """The queue is known not to be distributed."""
+        self.available: dict[str, Any] = {}
+        """Java destinations by JNDI name. It is replaced and never changed, so readers need no lock."""
+        self.last_served = ""
+        """The member that gave the last message to any consumer. The next poll starts after it."""
+        self.failing: set[str] = set()
+        self.secrets: list[str] = []
+        self._lock = threading.Lock()  # serialises changes to `available`
+        self._reported = threading.Event()
+        self._registration: Any = None
+
+    def watch(self, environment: Mapping[str, str]) -> None:
+        """Follow the queue's JNDI name, and wait for the first report. Without the helper, the members stay unknown."""
+        self.secrets = find_secrets(None, environment)
+        callbacks = {
+            "onDestinationsAvailable": self._add,
+            "onDestinationsUnavailable": self._remove,
+            "onFailure": lambda *_: self._reported.set(),
+        }
+        with suppress(TypeError, jpype.JException):  # TypeError: the client has no helper
+            helper = jpype.JClass(f"{_EXTENSIONS}.JMSDestinationAvailabilityHelper").getInstance()
+            listener = jpype.JProxy(f"{_EXTENSIONS}.DestinationAvailabilityListener", dict=callbacks)
+            self._registration = helper.register(jpype.java.util.Hashtable(dict(environment)), self.name, listener)
+            self._reported.wait(DISCOVERY_TIMEOUT)
+
+    def close(self) -> None:
+        """Stop following the queue. Idempotent."""
+        registration, self._registration = self._registration, None
+        if registration is not None:
+            with suppress(jpype.JException):
+                registration.unregister()
+
+    def _add(self, _name: str, details: Any) -> None:
+        member_type = jpype.JClass(f"{_EXTENSIONS}.DestinationDetail").DESTINATION_TYPE_DD_QUEUE
+        with self._lock:
+            if any(detail.getType() != member_type for detail in details):
+                self.is_physical = True
+            else:
+                self.available = self.available | {str(detail.getJNDIName()): detail.getDestination() for detail in details}
+        self._reported.set()
+
+    def _remove(self, _name: str, details: Any) -> None:
+        names = {str(detail.getJNDIName()) for detail in details}
+        with self._lock:
+            self.available = {name: member for name, member in self.available.items() if name not in names}
+
+
+class MemberConsumers:
+    """Polls the members in turn within one session. It implements the part of MessageConsumer that the receivers call."""
+
+    def __init__(self, members: QueueMembers, queue: Any, open_consumer: Callable[[Any], Any]) -> None:
+        self._members = members
+        self._queue = queue
+        self._open = open_consumer
+        self._consumers: dict[str, Any] = {}
+        self._rebalance_at = time.monotonic() + REBALANCE_INTERVAL
+        self._poll(lambda _consumer: None, first_only=True)  # so that a bad selector or a missing permission is refused now
+
+    def receive(self, milliseconds: int) -> Any:
+        """Return a waiting message of any member. If there is none, wait on one member."""
+        message = self.receiveNoWait()
+        return self._poll(lambda consumer: consumer.receive(milliseconds), first_only=True) if message is None else message
+
+    def receiveNoWait(self) -> Any:  # noqa: N802  the JMS name
+        """Return a waiting message of any member, or None."""
+        return self._poll(lambda consumer: consumer.receiveNoWait())
+
+    def close(self) -> None:
+        """Close the members' consumers."""
+        for name in list(self._consumers):
+            self._close(name)
+
+    def _poll(self, call: Callable[[Any], Any], *, first_only: bool = False) -> Any:
+        """Call each member's consumer until one returns a message. A failing member is skipped, unless all of them fail."""
+        sources, errors = self._sources(), {}
+        for name, source in sources:
+            try:
+                if name not in self._consumers:
+                    self._consumers[name] = self._open(source)
+                message = call(self._consumers[name])
+            except jpype.JException as error:
+                self._close(name)
+                errors[name] = error
+                if len(errors) == len(sources):
+                    raise
+                continue
+            self._members.failing.discard(name)
+            if message is not None:
+                self._members.last_served = name
+            if message is not None or first_only:
+                break
+        for name in errors.keys() - self._members.failing:
+            self._report(name, errors[name])
+        return message
+
+    def _sources(self) -> list[tuple[str, Any]]:
+        """Return the members in polling order, after closing the consumers that are no longer wanted."""
+        sources = self._members.available or {_UNKNOWN: self._queue}
+        unwanted = self._consumers.keys() - sources.keys()
+        if (now := time.monotonic()) >= self._rebalance_at:
+            self._rebalance_at = now + REBALANCE_INTERVAL
+            unwanted |= self._consumers.keys() & {_UNKNOWN}
+        for name in unwanted:
+            self._close(name)
+        last = self._members.last_served
+        return [(name, sources[name]) for name in sorted(sources, key=lambda name: (name <= last, name))]
+
+    def _close(self, name: str) -> None:
+        if (consumer := self._consumers.pop(name, None)) is not None:
+            with suppress(jpype.JException):  # its server may be down
+                consumer.close()
+
+    def _report(self, name: str, error: Any) -> None:
+        self._members.failing.add(name)
+        queue, reason = self._members.name, describe(error, self._members.secrets)
+        text = f"member {name} of the distributed queue {queue} fails, so its messages wait; check its server: {reason}"
+        emit("jvm", "queue_member_failed", text, level=logging.WARNING, destination=queue, member=name)
+
+
+class MemberBrowsers:
+    """Shows the members' messages, one member after another. It implements QueueBrowser and its Enumeration."""
+
+    def __init__(self, browsers: list[Any]) -> None:
+        self._browsers = browsers
+        self._remaining = [browser.getEnumeration() for browser in browsers]
+
+    def getEnumeration(self) -> MemberBrowsers:  # noqa: N802  the JMS name
+        """Return the enumeration of all messages."""
+        return self
+
+    def hasMoreElements(self) -> bool:  # noqa: N802
+        """Return whether a member has another message."""
+        while self._remaining and not self._remaining[0].hasMoreElements():
+            del self._remaining[0]
+        return bool(self._remaining)
+
+    def nextElement(self) -> Any:  # noqa: N802
+        """Return the next message, after `hasMoreElements` has found one."""
+        return self._remaining[0].nextElement()
+
+    def close(self) -> None:
+        """Close the members' browsers."""
+        for browser in self._browsers:
+            browser.close()
