@@ -81,6 +81,13 @@ _PROPERTIES = {
 _VENDOR_PREFIX = "vendor."
 _VENDOR_PROPERTIES = {name.lower(): name for name in ("targetClient", "CCSID", "encoding")}
 """Vendor properties that need no prefix in a URI."""
+_IBM_MQ_PROPERTIES = (
+    "priority", "expiry", "mdReadEnabled", "mdWriteEnabled", "mdMessageContext", "messageBody", "receiveConversion", "receiveCCSID",
+    "failIfQuiesce", "putAsyncAllowed", "alternateUserId", "wildcardFormat", "multicast", "brokerVersion", "brokerDurSubQueue",
+    "brokerCCDurSubQueue",
+)  # fmt: skip
+_UNPREFIXED = _VENDOR_PROPERTIES | {name.lower(): name for name in _IBM_MQ_PROPERTIES}
+"""The vendor properties that a URI may give without the prefix. `route` writes IBM's with it, as stored routes have it."""
 
 
 def _parse(value: object, name: str, words: dict[str, E_]) -> E_:
@@ -337,7 +344,7 @@ def _parse_uri(value: str) -> Destination:
     bindings: list[str] = []
     for pair in query.split("&") if question else ():
         key, equals, flag = pair.partition("=")
-        vendor = unquote(key[len(_VENDOR_PREFIX) :]) if key.startswith(_VENDOR_PREFIX) else _VENDOR_PROPERTIES.get(key.lower())
+        vendor = unquote(key[len(_VENDOR_PREFIX) :]) if key.startswith(_VENDOR_PREFIX) else _UNPREFIXED.get(key.lower())
         option, given = (vendor, properties) if vendor else (_PROPERTIES.get(key.lower()), flags)
         if option is None:
             raise InvalidDestinationError(

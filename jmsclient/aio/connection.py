@@ -225,7 +225,9 @@ class Connection:
         try:
             async with asyncio.timeout(timeout):
                 replies = await self._reply_queue()
-                with replies.expect(arguments, timeout, lambda message: call_on(loop, resolve, reply, message, None)) as request:
+                with replies.expect(
+                    body, arguments, timeout, lambda message: call_on(loop, resolve, reply, message, None)
+                ) as request:
                     replies.sent(request, await self._send(target, body, request.arguments))
                     while not reply.done():
                         replies.check()

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
@@ -24,14 +24,14 @@ from jmsclient.cli.setting_options import SettingOption, namespace_option
 from jmsclient.destination import parse_destination
 from jmsclient.errors import ConfigurationError, MessageFormatError
 from jmsclient.jms.destination_settings import DestinationSettings
-from jmsclient.operations.browse import fields_of, is_unknown, unparsed_body
+from jmsclient.operations.browse import fields_of, is_unknown, properties_of, unparsed_body
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue
-from jmsclient.operations.dead_letters import LOOKS_AT, DeadLetterFilter, by_target, give_to_its_trigger, look_at, unsettled
-from jmsclient.transport.contract import NotAQueueError
+from jmsclient.operations.dead_letters import LOOKS_AT, DeadLetterFilter, Retry, give_to_its_trigger, look_at, shown_origin
 from jmsclient.trigger.execution.dead_letters import TRIGGER
 
 if TYPE_CHECKING:
     from jmsclient.destination import Destination
+    from jmsclient.history import DocumentHistory
     from jmsclient.jms.connection import Connection
     from jmsclient.message import Message
 
@@ -196,65 +196,58 @@ def retry(
 ) -> int:
     """Requeue dead letters on their original destination. Each is processed again, starting at attempt 1.
 
-    A message from a topic goes only to its own trigger, through the history.
+    A message from a topic goes only to its own trigger, through the history. One whose origin cannot be trusted needs --to.
 
     Stop workers on older jmsclient versions first: they discard retried messages as duplicates. Exits with 1 if a message could
     not be requeued.
     """
     wanted = _checked(DeadLetterFilter(ids=ids, **criteria), everything)
     target = None if to is None else _physical(to)
-    with open_connection(url, "dead-letters retry") as connection, _chosen(connection, queue, wanted, limit) as (letters, found):
+    with (
+        open_connection(url, "dead-letters retry") as connection,
+        _chosen(connection, queue, wanted, limit) as (letters, found),
+        _TriggerHistory(history, namespace) as triggers,
+    ):
         ready = [one for one in found if not edit or _mend(one)]
         stay = len(found) - len(ready)
-        for goal, group in by_target(ready, target):
-            if goal is None:
-                stay += _stay(group, "its original destination is unknown; give --to")
-                continue
-            try:
-                letters.put_back(group, goal, delay)
-            except NotAQueueError as error:
-                left = unsettled(group)
-                if target is None:
-                    stay += _to_their_triggers(letters, left, history, namespace)
-                else:
-                    letters.publish(left, goal, delay)
-                    stay += _stay(left, f"a copy was published, but {error}; once it has arrived, use jmsclient dead-letters drop")
-                continue
-            say(*(f"{one.message_id} was requeued on {goal.address}" for one in group))
+        for result in Retry(letters=letters, to_trigger=triggers.give, target=target, delay=delay).run(ready):
+            id_ = result.message.message_id
+            if result.problem is not None:
+                stay += 1
+                say(f"{id_} remains a dead letter: {result.problem}", err=True)
+            else:
+                say(f"{id_} was requeued {'for its trigger' if result.target is None else f'on {result.target.address}'}")
     return _FAILED if stay else 0
 
 
-def _stay(messages: Sequence[Message], why: str) -> int:
-    """How many they are."""
-    for one in messages:
-        say(f"{one.message_id} remains a dead letter: {why}", err=True)
-    return len(messages)
+class _TriggerHistory(ExitStack):
+    """Gives messages from a topic to their triggers. It opens the history when the first one needs it."""
 
+    def __init__(self, url: str | None, namespace: str) -> None:
+        super().__init__()
+        self._url = url
+        self._namespace = namespace
+        self._opened: tuple[DocumentHistory, HistoryScope] | None = None
 
-def _to_their_triggers(letters: DeadLetterQueue, messages: Sequence[Message], history: str | None, namespace: str) -> int:
-    """What came from a topic must not go to its other subscribers again. Returns how many stay."""
-    from jmsclient.cli.in_doubt import open_store, this_user
+    def give(self, message: Message) -> str | None:
+        """Return None, or why the message stays."""
+        from jmsclient.cli.in_doubt import open_store, this_user
 
-    if history is None:
-        return _stay(messages, "all subscribers of its topic would get it; give --history, so that only its trigger does, or --to")
-    stay = 0
-    with open_store(history, namespace) as store:
-        scope = HistoryScope(store)
+        if self._url is None:
+            return "all subscribers of its topic would get it; give --history, so that only its trigger does, or --to"
+        if self._opened is None:
+            store = self.enter_context(open_store(self._url, self._namespace))
+            self._opened = store, (scope := HistoryScope(store))
+            if not scope.triggers:
+                scope.print_hints()
+        store, scope = self._opened
         if not scope.triggers:
-            scope.print_hints()
-            return _stay(messages, f"namespace {namespace!r} has no entries; is --namespace the worker's name?")
-        for one in messages:
-            trigger = str(one.content.properties().get(TRIGGER))
-            elsewhere = sorted(name for name, triggers in scope.other_namespaces.items() if trigger in triggers)
-            if elsewhere and trigger not in scope.triggers:  # no worker would run a copy that is parked here
-                stay += _stay([one], f"its trigger {trigger!r} has entries only in {', '.join(elsewhere)}; give --namespace")
-                continue
-            if why := give_to_its_trigger(store, one, this_user()):
-                stay += _stay([one], why)
-                continue
-            letters.drop([one])
-            say(f"{one.message_id} was requeued for its trigger")
-    return stay
+            return f"namespace {self._namespace!r} has no entries; is --namespace the worker's name?"
+        trigger = str(message.content.properties().get(TRIGGER))
+        elsewhere = sorted(name for name, triggers in scope.other_namespaces.items() if trigger in triggers)
+        if elsewhere and trigger not in scope.triggers:  # no worker would run a copy that is parked here
+            return f"its trigger {trigger!r} has entries only in {', '.join(elsewhere)}; give --namespace"
+        return give_to_its_trigger(store, message, this_user())
 
 
 @dead_letters.command("drop")
@@ -346,12 +339,12 @@ def _mend(message: Message) -> bool:
 def _summary(message: Message) -> dict[str, Any]:
     from jmsclient.trigger.execution import dead_letters as names
 
-    properties = message.content.properties()
+    properties = properties_of(message)
     return {
         "id": message.message_id,
         "uuid": properties.get(names.KEY) or (str(properties["uuid"]) if "uuid" in properties else None),
         "failed": local_time(properties.get(names.FAILED_AT)),
-        "from": properties.get(names.ORIGINAL_DESTINATION),
+        "from": shown_origin(message),
         "reason": properties.get(names.REASON),
         "error": properties.get(names.ERROR_TYPE),
         "says": properties.get(names.ERROR_TEXT),

@@ -20,6 +20,7 @@ from jmsclient.cli.holders import release, stuck
 from jmsclient.cli.output import UNKNOWN, print_json_lines, print_table, say, table_option
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError
 from jmsclient.operations.browse import is_unknown
+from jmsclient.system.shell import quote_argument
 
 if TYPE_CHECKING:
     from jmsclient.destination import Destination
@@ -131,7 +132,8 @@ def move(source: str, target: str, *, selector: str | None, ids: tuple[str, ...]
         except IllegalStateError as error:
             if administration.statistics(origin).consumption_paused:
                 raise
-            raise click.ClickException(f"{error}: first run jmsclient destinations pause consumption {origin.address}") from error
+            name = quote_argument(origin.address, "SOURCE")
+            raise click.ClickException(f"{error}: first run jmsclient destinations pause consumption {name}") from error
     _tell_moved(result, form)
     return _FAILED if result.refused else 0
 

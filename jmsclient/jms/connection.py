@@ -96,7 +96,9 @@ def connect(
     if client_id is not None and not (isinstance(client_id, str) and client_id.strip()):
         raise ConfigurationError(f"client_id={client_id!r}: expected a non-empty string, or None")
     places = parse_places(url or default_url(), username=username, password=password, client_id=client_id)
-    return Connection(places, start=start, request_timeout=request_timeout, options=options or ConnectionOptions())
+    connection = Connection(places, start=start, request_timeout=request_timeout, options=options or ConnectionOptions())
+    connection.is_fallback = not (url or read_settings()["url"])
+    return connection
 
 
 def default_url() -> str:
@@ -116,6 +118,9 @@ class Connection(Context):
         exception_listener: A function that is called once in the background, with the error, if the connection fails permanently.
         closed: Whether the connection is closed.
     """
+
+    is_fallback = False
+    """Whether no URL was given, so that the broker is the default one in memory (not for applications)."""
 
     def __init__(self, where: FailoverUrls | Endpoint, *, start: bool, request_timeout: float, options: ConnectionOptions) -> None:
         self._endpoint = places = where if isinstance(where, FailoverUrls) else places_of(where)
@@ -295,7 +300,7 @@ class Connection(Context):
             **arguments: As for `send`. By default the request is non-persistent and expires after `timeout`.
 
         Returns:
-            The first reply whose correlation id is the request's correlation id or message id.
+            The first reply whose correlation id is the request's correlation id, message id, or `wm_tag` or `uuid` property.
 
         Raises:
             RequestTimeoutError: No reply arrived in time.
@@ -308,7 +313,7 @@ class Connection(Context):
         self._check_open()
         self.transport.ready(self.clock.deadline(timeout))
         replies, inbox = self.open_reply_queue(), SimpleQueue[Message]()
-        with replies.expect(arguments, timeout, inbox.put) as request:
+        with replies.expect(body, arguments, timeout, inbox.put) as request:
             replies.sent(request, self._producers.send(self.create_session, target, body, request.arguments, timeout))
             while (left := deadline - SYSTEM_CLOCK.monotonic()) > 0 or not inbox.empty():
                 with suppress(Empty):

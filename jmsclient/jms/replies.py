@@ -1,24 +1,94 @@
-"""Matches replies with the requests of `Connection.request`, for threads and for asyncio."""
+"""Addresses replies by their requester's rule, and matches them with the requests of `Connection.request`."""
 
 from __future__ import annotations
 
 import math
+import re
 import threading
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from typing import get_args
 from uuid import uuid4
 
 from jmsclient.destination import Destination
-from jmsclient.errors import ConfigurationError, ConnectionLostError, IllegalStateError, JmsClientError, RequestTimeoutError
+from jmsclient.errors import (
+    ConfigurationError,
+    ConnectionLostError,
+    IllegalStateError,
+    InvalidDestinationError,
+    JmsClientError,
+    RequestTimeoutError,
+)
 from jmsclient.jms.producer_pool import RequestArguments, SendArguments
 from jmsclient.jms.session import Session
-from jmsclient.message import Message
-from jmsclient.options import AcknowledgeMode
+from jmsclient.message import Message, PropertyValue
+from jmsclient.message.conversion import Int
+from jmsclient.options import AcknowledgeMode, choice
+from jmsclient.transport.addresses import plain_destination
+from jmsclient.transport.capabilities import ReplyRule
+from jmsclient.transport.origin import original_id
 
 CHECK_INTERVAL = 0.1
 """Seconds between a waiting request's checks for a closed or lost connection."""
+_WEBMETHODS_TAGS = ("wm_tag", "uuid")
+"""The properties by which Integration Server correlates a reply, in order of preference."""
+_MQMT_REPLY = Int(2)
+_MQ_ID_BYTES = 24
+
+
+def prepare_reply(request: Message, body: object, given: SendArguments, rule: ReplyRule) -> tuple[Destination, SendArguments]:
+    """Return the destination and the send arguments of a reply.
+
+    Raises:
+        ConfigurationError: The rule is unknown.
+        InvalidDestinationError: The request names no destination that a reply may go to.
+    """
+    choice("rule", rule, get_args(ReplyRule))
+    address = request.content.header("reply_to")
+    if address is None:
+        raise InvalidDestinationError(
+            f"message {request.message_id} has no reply_to, or one that is not a plain queue or topic; "
+            "send it with request() or reply_to="
+        )
+    destination = plain_destination(address, for_reply=True)
+    arguments: SendArguments = {"persistent": request.persistent, **given}
+    arguments["correlation_id"] = given.get("correlation_id") or _correlation_id(request, destination, rule) or _sent_id(request)
+    if rule == "ibm_mq":
+        own = body.properties if isinstance(body, Message) else {}
+        properties = {**own, **(given.get("properties") or {})}
+        if properties.get("JMS_IBM_MsgType") in (None, request.properties.get("JMS_IBM_MsgType")):  # or copied from the request
+            arguments["properties"] = {**(given.get("properties") or {}), "JMS_IBM_MsgType": _MQMT_REPLY}
+    return destination, arguments
+
+
+def _correlation_id(request: Message, reply_to: Destination, rule: ReplyRule) -> str | None:
+    """Return the id that the requester waits for, or None if that is its message id."""
+    if rule == "webmethods":
+        return request.correlation_id or next(iter(_tags(request.properties)), None)
+    is_native_mq = rule == "ibm_mq" and ("targetClient", "1") in reply_to.properties  # the request had no MQRFH2 header
+    if is_native_mq and not request.properties.get("JMS_IBM_Report_Pass_Correl_ID"):
+        return None
+    return request.correlation_id
+
+
+def _sent_id(request: Message) -> str | None:
+    """Return the id that the requester got from its send. A requeued dead letter may have a new one."""
+    return original_id(request.content) or request.message_id
+
+
+def _tags(properties: Mapping[str, PropertyValue]) -> list[str]:
+    return [str(value) for name in _WEBMETHODS_TAGS if (value := properties.get(name)) not in (None, "")]
+
+
+def _as_mq_id(correlation_id: str) -> str:
+    """Return a correlation id as it comes back in IBM MQ's message descriptor, which keeps 24 bytes of it."""
+    if hexadecimal := re.fullmatch(r"ID:((?:[0-9a-fA-F]{2})+)", correlation_id):
+        data = bytes.fromhex(hexadecimal[1])
+    else:
+        data = correlation_id.encode(errors="replace")
+    return "ID:" + data[:_MQ_ID_BYTES].ljust(_MQ_ID_BYTES, b"\0").hex()
 
 
 @dataclass(eq=False, slots=True)
@@ -28,20 +98,21 @@ class PendingRequest:
     arguments: SendArguments
     on_reply: Callable[[Message], object]
     number: int
-    message_id: str | None = None
+    keys: list[str] = field(default_factory=list)
+    """The correlation ids that a reply may have."""
 
 
 class ReplyQueue:
     """The temporary queue that a connection's requests share. Thread-safe.
 
-    A responder correlates by the request's correlation id or by its message id. The message id is known only when the send returns,
-    so an unmatched reply is kept until all sends that began before its arrival have returned.
+    A responder correlates by the request's correlation id, by a webMethods tag, or by its message id. The message id is known only
+    when the send returns, so an unmatched reply is kept until all sends that began before its arrival have returned.
     """
 
     def __init__(self, create_session: Callable[[AcknowledgeMode], Session]) -> None:
         self._lock = threading.Lock()  # guards the next four attributes
         self._requests = 0
-        self._pending: dict[str, PendingRequest] = {}
+        self._pending: dict[str, list[PendingRequest]] = {}
         self._sending: dict[int, None] = {}  # request numbers, oldest first
         self._unmatched: deque[tuple[int, Message]] = deque()
         self._replaced = False
@@ -72,39 +143,48 @@ class ReplyQueue:
             self._session.close()
 
     @contextmanager
-    def expect(self, given: RequestArguments, timeout: float, on_reply: Callable[[Message], object]) -> Iterator[PendingRequest]:
+    def expect(
+        self, body: object, given: RequestArguments, timeout: float, on_reply: Callable[[Message], object]
+    ) -> Iterator[PendingRequest]:
         """Register a request. Inside the block, send it with its `arguments` and call `sent`. `on_reply` must not block."""
         if "reply_to" in given:
             raise ConfigurationError("request() sets reply_to itself; use send() to name your own reply queue")
         key = given.get("correlation_id") or uuid4().hex
         defaults: SendArguments = {"persistent": False, "time_to_live": timeout if math.isfinite(timeout) else None}
         arguments: SendArguments = {**defaults, **given, "correlation_id": key, "reply_to": self._queue}
+        properties = {**(body.properties if isinstance(body, Message) else {}), **(given.get("properties") or {})}
+        keys = [key, _as_mq_id(key)] if isinstance(key, str) else [key]
         with self._lock:
-            if key in self._pending:
+            if any(one.keys[0] == key for one in self._pending.get(key, ())):
                 raise IllegalStateError(f"another request is waiting with correlation_id={key!r}; use a unique id or omit it")
             self._requests += 1
-            request = self._pending[key] = PendingRequest(arguments, on_reply, self._requests)
+            request = PendingRequest(arguments, on_reply, self._requests)
+            self._register(request, *keys, *_tags(properties)[:1])
             self._sending[request.number] = None
         try:
             yield request
         finally:
             with self._lock:
-                del self._pending[key]
-                self._pending.pop(request.message_id or key, None)
+                for one in request.keys:
+                    self._pending[one].remove(request)
+                    if not self._pending[one]:
+                        del self._pending[one]
                 self._end_send(request)
 
     def sent(self, request: PendingRequest, message_id: str) -> None:
         """Also accept a reply that carries the request's message id."""
         with self._lock:
-            self._match_by_id(request, message_id)
+            self._register(request, message_id)
+            for _, reply in self._unmatched:
+                if reply.correlation_id == message_id:
+                    request.on_reply(reply)
+            self._end_send(request)
 
-    def _match_by_id(self, request: PendingRequest, message_id: str) -> None:
-        request.message_id = message_id
-        self._pending[message_id] = request
-        for _, reply in self._unmatched:
-            if reply.correlation_id == message_id:
-                request.on_reply(reply)
-        self._end_send(request)
+    def _register(self, request: PendingRequest, *keys: str) -> None:
+        for key in keys:
+            if key not in request.keys:
+                request.keys.append(key)
+                self._pending.setdefault(key, []).append(request)
 
     def _end_send(self, request: PendingRequest) -> None:
         self._sending.pop(request.number, None)
@@ -113,8 +193,12 @@ class ReplyQueue:
 
     def _dispatch(self, reply: Message) -> None:
         with self._lock:
-            if (request := self._pending.get(reply.correlation_id or "")) is not None:
-                request.on_reply(reply)
+            key = reply.correlation_id or ""
+            if requests := self._pending.get(key):
+                # A tag or a shortened id can fit several requests, and a guess could give one the reply of another.
+                own = [one for one in requests if one.keys[0] == key] or requests
+                if len(own) == 1:
+                    own[0].on_reply(reply)
             elif self._sending:
                 self._unmatched.append((self._requests, reply))
 

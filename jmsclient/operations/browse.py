@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 from jmsclient.destination import Destination, Queue
@@ -34,6 +35,14 @@ def parked_message(parked: ParkedMessage) -> Message:
     """The message of which a history keeps this copy. Raises MessageFormatError where the copy cannot be read."""
     content = SetContent(parked.id, parked.envelope) if parked.source == SOURCE else envelope.decode(parked.envelope)
     return Message.received(content, parked.delivery_count)
+
+
+def properties_of(message: Message) -> Mapping[str, Any]:
+    """Return the properties, or none if they cannot be decoded."""
+    try:
+        return message.content.properties()
+    except JmsClientError:
+        return {}
 
 
 def fields_of(message: Message) -> dict[str, Any]:

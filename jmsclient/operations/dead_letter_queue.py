@@ -9,6 +9,7 @@ A Java client cannot hold some messages while it commits others. There the queue
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
@@ -17,13 +18,14 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 from jmsclient.destination import Destination
-from jmsclient.errors import IllegalStateError, JmsClientError, UnsupportedFeatureError
+from jmsclient.errors import ConnectionLostError, IllegalStateError, JmsClientError, SendError, UnsupportedFeatureError
 from jmsclient.jms.outgoing import MessageIds, SendOptions
 from jmsclient.jms.sender_cache import SenderCache
 from jmsclient.message import Message, PlainContent
 from jmsclient.message.copies import faithful_copy, keep_identity
 from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import ACCEPT, RELEASE, ReceiverSpec
+from jmsclient.transport.origin import Origin, origin_of, unproven_properties
 
 if TYPE_CHECKING:
     from jmsclient.jms.connection import Connection
@@ -92,6 +94,14 @@ class DeadLetterQueue:
             found += [one for one in messages if wanted(one)]
         return found[:limit]
 
+    def origin_of(self, message: Message) -> Origin:
+        """Return where a message came from. Raises JmsClientError if that is unknown or cannot be trusted."""
+        return origin_of(message.content, self._queue, hidden_moves=self._capabilities.hidden_moves)
+
+    def has_left(self, message: Message) -> bool:
+        """Return whether a message has left the queue although its group failed, as it can without transactions."""
+        return not self._transacted and message.arrival is not None and message.arrival.settled
+
     def put_back(self, messages: Sequence[Message], target: Destination, delay: float = 0.0) -> None:
         """Send these to `target` under their own ids, and take them from here. Raises what a send or
         `Transport.check_queue` does: then the unsent messages are still here."""
@@ -99,7 +109,13 @@ class DeadLetterQueue:
             group = messages[start : start + TOGETHER]
             contents = [one.content for one in group]
             route = self._connection.transport.check_queue(target, contents, self._deadline())
-            self._carry_out(group, partial(self._senders.send, route, self._copies(group, route, delay)))
+            copies = self._copies(group, route, delay)
+            try:
+                self._carry_out(group, partial(self._senders.send, route, copies))
+            except SendError as error:
+                if not self._transacted:
+                    self.drop(_confirmed(group, copies, error))
+                raise
 
     def publish(self, messages: Sequence[Message], target: Destination, delay: float = 0.0) -> None:
         """Send copies to a topic or exchange, and leave the originals here."""
@@ -168,16 +184,17 @@ class DeadLetterQueue:
 
         try:
             self._connection.background.shielded(carry_out)
-        except JmsClientError:
+        except JmsClientError as error:
             if self._by_id and self._transacted:  # or the received messages would block the next commit
                 self._intake.call_off(self._deadline())
                 self._intake.settle([*self._intake.buffer.out.values(), *self._intake.queue], RELEASE)
+            if self._transacted and not isinstance(error, ConnectionLostError):  # or the next commit would include its sends
                 self._session.rollback(redelivery_delay=0.0, deadline=self._deadline())
             raise
 
     def _copies(self, messages: Sequence[Message], target: Destination, delay: float) -> list[PlainContent]:
         now = self._clock.wall()
-        copies = [faithful_copy(one.content, target.address, self._ids.next) for one in messages]
+        copies = [faithful_copy(one.content, target.address, self._ids.next, self._unproven(one)) for one in messages]
         for copy in copies:
             copy.persistent = SendOptions(target, persistent=copy.persistent, delivery_delay=delay).persistent
             if self._capabilities.assigns_message_ids:
@@ -185,6 +202,9 @@ class DeadLetterQueue:
             if delay:
                 copy.timestamp, copy.delivery_time = now, now + delay
         return copies
+
+    def _unproven(self, message: Message) -> dict[str, None]:
+        return dict.fromkeys(unproven_properties(message.content, self._queue, hidden_moves=self._capabilities.hidden_moves))
 
     def _deadline(self) -> float | None:
         return self._clock.deadline(self._connection.request_timeout)
@@ -194,3 +214,9 @@ class DeadLetterQueue:
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         self.close()
+
+
+def _confirmed(messages: Sequence[Message], copies: Sequence[PlainContent], error: SendError) -> list[Message]:
+    """Return the messages whose copies the broker has. An id that several share counts only if all of them were confirmed."""
+    unconfirmed = Counter(copy.message_id for copy in copies) - Counter(error.confirmed)
+    return [one for one, copy in zip(messages, copies, strict=True) if copy.message_id not in unconfirmed]

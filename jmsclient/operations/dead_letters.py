@@ -6,18 +6,23 @@ history that is marked New.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from jmsclient.destination import Destination, parse_destination
-from jmsclient.history.commands import Claim, Decide, Park
+from jmsclient.destination import Destination
+from jmsclient.errors import ConnectionLostError, HistoryUnavailableError, JmsClientError
+from jmsclient.history.commands import Claim, Decide, Entry, Park, State
 from jmsclient.history.contract import new_token
 from jmsclient.jms.connection import Connection
 from jmsclient.message import Message
+from jmsclient.message.copies import ORIGINAL_ID
 from jmsclient.message.envelope import encode
-from jmsclient.operations.browse import is_unknown
-from jmsclient.operations.dead_letter_queue import DeadLetterQueue
+from jmsclient.operations.browse import is_unknown, properties_of
+from jmsclient.operations.dead_letter_queue import TOGETHER, DeadLetterQueue
+from jmsclient.transport.contract import NotAQueueError
+from jmsclient.transport.origin import origin_of
 from jmsclient.trigger.execution.dead_letters import (
     ERROR_TYPE,
     FAILED_AT,
@@ -37,6 +42,8 @@ LOOKS_AT = 1000
 """Messages that are taken for a look at most, where a broker cannot show them otherwise."""
 LEASE = 5.0
 """Seconds; the claim is over with the same call."""
+PUT_BACK = "put_back"
+"""The reason of a parked copy that is a requeued dead letter."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -51,10 +58,10 @@ class DeadLetterFilter:
     before: float | None = None
 
     def __call__(self, message: Message) -> bool:
-        properties = message.content.properties()
+        properties = properties_of(message)
         if self.ids and not self.ids_of(message):
             return False
-        if self.origin is not None and self.origin != properties.get(ORIGINAL_DESTINATION):
+        if self.origin is not None and self.origin != shown_origin(message):
             return False
         if self.reason is not None and self.reason not in (properties.get(REASON), properties.get(ERROR_TYPE)):
             return False
@@ -62,9 +69,10 @@ class DeadLetterFilter:
         return (self.since is None or when >= self.since) and (self.before is None or when < self.before)
 
     def ids_of(self, message: Message) -> list[str]:
-        """Which of `ids` mean this message: its own id, its `uuid` property or its business key."""
-        properties = message.content.properties()
-        return [one for one in self.ids if one in (message.message_id, str(properties.get("uuid")), properties.get(KEY))]
+        """Which of `ids` mean this message: its present or first id, its `uuid` property or its business key."""
+        properties = properties_of(message)
+        names = (message.message_id, properties.get(ORIGINAL_ID), str(properties.get("uuid")), properties.get(KEY))
+        return [one for one in self.ids if one in names]
 
     def missing(self, found: Sequence[Message]) -> list[str]:
         """The ids that none of these has."""
@@ -87,37 +95,128 @@ def look_at(connection: Connection, queue: Destination, most_taken: int) -> Iter
 
 def failed_at(message: Message) -> float:
     """When the message failed, in seconds since 1970; when it was sent, where whoever dead-lettered it does not say."""
-    failed = message.content.properties().get(FAILED_AT)
-    return failed if isinstance(failed, int | float) else message.timestamp or 0.0
+    failed = properties_of(message).get(FAILED_AT)
+    if isinstance(failed, int | float):
+        return failed
+    with suppress(JmsClientError):
+        return message.timestamp or 0.0
+    return 0.0
 
 
-def by_target(messages: Sequence[Message], target: Destination | None) -> list[tuple[Destination | None, list[Message]]]:
-    """The messages by the target that each goes to, in their order; None: those that do not say where they came from."""
-    groups: dict[str | None, tuple[Destination | None, list[Message]]] = {}
-    for one in messages:
-        said = one.content.properties().get(ORIGINAL_DESTINATION)
-        goal = target or (parse_destination(said) if isinstance(said, str) else None)
-        groups.setdefault(None if goal is None else goal.address, (goal, []))[1].append(one)
-    return list(groups.values())
+def shown_origin(message: Message) -> str | None:
+    """Return the origin to list and filter by. If none can be trusted, it is the one that the message states."""
+    with suppress(JmsClientError):
+        return origin_of(message.content).destination.address
+    stated = properties_of(message).get(ORIGINAL_DESTINATION)
+    return None if stated is None else str(stated)
 
 
-def unsettled(messages: Sequence[Message]) -> list[Message]:
-    """Return the messages that are still on the dead letter queue."""
-    return [one for one in messages if one.arrival is not None and not one.arrival.settled]
+@dataclass(frozen=True, slots=True)
+class RetryResult:
+    """What became of a dead letter. Without a `problem` it was requeued on `target`, or for its trigger if that is None."""
+
+    message: Message
+    target: Destination | None = None
+    problem: str | None = None
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Retry:
+    """Requeues dead letters, each on its origin unless `target` is given.
+
+    `to_trigger` parks a message from a topic for its trigger, and returns None or why it did not.
+    """
+
+    letters: DeadLetterQueue
+    to_trigger: Callable[[Message], str | None]
+    target: Destination | None = None
+    delay: float = 0.0
+    advice: str = "give --to"
+    """What to do about a message without a usable origin."""
+
+    def run(self, messages: Sequence[Message]) -> Iterator[RetryResult]:
+        """Yield a result for each message. One that cannot be requeued stays, and the others go on.
+
+        Raises:
+            ConnectionLostError: The messages without a result may or may not have been requeued.
+        """
+        groups: dict[Destination, list[Message]] = {}
+        for message in messages:
+            try:
+                groups.setdefault(self.target or self.letters.origin_of(message).destination, []).append(message)
+            except JmsClientError as error:
+                yield RetryResult(message, problem=f"{error}; {self.advice}")
+        for target, group in groups.items():
+            for start in range(0, len(group), TOGETHER):
+                yield from self._requeue(group[start : start + TOGETHER], target)
+
+    def _requeue(self, group: Sequence[Message], target: Destination) -> Iterator[RetryResult]:
+        """Requeue messages together, or one by one if that fails."""
+        try:
+            self.letters.put_back(group, target, self.delay)
+        except ConnectionLostError:
+            raise
+        except JmsClientError as error:
+            failure = error
+        else:
+            yield from (RetryResult(one, target) for one in group)
+            return
+        for message in group:
+            if self.letters.has_left(message):
+                yield RetryResult(message, target)
+            elif len(group) > 1:
+                yield from self._requeue([message], target)
+            elif isinstance(failure, NotAQueueError):
+                yield RetryResult(message, problem=self._without_queue(message, target, failure))
+            else:
+                yield RetryResult(message, problem=f"it cannot be sent to {target.address}: {failure}")
+
+    def _without_queue(self, message: Message, target: Destination, error: NotAQueueError) -> str | None:
+        """Handle a message whose target is a topic or may discard it. Return None, or why it stays."""
+        try:
+            if self.target is not None:
+                self.letters.publish([message], target, self.delay)
+                return f"a copy was published, but {error}; once it has arrived, use jmsclient dead-letters drop"
+            if not self.letters.origin_of(message).by_worker:
+                return f"the broker moved it here, and {error}; {self.advice}"
+            if (problem := self.to_trigger(message)) is None:
+                self.letters.drop([message])
+        except (ConnectionLostError, HistoryUnavailableError):
+            raise
+        except JmsClientError as failure:
+            return str(failure)
+        return problem
 
 
 def give_to_its_trigger(history: DocumentHistory, message: Message, by: str) -> str | None:
-    """Have a worker of the trigger run it, once. None: one will; else why not. Raises HistoryUnavailableError."""
+    """Have a worker of the trigger run a worker's dead letter, once. Return None, or why none will.
+
+    Raises:
+        HistoryUnavailableError: The history did not respond.
+    """
     properties = message.content.properties()
-    trigger, token = properties.get(TRIGGER), new_token()
+    trigger, token, run = properties.get(TRIGGER), new_token(), failed_run(properties) or ""
     if not isinstance(trigger, str):
         return "it does not name its trigger"
     id_, source = dead_letter_id(message) or (f"none:{token}", "made-up")
-    _, parked, decided = history.exchange(
-        [
-            Claim(trigger=trigger, id=id_, source=source, token=token, lease=LEASE, failed_run=failed_run(properties) or ""),
-            Park(trigger=trigger, id=id_, source=source, token=token, envelope=encode(message.content), reason="put_back"),
-            Decide(trigger=trigger, id=id_, source=source, token=token, decision="new", by=by),
-        ]
-    )
-    return None if parked.done and decided.done else "it was already requeued and processed"
+    (entry,) = history.lookup_many(trigger, [(id_, source)])
+    if entry is None or _is_free_for(entry, run):
+        replies = history.exchange(
+            [
+                Claim(trigger=trigger, id=id_, source=source, token=token, lease=LEASE, failed_run=run),
+                Park(trigger=trigger, id=id_, source=source, token=token, envelope=encode(message.content), reason=PUT_BACK),
+            ]
+        )
+        is_parked = all(one.done for one in replies)
+    else:  # an earlier retry may have stopped halfway
+        is_parked = entry.state is State.IN_DOUBT and entry.reason == PUT_BACK and entry.decision != "duplicate"
+    if is_parked and history.exchange([Decide(trigger=trigger, id=id_, source=source, token=token, decision="new", by=by)])[0].done:
+        return None
+    if entry is not None and entry.state is State.COMPLETED:
+        return "it was already requeued and processed"
+    return "its history entry belongs to another run; see jmsclient history show"
+
+
+def _is_free_for(entry: Entry, run: str) -> bool:
+    """Return whether the dead letter of this run could claim the entry if it arrived on a queue."""
+    return entry.is_left_by(run) or (entry.state is State.RETRYING and not entry.lease_alive)

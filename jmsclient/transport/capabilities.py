@@ -8,6 +8,8 @@ from typing import Literal
 from jmsclient.destination import Destination
 from jmsclient.errors import InvalidDestinationError
 
+ReplyRule = Literal["jms", "ibm_mq", "webmethods"]
+
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Capabilities:
@@ -64,6 +66,12 @@ class Capabilities:
     """The provider replaces the id of every sent message, so a copy carries its original id in a property."""
     destination_properties: bool = False
     """The backend applies `Destination.jndi`, `queue_manager` and `properties`."""
+    hidden_moves: bool = False
+    """The broker may move a message to a dead letter queue without marking it."""
+    reply_rule: ReplyRule = "jms"
+    """How the provider's requesters recognise their replies; the default `rule` of `Delivery.reply`."""
+    refusal_ends_send: bool = True
+    """A refused message ends its send. If False, the broker may accept later messages of the same send, which then overtake it."""
 
     def check_destination(self, destination: Destination) -> None:
         """Check that the backend supports a destination's options.

@@ -9,13 +9,15 @@ from typing import Self, Unpack
 from jmsclient.aio import Session as AsyncSession
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.destination import Destination, parse_destination
-from jmsclient.errors import IllegalStateError, InvalidDestinationError
+from jmsclient.errors import IllegalStateError
 from jmsclient.history.contract import HistoryTransaction
 from jmsclient.history.entries import Entry, Status
 from jmsclient.jms.outgoing import MessageIds, SendOptions, outgoing, overridden
 from jmsclient.jms.producer_pool import SendArguments
+from jmsclient.jms.replies import prepare_reply
 from jmsclient.jms.session import Session
 from jmsclient.message import Message, MessageKind, PropertyValue
+from jmsclient.transport.capabilities import ReplyRule
 from jmsclient.trigger.decision import was_rolled_back
 
 
@@ -42,6 +44,7 @@ class Delivery:
 
     __slots__ = (
         "_gathered",
+        "_reply_rule",
         "_returned",
         "attempt",
         "delivery_count",
@@ -56,7 +59,15 @@ class Delivery:
     )
 
     def __init__(
-        self, *, message: Message, trigger: str, status: Status, attempt: int, history_entry: Entry | None, fencing_token: int
+        self,
+        *,
+        message: Message,
+        trigger: str,
+        status: Status,
+        attempt: int,
+        history_entry: Entry | None,
+        fencing_token: int,
+        reply_rule: ReplyRule = "jms",
     ) -> None:
         self.message = message
         """The received message."""
@@ -81,6 +92,7 @@ class Delivery:
         """What was sent before the handler returned, then None, which its return appends: one order of sends and return that
         all threads agree on, without a lock."""
         self._returned = False
+        self._reply_rule = reply_rule
 
     @classmethod
     def of(
@@ -202,7 +214,7 @@ class Delivery:
             IllegalStateError: The handler has returned. A send that races with the return is either queued or raises.
         """
         if self._returned:
-            raise IllegalStateError(f"send: {RETURNED}")
+            raise self._too_late()
         message = (
             overridden(body, properties, correlation_id, reply_to, type, content_type, content_encoding)
             if isinstance(body, Message) and kind is None
@@ -232,26 +244,32 @@ class Delivery:
         )
         self._gathered.append(gathered)
         if self._came_late(gathered):
-            raise IllegalStateError(f"send: {RETURNED}")
+            raise self._too_late()
 
-    def reply(self, body: object, **arguments: Unpack[SendArguments]) -> None:
+    def reply(self, body: object, *, rule: ReplyRule | None = None, **arguments: Unpack[SendArguments]) -> None:
         """Send a reply to the message's `reply_to` after the handler returns, as `send` does.
 
         Args:
             body: A body or a `Message`.
-            **arguments: As for `send`. By default the reply has the request's persistence and correlation id, or its message id
-                if the request has no correlation id.
+            rule: How the requester recognises its reply. With "jms", the reply has the request's correlation id, or else its
+                message id. "webmethods" tries the properties `wm_tag` and `uuid` before the message id. "ibm_mq" sends an
+                MQMT_REPLY, and follows the report options of a request without an MQRFH2 header. Default: the provider's rule.
+            **arguments: As for `send`. By default the reply has the request's persistence.
 
         Raises:
-            InvalidDestinationError: The message has no `reply_to`.
+            InvalidDestinationError: The message has no `reply_to`, or one that is not a plain queue or topic.
             JmsClientError: As for `send`.
         """
-        request = self.message
-        if request.reply_to is None:
-            raise InvalidDestinationError(f"message {request.message_id} has no reply_to; send it with request() or reply_to=")
-        arguments["correlation_id"] = arguments.get("correlation_id") or request.correlation_id or request.message_id
-        arguments.setdefault("persistent", request.persistent)
-        self.send(request.reply_to, body, **arguments)
+        destination, arguments = prepare_reply(self.message, body, arguments, rule or self._reply_rule)
+        self.send(destination, body, **arguments)
+
+    def _too_late(self) -> IllegalStateError:
+        if self.transaction is None:
+            return IllegalStateError(f"send: {RETURNED}")
+        return IllegalStateError(
+            "send: the handler of this message has returned, so the message is not sent; call delivery.send() or outbox.send() "
+            "in the handler itself, not in an on_commit callback or another thread (with outbox=True it is sent after the commit)"
+        )
 
     def _came_late(self, gathered: PendingMessage) -> bool:
         """The handler returned while this was sent, and before it."""

@@ -11,6 +11,8 @@ from .launching import Broker, archive, free_port, listening, need, unpacked
 VERSION = "2.40.0"
 CLERK, VISITOR = "clerk", "visitor"
 """Users with the same password, who may use all queues and administer nothing: the first may ask to, the second not even that."""
+SENDER, INBOX = "sender", "max3.inbox"
+"""Another such user, and the only queue that it may send to."""
 _PERMISSIONS = (
     "createNonDurableQueue", "deleteNonDurableQueue", "createDurableQueue", "deleteDurableQueue", "createAddress",
     "deleteAddress", "consume", "browse", "send", "manage",
@@ -33,6 +35,7 @@ _BROKER = """\
   <security-settings>
    <security-setting match="forbidden.#"><permission type="manage" roles="amq"/></security-setting>
    <security-setting match="activemq.management">{managers}</security-setting>
+   <security-setting match="{inbox}">{senders}</security-setting>
    <security-setting match="#">{permissions}</security-setting>
   </security-settings>
   <address-settings>
@@ -115,16 +118,25 @@ class Artemis(Broker):
         tls = _TLS.format(folder=self.certificates, password=STORE_PASSWORD)
         managers = "".join(f'<permission type="{one}" roles="amq{f",{CLERK}" if one == "send" else ""}"/>' for one in _PERMISSIONS)
         permissions = "".join(f'<permission type="{one}" roles="amq,{CLERK},{VISITOR}"/>' for one in _PERMISSIONS)
-        settings = _BROKER.format(port=self.port, tls_port=self.tls_port, tls=tls, permissions=permissions, managers=managers)
+        senders = permissions.replace('"send" roles="', f'"send" roles="{SENDER},')
+        settings = _BROKER.format(
+            port=self.port,
+            tls_port=self.tls_port,
+            tls=tls,
+            permissions=permissions,
+            managers=managers,
+            inbox=INBOX,
+            senders=senders,
+        )
         self._write(etc / "broker.xml", settings)
         self._write(etc / "cert-users.properties", f"{self.user} = CN={self.user}\n")
         self._write(etc / "bootstrap.xml", _BOOTSTRAP.format(folder=self.folder))
         self._write(etc / "management.xml", _MANAGEMENT)
         self._write(etc / "login.config", _LOGIN)
         self._write(etc / "log4j2.properties", _LOGGING)
-        users = (self.user, CLERK, VISITOR)
+        users = (self.user, CLERK, VISITOR, SENDER)
         self._write(etc / "artemis-users.properties", "".join(f"{one} = {_escaped(self.password)}\n" for one in users))
-        self._write(etc / "artemis-roles.properties", f"amq = {self.user}\n{CLERK} = {CLERK}\n{VISITOR} = {VISITOR}\n")
+        self._write(etc / "artemis-roles.properties", f"amq = {self.user}\n" + "".join(f"{one} = {one}\n" for one in users[1:]))
 
     @staticmethod
     def _write(path: Path, text: str) -> None:

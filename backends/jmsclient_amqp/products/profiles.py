@@ -22,6 +22,8 @@ _COMMON: Final = Capabilities(
     count_after_loss="unspecified",
     close_returns_unsettled="at_session_end",
     drain="yes",
+    hidden_moves=True,
+    refusal_ends_send=False,
 )
 
 
@@ -93,6 +95,7 @@ ARTEMIS: Final = Product(
     capabilities=replace(
         _COMMON,
         reject="dead_letter",
+        hidden_moves=False,
         transactions=True,
         browse=True,
         selectors=True,
@@ -184,6 +187,7 @@ RABBITMQ_4: Final = Product(
         _COMMON,
         count_after_loss="raised",
         reject="dead_letter",
+        hidden_moves=False,
         topics=True,
         durable_subscriptions=True,
         shared_subscriptions=True,

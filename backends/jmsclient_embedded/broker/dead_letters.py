@@ -25,6 +25,8 @@ DELIVERIES = "JMS_jmsclient_deliveries"
 FAILED_AT = "JMS_jmsclient_failed_at"
 EXPIRED_REASON = "expired"
 _DROPPED = "delivery_time"
+_WORKER_PROPERTIES = ("JMS_jmsclient_trigger", "JMS_jmsclient_key")
+"""They choose a history entry when the message is retried, so they must not come from its sender."""
 
 
 class DeadLetterContent(Content):
@@ -37,7 +39,8 @@ class DeadLetterContent(Content):
     def __init__(self, content: Content, properties: Mapping[str, PropertyValue], expiration: float | None) -> None:
         self._content = content._content if isinstance(content, DeadLetterContent) else content
         self._expiration = expiration
-        self._properties = {**content.properties(), **properties}
+        kept = {name: value for name, value in content.properties().items() if name not in _WORKER_PROPERTIES}
+        self._properties = {**kept, **properties}
         self.kind = content.kind
         self.message_id = content.message_id
 

@@ -10,9 +10,10 @@ import logging
 import threading
 import time
 from collections import defaultdict, deque
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 
 from jmsclient.destination import parse_destination
 from jmsclient.errors import ConfigurationError, IllegalStateError, JmsClientError
@@ -26,16 +27,13 @@ from jmsclient.operations.console.keys import MessageKey
 from jmsclient.operations.console.processes import WorkerProcesses
 from jmsclient.operations.console.text import Json, as_text, many, short
 from jmsclient.operations.dead_letter_queue import TOGETHER, DeadLetterQueue
-from jmsclient.operations.dead_letters import by_target, give_to_its_trigger
+from jmsclient.operations.dead_letters import Retry, give_to_its_trigger
 from jmsclient.operations.trace import TraceStep
-from jmsclient.transport.contract import NotAQueueError
-from jmsclient.trigger.execution.dead_letters import dead_letter_id
+from jmsclient.trigger.execution.dead_letters import TRIGGER, dead_letter_id
 from jmsclient.trigger.state.parked_sends import SEND_AGAIN, send_again
 from jmsclient.worker.status import OperatorRequest, TriggerAct
 
 GONE = "it was already handled, or no longer exists"
-Settled = tuple[Sequence[Message], str | None]
-"""Some messages, and why they stay on their queue; None: they have left it."""
 ON_MESSAGES = {
     "new": "will run again",
     "duplicate": "marked as done",
@@ -69,41 +67,23 @@ def settle_dead_letters(
     try:
         with DeadLetterQueue(deployment.connection(), parse_destination(queue)) as letters:
             messages = letters.find(lambda one: identify(queue, one)[0] in wanted, len(keys))
-            for start in range(0, len(messages), TOGETHER):
-                for some, why in _settle(deployment, letters, queue, messages[start : start + TOGETHER], retry_by):
-                    found |= {identify(queue, one)[0]: why for one in some}
+            if retry_by is None:
+                for start in range(0, len(messages), TOGETHER):
+                    letters.drop(group := messages[start : start + TOGETHER])
+                    found |= {identify(queue, one)[0]: None for one in group}
+            else:
+                to_trigger, advice = partial(_to_its_trigger, deployment, retry_by), "use jmsclient dead-letters retry --to"
+                for result in Retry(letters=letters, to_trigger=to_trigger, advice=advice).run(messages):
+                    found[identify(queue, result.message)[0]] = result.problem
     except JmsClientError as error:
         why_not = str(error)
     return {key: found.get(key, why_not) for key in wanted}
 
 
-def _settle(
-    deployment: Deployment, letters: DeadLetterQueue, queue: str, messages: Sequence[Message], retry_by: str | None
-) -> Iterator[Settled]:
-    if retry_by is None:
-        letters.drop(messages)
-        yield messages, None
-        return
-    for target, group in by_target(messages, None):
-        if target is None:
-            yield group, "its original destination is unknown; use jmsclient dead-letters retry --to"
-            continue
-        try:
-            letters.put_back(group, target)
-        except NotAQueueError:
-            for one in group:
-                why = _to_its_trigger(deployment, one, identify(queue, one)[0].trigger, retry_by)
-                if why is None:
-                    letters.drop([one])
-                yield [one], why
-        else:
-            yield group, None
-
-
-def _to_its_trigger(deployment: Deployment, message: Message, trigger: str, by: str) -> str | None:
+def _to_its_trigger(deployment: Deployment, by: str, message: Message) -> str | None:
     """What came from a topic must not go to its other subscribers again. Only the history that knows the failure may have it: in
     any other it would wait for a worker that never looks there."""
-    known = dead_letter_id(message)
+    trigger, known = str(message.content.properties().get(TRIGGER, "")), dead_letter_id(message)
     for history in deployment.histories().values():
         if history.durable and known is not None and history.lookup_many(trigger, [known])[0] is not None:
             return give_to_its_trigger(history, message, by)

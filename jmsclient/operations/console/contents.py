@@ -13,21 +13,13 @@ from typing import Any
 
 from jmsclient.errors import JmsClientError, printable
 from jmsclient.message import Message
-from jmsclient.operations.browse import TIME_HEADERS, body_of, headers_of, moment
+from jmsclient.operations.browse import TIME_HEADERS, body_of, headers_of, moment, properties_of
 from jmsclient.operations.console.text import Json, as_text
 
 MOST_FIELDS = 200
 LONGEST_BODY = 20_000
 LONGEST_HINT = 80
 HINTED_FIELDS = 3
-
-
-def properties_of(message: Message) -> Mapping[str, Any]:
-    """The properties; none where they cannot be decoded."""
-    try:
-        return message.content.properties()
-    except JmsClientError:
-        return {}
 
 
 class ShownContents:

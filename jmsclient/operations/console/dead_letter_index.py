@@ -21,13 +21,13 @@ from typing import NamedTuple
 from jmsclient.destination import parse_destination
 from jmsclient.errors import JmsClientError, UnsupportedFeatureError
 from jmsclient.message import Message
-from jmsclient.operations.browse import moment
-from jmsclient.operations.console.contents import ShownContents, properties_of
+from jmsclient.operations.browse import moment, properties_of
+from jmsclient.operations.console.contents import ShownContents
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.destinations import DestinationFigures
 from jmsclient.operations.console.keys import MessageKey
 from jmsclient.operations.console.text import Json, as_text, short
-from jmsclient.operations.dead_letters import LOOKS_AT, failed_at, look_at
+from jmsclient.operations.dead_letters import LOOKS_AT, failed_at, look_at, shown_origin
 from jmsclient.operations.queries import ask
 from jmsclient.trigger.execution import dead_letters as names
 from jmsclient.trigger.execution.dead_letters import dead_letter_id
@@ -43,7 +43,7 @@ IN_A_ROW, BREATH = 20, 0.0002
 """After so many messages the scan lets go of the interpreter for so many seconds: handlers and requests come first."""
 HOLDS = 30.0
 """Seconds for which a large index is not made again, nor a small one that nobody asked for."""
-_OF_REASON = (names.TRIGGER, names.ORIGINAL_DESTINATION, names.REASON, names.ERROR_TYPE, names.ERROR_AT)
+_OF_REASON = (names.TRIGGER, names.REASON, names.ERROR_TYPE, names.ERROR_AT)
 
 
 class ListedLetter(NamedTuple):
@@ -179,7 +179,7 @@ class DeadLetterIndex:
 
     def _add(self, queue: str, message: Message, *, keep: bool) -> None:
         properties, (key, failed) = properties_of(message), identify(queue, message)
-        how = (queue, *(str(properties.get(name, "")) for name in _OF_REASON))
+        how = (queue, shown_origin(message) or "", *(str(properties.get(name, "")) for name in _OF_REASON))
         group = self._groups.get(how) or self._groups.setdefault(how, FailureGroup(queue, _described(how, failed)))
         shown = group.shown
         shown["first"], shown["last"] = min(shown["first"], failed), max(shown["last"], failed)
@@ -188,7 +188,7 @@ class DeadLetterIndex:
 
 
 def _described(how: tuple[str, ...], failed: float) -> Json:
-    queue, trigger, origin, reason, error, frames = map(as_text, how)
+    queue, origin, trigger, reason, error, frames = map(as_text, how)
     return {
         "reason": _digest(how),
         "error": error or reason.replace("_", " ") or "no reason given",

@@ -15,9 +15,9 @@ from jmsclient.destination import parse_destination
 from jmsclient.errors import JmsClientError
 from jmsclient.history.contract import MANY, ParkedMessage
 from jmsclient.message import Message
-from jmsclient.operations.browse import parked_message
+from jmsclient.operations.browse import parked_message, properties_of
 from jmsclient.operations.console.actions import Acts
-from jmsclient.operations.console.contents import ShownContents, properties_of
+from jmsclient.operations.console.contents import ShownContents
 from jmsclient.operations.console.dead_letter_index import DeadLetterIndex, FailureGroup, ListedLetter
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.keys import MessageKey

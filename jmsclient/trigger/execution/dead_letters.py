@@ -20,10 +20,11 @@ from jmsclient.errors import JmsClientError, MessageFormatError, in_words, print
 from jmsclient.events import frames_of
 from jmsclient.history.contract import as_listed
 from jmsclient.message import Message, PropertyValue
+from jmsclient.transport import origin
 from jmsclient.trigger.state.work_item import history_id
 
-ORIGINAL_DESTINATION = "JMS_jmsclient_original_destination"
-TRIGGER = "JMS_jmsclient_trigger"
+ORIGINAL_DESTINATION = origin.ORIGINAL_DESTINATION
+TRIGGER = origin.TRIGGER
 KEY = "JMS_jmsclient_key"
 """The business key from `id_from`, as the history stores it."""
 REASON = "JMS_jmsclient_reason"
@@ -31,7 +32,7 @@ ERROR_TYPE = "JMS_jmsclient_error_type"
 ERROR_TEXT = "JMS_jmsclient_error_text"
 ERROR_AT = "JMS_jmsclient_error_at"
 DELIVERIES = "JMS_jmsclient_deliveries"
-FAILED_AT = "JMS_jmsclient_failed_at"
+FAILED_AT = origin.FAILED_AT
 FAILED_RUN = "JMS_jmsclient_failed_run"
 """The token of the run that failed, as the history has it: by this a dead letter that is put back is known (TR-70)."""
 LONGEST_TEXT = 500
@@ -103,8 +104,8 @@ class DeadLetters:
             error: BaseException | None = None
             try:
                 for message in copy.messages:
-                    origin = _sent_to(message)  # each member of a set goes back to its own
-                    own = {ORIGINAL_DESTINATION: origin} if origin and ORIGINAL_DESTINATION not in copy.properties else {}
+                    address = _sent_to(message)  # each member of a set goes back to its own
+                    own = {} if ORIGINAL_DESTINATION in copy.properties else {ORIGINAL_DESTINATION: address}
                     self._send_copy(copy.destination, message, {**copy.properties, **own}, copy.deadline)
             except BaseException as failure:  # noqa: BLE001  the pipeline says what becomes of it
                 error = failure

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import shlex
-
-from jmsclient.errors import printable
 from jmsclient.history.contract import DocumentHistory
+from jmsclient.system.shell import quote_argument
 
 _CAUSES = {
     "abandoned": "its worker stopped mid-handler, so it may be partly processed",
@@ -33,16 +31,17 @@ def describe(reason: str, policy: str) -> str:
 def instructions(history: DocumentHistory, trigger: str, parked_id: str | None, reason: str) -> str:
     """Return how to resolve a parked message. The sender chooses the id, so it is quoted for the shell."""
     url = history.display_url or "URL"
-    arguments = ["--trigger", trigger, "--namespace", history.namespace, "--history", url]
+    options = {"trigger": trigger, "namespace": history.namespace, "history": url}
+    arguments = [f"--{name} {quote_argument(value, name.upper())}" for name, value in options.items()]
     if parked_id is None:  # it gets an id when it is parked
         verb, decide = "list", "decide ID"
     else:
         verb, decide = "show", "decide"
-        shown = printable(parked_id)
-        arguments = [*arguments, "--", shown] if shown.startswith("-") else [shown, *arguments]
+        shown = quote_argument(parked_id, "ID")
+        arguments = [*arguments, "--", shown] if parked_id.startswith("-") else [shown, *arguments]
     note = "" if url.startswith("sqlite:") else " (use the worker's full history URL, with any credentials and options)"
     resend = f"`{decide} --send-again` to resend its messages, " if reason == "send_in_doubt" else ""
     return (
-        f"Review it with `jmsclient in-doubt {verb} {shlex.join(arguments)}`{note}, then replace `{verb}` with "
+        f"Review it with `jmsclient in-doubt {verb} {' '.join(arguments)}`{note}, then replace `{verb}` with "
         f"{resend}`{decide} --new` to run the handler, or `{decide} --duplicate` if the work was done."
     )

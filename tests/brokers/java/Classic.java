@@ -11,7 +11,7 @@ import org.apache.activemq.security.DefaultAuthorizationMap;
 import org.apache.activemq.security.SimpleAuthenticationPlugin;
 
 /** Classic FOLDER PORT USER : ActiveMQ Classic in this process, durable. The password is in BROKER_PASSWORD, not in the arguments;
- * it is that of the user poor, too, who has rights to `live.` only. */
+ * it is that of the user poor, too, who has rights to `live.` only, and of the user sender, who may only write to max3.inbox. */
 public class Classic {
     /** The groups that may use what is named so; rights to one destination add up. */
     private static AuthorizationEntry allowed(boolean topic, String names, String groups) throws Exception {
@@ -38,11 +38,14 @@ public class Classic {
         SimpleAuthenticationPlugin authentication =
             new SimpleAuthenticationPlugin(List.of(
                 new AuthenticationUser(arguments[2], System.getenv("BROKER_PASSWORD"), "users"),
+                new AuthenticationUser("sender", System.getenv("BROKER_PASSWORD"), "sender"),
                 new AuthenticationUser("poor", System.getenv("BROKER_PASSWORD"), "poor")));
         authentication.setAnonymousAccessAllowed(false);
         DefaultAuthorizationMap rights = new DefaultAuthorizationMap();
+        AuthorizationEntry inbox = allowed(false, "max3.inbox", "users");
+        inbox.setWrite("sender");
         rights.setAuthorizationEntries(
-            List.of(allowed(false, ">", "users"), allowed(true, ">", "users"), allowed(false, "live.>", "poor")));
+            List.of(inbox, allowed(false, ">", "users"), allowed(true, ">", "users"), allowed(false, "live.>", "poor")));
         broker.setPlugins(new BrokerPlugin[] {authentication, new AuthorizationPlugin(rights)});
         PolicyEntry policy = new PolicyEntry();
         policy.setQueue(">");

@@ -1,0 +1,29 @@
+"""Quotes the arguments of a suggested command for this platform's shells, so that pasting it runs nothing else."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import sys
+
+_PLAIN_ON_WINDOWS = re.compile(r"[\w:/.+=\\-]+", re.ASCII)
+_EXPANDED_ON_WINDOWS = re.compile("[$!\u201c-\u201e]")
+"""What PowerShell, or cmd.exe with delayed expansion, interprets even between double quotes."""
+
+
+def quote_argument(text: str, placeholder: str, *, windows: bool = sys.platform == "win32") -> str:
+    """Return `text` as one argument, or `placeholder` if no quoting is safe. A backtick would seem to end the suggestion."""
+    if not text.isprintable() or "`" in text or (windows and _EXPANDED_ON_WINDOWS.search(text)):
+        return placeholder
+    if not text:
+        return '""'
+    if not windows:  # fish reads a backslash as an escape even between single quotes
+        return "\\\\".join(part and shlex.quote(part) for part in text.split("\\"))
+    if _PLAIN_ON_WINDOWS.fullmatch(text):
+        return text
+    return "^%".join(part and _double_quoted(part) for part in text.split("%"))  # cmd.exe expands %NAME% between quotes
+
+
+def _double_quoted(text: str) -> str:
+    """Double each quote, because cmd.exe takes `\\"` for the end of the quoted text."""
+    return '"' + re.sub(r'(\\+)(?="|$)', r"\1\1", text).replace('"', '""') + '"'

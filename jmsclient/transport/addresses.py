@@ -1,0 +1,77 @@
+"""Checks the destinations that message data names, such as a reply address or the origin of a dead letter.
+
+Any sender can write such a name, while the worker or operator acts on it with its own rights.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import lru_cache
+from typing import Final
+
+from jmsclient.destination import Destination, parse_destination
+from jmsclient.errors import InvalidDestinationError
+
+_REPLY_PROPERTIES: Final = ("targetClient", "CCSID", "encoding")
+"""How an IBM MQ requester needs its reply to be encoded."""
+_MANAGEMENT: Final = re.compile(
+    r"""
+    (activemq|hornetq)\.(management|notifications)                              # Artemis, WildFly
+    | activemq\.(scheduler\.management|statistics\.|agent\b)                    # ActiveMQ Classic
+    | \$(management|cbs)\b | ^\s*/management\b                                  # Broker-J, Service Bus, RabbitMQ
+    | (^|/)\s*(?-i:SYSTEM\.(ADMIN|COMMAND|BROKER|CLUSTER|CHANNEL)\.)            # IBM MQ
+    | \$sys\.admin | __JMQAdmin | \#SEMP/                                       # TIBCO EMS, OpenMQ, Solace
+    """,
+    re.IGNORECASE | re.VERBOSE,
+)
+_KIND_PREFIX: Final = re.compile(r"((temp-)?(queue|topic)|anycast|multicast)://")
+_URL: Final = re.compile(r"://|(^|/)[\s\"']*(ldaps?|rmi|dns|iiop|iiopname|corbaname|corbaloc|ior|file|ejb):", re.IGNORECASE)
+"""Some Java providers look every name up in JNDI, which follows a URL to any server."""
+_FOREIGN_JNDI_NAME: Final = re.compile(r":|(^|[/\\])\.\.([/\\]|$)")
+_LIST_OR_OPTIONS: Final = re.compile(r",|\?.*=")
+
+
+@lru_cache(maxsize=256)
+def plain_destination(uri: str, *, for_reply: bool = False) -> Destination:
+    """Parse a name from message data.
+
+    Args:
+        uri: The name. It may be a JNDI name within the connection's own context.
+        for_reply: Also allow IBM MQ's queue manager and message format.
+
+    Raises:
+        InvalidDestinationError: The name is malformed, or is not a single ordinary queue, topic or exchange.
+    """
+    destination = parse_destination(uri)
+    if problem := _problem(destination, for_reply=for_reply):
+        raise InvalidDestinationError(f"{uri!r:.200} comes from a message and is refused, because it {problem}")
+    return destination
+
+
+def usable_reply_address(uri: str | None) -> str | None:
+    """Return a received reply address, or None if nothing may be sent there."""
+    if uri is not None:
+        try:
+            plain_destination(uri, for_reply=True)
+        except InvalidDestinationError:
+            return None
+    return uri
+
+
+def _problem(destination: Destination, *, for_reply: bool) -> str | None:
+    name = destination.name
+    if prefix := _KIND_PREFIX.match(name):
+        name = name[prefix.end() :]
+    if for_reply:
+        has_options = str(destination) != destination.route or any(
+            key not in _REPLY_PROPERTIES for key, _ in destination.properties
+        )
+    else:
+        has_options = str(destination) != destination.address
+    if has_options or _LIST_OR_OPTIONS.search(name):
+        return "has options or lists several destinations"
+    if _URL.search(name) or (destination.jndi and _FOREIGN_JNDI_NAME.search(destination.name.removeprefix("java:"))):
+        return "names another server or naming provider"
+    if _MANAGEMENT.search(name):
+        return "is a broker's management address"
+    return None

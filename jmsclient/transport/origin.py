@@ -1,0 +1,131 @@
+"""Finds out where a dead letter came from.
+
+A worker's copy names its origin in a property, and has no broker's record of a move. A message that the broker moved has
+whatever properties its sender wrote, so only the broker's record counts. A sender can imitate such a record too, but cannot
+remove the real one, so an origin is trusted only if all records agree.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from jmsclient.destination import Destination, Queue
+from jmsclient.errors import InvalidDestinationError, JmsClientError
+from jmsclient.message.content import Content
+from jmsclient.message.copies import ORIGINAL_ID
+from jmsclient.transport.addresses import plain_destination
+
+ORIGINAL_DESTINATION: Final = "JMS_jmsclient_original_destination"
+TRIGGER: Final = "JMS_jmsclient_trigger"
+FAILED_AT: Final = "JMS_jmsclient_failed_at"
+
+_ARTEMIS_RECORDS: Final = (
+    ("x-opt-ORIG-ADDRESS", "x-opt-ORIG-QUEUE", "x-opt-ORIG-ROUTING-TYPE"),
+    ("_AMQ_ORIG_ADDRESS", "_AMQ_ORIG_QUEUE", "_AMQ_ORIG_ROUTING_TYPE"),
+)
+_MULTICAST, _ANYCAST = 0, 1
+_RABBITMQ_RECORD: Final = "x-last-death-queue"
+_NAMELESS_RECORDS: Final = ("dlqDeliveryFailureCause", "JMS_SUN_DMQ_", "JMS_BEA_DeliveryFailureReason")
+"""How ActiveMQ Classic, OpenMQ and WebLogic mark a message that they moved, without naming its queue."""
+_SUBQUEUE: Final = "/$deadletterqueue"
+"""Service Bus keeps the dead letters of each queue under this suffix."""
+
+
+def original_id(content: Content) -> str | None:
+    """Return the id that a copy had when it was first sent, if the provider has given it another since."""
+    first = content.properties().get(ORIGINAL_ID)
+    return first if isinstance(first, str) else None
+
+
+@dataclass(frozen=True, slots=True)
+class Origin:
+    """Where a dead letter came from. Its other failure properties can be believed only if it was written `by_worker`."""
+
+    destination: Destination
+    by_worker: bool
+
+
+@dataclass(frozen=True, slots=True)
+class _Move:
+    """A broker's record: the queue to return to, if there is one, and the names by which a consumer may know it."""
+
+    queue: str | None = None
+    aliases: tuple[str, ...] = ()
+
+
+def origin_of(content: Content, queue: Destination | None = None, *, hidden_moves: bool = False) -> Origin:
+    """Return the origin of a dead letter.
+
+    Args:
+        content: The dead letter.
+        queue: The queue that holds it, if known.
+        hidden_moves: As in `Capabilities`.
+
+    Raises:
+        InvalidDestinationError: The origin is unknown, cannot be trusted, or is not a plain destination.
+        MessageFormatError: The message cannot be decoded.
+    """
+    properties = content.properties()
+    stated = properties.get(ORIGINAL_DESTINATION)
+    if queue is not None and queue.name.lower().endswith(_SUBQUEUE):
+        return Origin(Queue(queue.name[: -len(_SUBQUEUE)]), by_worker=False)
+    moves = {*_moves(content)}
+    if queue is not None:
+        moves = {one for one in moves if queue.name not in one.aliases}  # an earlier move out of this queue
+        if hidden_moves and not _was_sent_to(content, queue):
+            moves.add(_Move())
+    if not moves:
+        if not isinstance(stated, str):
+            raise InvalidDestinationError("its original destination is unknown")
+        return Origin(plain_destination(stated), by_worker=True)
+    source, *others = {one.queue for one in moves}
+    if source is None or others:
+        raise InvalidDestinationError("the broker moved it here, and has no reliable record of its queue")
+    destination = plain_destination(Queue(source).address)
+    # Workers of earlier releases copied records, so one of the two is forged or outdated.
+    if isinstance(stated, str) and FAILED_AT in properties and plain_destination(stated).name not in moves.pop().aliases:
+        raise InvalidDestinationError(
+            f"it names {stated!r:.200} as its origin, but the broker's record names {destination.address}"
+        )
+    return Origin(destination, by_worker=False)
+
+
+def unproven_properties(content: Content, queue: Destination | None = None, *, hidden_moves: bool = False) -> tuple[str, ...]:
+    """Return the properties to remove when a dead letter is moved, or its copy would pass for a worker's."""
+    try:
+        by_worker = origin_of(content, queue, hidden_moves=hidden_moves).by_worker
+    except JmsClientError:
+        by_worker = False
+    return () if by_worker else (ORIGINAL_DESTINATION, TRIGGER)
+
+
+def _moves(content: Content) -> Iterator[_Move]:
+    wire = content.wire_details()
+    annotations: Mapping[str, Any] = {} if wire is None else wire.annotations
+    for fields in (content.properties(), annotations):
+        for names in _ARTEMIS_RECORDS:
+            address, queue, routing_type = map(fields.get, names)
+            if address is not None or queue is not None:
+                yield _artemis_move(address, queue, routing_type)
+        if (queue := fields.get(_RABBITMQ_RECORD)) is not None:
+            yield _Move(str(queue), (str(queue),))
+        if any(name.startswith(_NAMELESS_RECORDS) for name in fields):
+            yield _Move()
+
+
+def _artemis_move(address: object, queue: object, routing_type: object) -> _Move:
+    """Only an anycast queue can be sent to; a subscription's message would reach all subscribers or none."""
+    if not isinstance(address, str) or not isinstance(queue, str) or routing_type == _MULTICAST:
+        return _Move()
+    full_name = f"{address}::{queue}"
+    if address == queue:
+        return _Move(queue, (queue, full_name))
+    return _Move(full_name if routing_type == _ANYCAST else None, (address, queue, full_name))
+
+
+def _was_sent_to(content: Content, queue: Destination) -> bool:
+    """A worker addresses its copy to the dead letter queue, and removes the expiry."""
+    address = content.header("destination") or ""
+    return address.rpartition("/")[2] == queue.address.rpartition("/")[2] and content.header("expiration") is None
