@@ -410,7 +410,7 @@ WAYS = {
         {"handler": [UnrecordedError("no answer")]},
         nothing,
         ["run", "release", "pause 0", "claim", "run"],
-        "accept",
+        "completed: done",
         ["not_recorded"],
     ),
     "tr36-another-recorded-it": (
