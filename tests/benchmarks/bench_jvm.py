@@ -1,4 +1,5 @@
 """The JVM backend against the same Java client alone: Artemis core without client prefetch, and a commit per message.
+Read ahead is compared with that client's normal prefetch and AUTO_ACKNOWLEDGE.
 
 Run as a program, this file is the Python client. It has its own process, because other benchmarks fork.
 """
@@ -19,6 +20,9 @@ from brokers.jms_providers import ARTEMIS_CLIENT, fetch
 from brokers.launching import NotAvailable
 
 import jmsclient
+
+READ_AHEAD = "READ_AHEAD"
+"""A mode beside the acknowledge modes: AUTO with `readAheadAllowed=YES`."""
 
 
 def core_url() -> str:
@@ -68,16 +72,38 @@ def theirs(size: Size) -> float:
     return run_java(size.messages // 10)
 
 
+def java_with_prefetch(size: Size) -> float:
+    url = f"tcp://127.0.0.1:{broker().port}"
+    return (size.messages - 1) / java().run("receive", "core", "auto", url, filled_queue(size.messages), size.messages)[0]
+
+
+@cache
+def warm_up_read_ahead(size: Size) -> None:
+    for _ in range(2):
+        java_with_prefetch(size)
+        run_client(READ_AHEAD, size.messages)
+
+
+def read_ahead(size: Size) -> float:
+    warm_up_read_ahead(size)
+    return run_client(READ_AHEAD, size.messages)
+
+
+def read_ahead_beside_a_busy_thread(size: Size) -> float:
+    warm_up_read_ahead(size)
+    return run_client(READ_AHEAD, size.messages // 2, 0.005)
+
+
 def beside_a_busy_thread(switch_interval: float, size: Size) -> float:
     warm_up(size)
     return run_client("AUTO", 100, switch_interval)
 
 
-def memory_growth(size: Size) -> float:
-    warm_up(size)
+def memory_growth(mode: str, size: Size) -> float:
+    (warm_up_read_ahead if mode == READ_AHEAD else warm_up)(size)
     status = Path(f"/proc/{client(broker().port).pid}/statm")
     before = int(status.read_text().split()[1])
-    run_client("AUTO", size.messages * 4)
+    run_client(mode, size.messages * 4)
     return int(status.read_text().split()[1]) / before
 
 
@@ -94,18 +120,31 @@ RATIOS = (
         )
         for interval in (0.005, 0.0002)
     ),
+    Ratio(name="Artemis, JVM read ahead: to Java alone with prefetch", ours=read_ahead, theirs=java_with_prefetch, target=0.35),
     Ratio(
-        name="Artemis, JVM memory: after 200,000 messages, to before",
-        ours=memory_growth,
-        target=1.15,
-        better="lower",
-        unit="",
-        pairs=1,
+        name="Artemis, JVM read ahead: beside a CPU-bound thread, to a commit per message",
+        ours=read_ahead_beside_a_busy_thread,
+        theirs=partial(beside_a_busy_thread, 0.005),
+        target=100,
+        pairs=3,
+    ),
+    *(
+        Ratio(
+            name=f"Artemis, JVM {subject}: after 200,000 messages, to before",
+            ours=partial(memory_growth, mode),
+            target=1.15,
+            better="lower",
+            unit="",
+            pairs=1,
+        )
+        for subject, mode in (("memory", "AUTO"), ("read ahead memory", READ_AHEAD))
     ),
 )
 
 
 def receive(connection: jmsclient.Connection, mode: str, queue: str, count: int) -> float:
+    if mode == READ_AHEAD:
+        mode, queue = "AUTO", f"queue:///{queue}?readAheadAllowed=YES"
     with connection.create_session(jmsclient.AcknowledgeMode[mode]) as session:
         consumer = session.create_consumer(queue)
         consumer.receive(30)
