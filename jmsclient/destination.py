@@ -90,12 +90,19 @@ _UNPREFIXED = _VENDOR_PROPERTIES | {name.lower(): name for name in _IBM_MQ_PROPE
 """The vendor properties that a URI may give without the prefix. `route` writes IBM's with it, as stored routes have it."""
 
 
+def _as_text(value: object) -> str:
+    try:
+        return str(value)
+    except ValueError:
+        raise InvalidDestinationError("a destination's option has a number that is too long") from None
+
+
 def _parse(value: object, name: str, words: dict[str, E_]) -> E_:
     """One property value by word or number; the error names the property and what it may be."""
     for member in words.values():
         if isinstance(value, bool) or (isinstance(value, IntEnum) and type(value) is not type(member)):
             break  # equal to a number here, and yet another thing
-        if value == member or str(value).strip() == str(int(member)):
+        if value == member or _as_text(value).strip() == str(int(member)):
             return member
     found = words.get(str(value).strip().upper()) if isinstance(value, str) else None
     if found is None:
@@ -119,7 +126,7 @@ def _parse_bindings(bindings: Iterable[str] | str) -> tuple[str, ...]:
 
 
 def _parse_offset(offset: int | str | datetime) -> int | str:
-    text = str(offset)
+    text = _as_text(offset)
     if text in ("first", "last", "next"):
         return text
     if text.isdecimal() and len(text) <= 18:
@@ -185,13 +192,18 @@ class Destination:
             raise InvalidDestinationError(f"jndi={jndi!r}: expected true or false")
         if self.scheme == "topic" and (bindings or offset is not None):
             raise InvalidDestinationError(f"topic {name!r}: only a queue has bindings or an offset")
+        vendor = tuple(sorted((key, _as_text(value)) for key, value in dict(properties).items())) if properties else ()
+        if not all(isinstance(text, str) and is_nameable(text) for pair in vendor for text in pair):
+            raise InvalidDestinationError(f"destination {name!r}: properties must be text without control characters or surrogates")
+        if not isinstance(queue_manager, str | None):
+            raise InvalidDestinationError(f"destination {name!r}: queue_manager must be text")
         put = object.__setattr__
         put(self, "bindings", _parse_bindings(bindings) if bindings else ())
         put(self, "offset", None if offset is None else _parse_offset(offset))
         put(self, "name", name)
         put(self, "queue_manager", queue_manager or None)
         put(self, "jndi", str(jndi).lower() == "true")
-        put(self, "properties", tuple(sorted((key, str(value)) for key, value in dict(properties).items())) if properties else ())
+        put(self, "properties", vendor)
         put(self, "read_ahead_allowed", _parse(read_ahead_allowed, "readAheadAllowed", _ALLOWED))
         put(self, "read_ahead_close_policy", _parse(read_ahead_close_policy, "readAheadClosePolicy", _POLICIES))
         put(self, "persistence", _parse(persistence, "persistence", _PERSISTENCE))

@@ -190,8 +190,13 @@ def read_file(path: Path) -> dict[str, Any]:
 
     try:
         table = tomllib.loads(_read_text(path, "the settings file"))
+        repr(table)  # fails for a hexadecimal number that has too many digits to be shown
     except tomllib.TOMLDecodeError as error:
         raise ConfigurationError(f"the settings file {str(path)!r} is not valid TOML: {error}") from None
+    except (ValueError, RecursionError):
+        raise ConfigurationError(
+            f"the settings file {str(path)!r} has a number that is too long, or is nested too deeply"
+        ) from None
     if path.name == "pyproject.toml":
         table = table.get("tool", {}).get("jmsclient", {})
     return table

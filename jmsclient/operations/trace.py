@@ -22,6 +22,7 @@ from jmsclient.history import DocumentHistory, Entry
 from jmsclient.history.contract import SOURCES, as_listed
 from jmsclient.jms.connection import Connection
 from jmsclient.message import Message
+from jmsclient.message.copies import ORIGINAL_ID
 from jmsclient.operations.browse import moment
 from jmsclient.transport.administration import MessageInfo
 from jmsclient.trigger.execution.dead_letters import ERROR_TEXT, KEY, REASON, TRIGGER
@@ -161,7 +162,7 @@ def _of_line(line: dict[str, Any]) -> TraceStep:
 
 def _selector(names: Iterable[str]) -> str:
     quoted = ", ".join("'" + name.replace("'", "''") + "'" for name in sorted(names))
-    return f"uuid IN ({quoted}) OR {KEY} IN ({quoted})"
+    return " OR ".join(f"{name} IN ({quoted})" for name in ("uuid", KEY, ORIGINAL_ID))
 
 
 def _browsed(connection: Connection, where: Destination, ids: set[str | None]) -> dict[str | None, Message]:

@@ -26,6 +26,12 @@ class PasswordFile:
         return str(LayeredSettings(SettingsSource({"password_file": self.path}, str))["password"])
 
 
+def check_text(what: str, text: object) -> None:
+    """Raise ConfigurationError if a text cannot be encoded. The error does not show it, because it may be a secret."""
+    if isinstance(text, str) and any(0xD800 <= ord(char) <= 0xDFFF for char in text):
+        raise ConfigurationError(f"{what} is not valid Unicode: it has a lone surrogate; check the encoding of its source")
+
+
 def with_current_password(endpoint: Endpoint, deadline: float | None) -> Endpoint:
     """Call the endpoint's password function, if it has one. Raises ConfigurationError or RequestTimeoutError."""
     function = endpoint.password_function
@@ -52,4 +58,5 @@ def _call(function: Callable[[], object]) -> str:
     if not isinstance(password, str) or not password:
         found = "an empty string" if password == "" else type(password).__name__
         raise ConfigurationError(f"the password function returned {found}; it must return the password as a str")
+    check_text("the password", password)
     return password

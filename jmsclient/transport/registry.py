@@ -14,7 +14,7 @@ from jmsclient.clock import SYSTEM_CLOCK, Clock
 from jmsclient.errors import ConfigurationError
 from jmsclient.settings import read_settings
 from jmsclient.transport.contract import Backend, Endpoint
-from jmsclient.transport.credentials import PasswordFile
+from jmsclient.transport.credentials import PasswordFile, check_text
 from jmsclient.transport.failover import NAMES, SCHEME, FailoverUrls, is_failover, split_failover, tries_of
 from jmsclient.transport.redaction import has_misplaced_parameter
 from jmsclient.transport.url_forms import ALIASES, advice_for, as_url
@@ -127,6 +127,11 @@ def parse_url(
         password = password if password is not None else _decoded(secret) or None
     if has_misplaced_parameter(authority + slash + path):
         raise ConfigurationError(_SEPARATORS)
+    check_text("the user name", username)
+    check_text("the password", password)
+    check_text("client_id", client_id)
+    if scheme in _NETWORKED:  # a local file name may have undecodable bytes
+        check_text("the URL", url)
     return Endpoint(
         scheme=scheme,
         address=slashes + authority + slash + path,

@@ -6,14 +6,18 @@ encoding, except for the delivery count, dead-letter history and routing data th
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 from jmsclient.clock import Clock
 from jmsclient.destination import Queue
-from jmsclient.errors import SendError
+from jmsclient.errors import MessageFormatError, SendError
+from jmsclient.message import Content, PropertyValue
+from jmsclient.message.copy_rules import kept_by_copy
 from jmsclient.transport.administration import ManagementResult
 from jmsclient.transport.contract import ACCEPT, RELEASE, Arrival, ReceiverSpec
+from jmsclient.transport.origin import ORIGINAL_DESTINATION, unproven_properties
 from jmsclient_amqp.codec.copies import MessageCopy
 
 PAGE: Final = 100
@@ -78,7 +82,7 @@ class Forwarder:
     def _send(self, sender: Any, page: list[Arrival]) -> tuple[set[int], str]:
         """Which of them the target has, and why it has not the others. Their places stand for the ids, which need not be unique."""
         names = [str(number) for number in range(len(page))]
-        messages = [forwarded(one.content.encoded() or b"") for one in page]
+        messages = [forwarded(one.content.encoded() or b"", _proven(one.content)) for one in page]
         try:
             sender.forward(names, messages, room_deadline=self._deadline(), confirm_timeout=PATIENCE)
         except SendError as error:
@@ -89,8 +93,18 @@ class Forwarder:
         return self._clock.deadline(PATIENCE)
 
 
-def forwarded(raw: bytes) -> bytes:
-    """The message as its sender sent it."""
+def _proven(content: Content) -> dict[str, PropertyValue] | None:
+    """Return the properties to keep, or None for all. The copy loses the broker's record that would disprove a forged origin."""
+    with suppress(MessageFormatError):
+        if ORIGINAL_DESTINATION in content.properties() and (unproven := unproven_properties(content)):
+            return {name: value for name, value in kept_by_copy(content.properties()).items() if name not in unproven}
+    return None
+
+
+def forwarded(raw: bytes, properties: Mapping[str, PropertyValue] | None = None) -> bytes:
+    """The message as its sender sent it. If `properties` are given, it keeps only those."""
     copy = MessageCopy(raw)
+    if properties is not None:
+        copy.set_properties(properties)
     copy.adapt_to_rabbitmq()
     return copy.encode()

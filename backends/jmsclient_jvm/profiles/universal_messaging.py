@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import jpype
 
 from jmsclient.errors import ConfigurationError
+from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Endpoint
 from jmsclient_jvm.profiles.base import Profile
 from jmsclient_jvm.profiles.urls import jndi_parameters, servers
@@ -27,6 +29,9 @@ class UniversalMessagingProfile(Profile):
         if "factory" not in endpoint.parameters:
             raise ConfigurationError(f"an {scheme}: URL needs the JNDI name of a connection factory; add factory=NAME")
         return jndi_parameters(endpoint, "com.pcbsys.nirvana.nSpace.NirvanaContextFactory", realms)
+
+    def capabilities(self, detected: Capabilities) -> Capabilities:
+        return replace(detected, reply_rule="webmethods")
 
     def configure(self, factory: Any) -> None:
         for name, value in _NO_RECONNECT.items():

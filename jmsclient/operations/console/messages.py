@@ -15,6 +15,7 @@ from jmsclient.destination import parse_destination
 from jmsclient.errors import JmsClientError
 from jmsclient.history.contract import MANY, ParkedMessage
 from jmsclient.message import Message
+from jmsclient.message.copies import ORIGINAL_ID
 from jmsclient.operations.browse import parked_message, properties_of
 from jmsclient.operations.console.actions import Acts
 from jmsclient.operations.console.contents import ShownContents
@@ -170,7 +171,8 @@ class MessageViews:
         if text.lower() in id_.lower():
             return True
         return message is not None and (
-            text == message.message_id or bool(sign and self._contents.has(message, name.strip(), value.strip()))
+            text in (message.message_id, properties_of(message).get(ORIGINAL_ID))
+            or bool(sign and self._contents.has(message, name.strip(), value.strip()))
         )
 
 

@@ -13,11 +13,11 @@ from dataclasses import dataclass
 from typing import Any, Literal, cast
 from urllib.parse import unquote
 
-from jmsclient.destination import Destination
+from jmsclient.destination import Destination, Topic
 from jmsclient.errors import ConfigurationError
 from jmsclient.history.entries import Entry, frames
 from jmsclient.message import Body, Content, Message, MessageKind, PropertyValue
-from jmsclient.message.envelope import EnvelopeContent, decode
+from jmsclient.message.envelope import EnvelopeContent, decode, encode
 from jmsclient.options import choice, seconds
 from jmsclient.system.fork import contained
 
@@ -89,6 +89,21 @@ def messages(message: Message) -> Sequence[Message]:
     if not isinstance(content, SetContent):
         return (message,)
     return [Message.received(one, message.delivery_count) for one in content.members]
+
+
+def with_source(envelope: bytes, source: Destination, join: JoinSpec) -> bytes:
+    """Return a member's envelope with the destination that it was consumed from, in place of the one that its sender wrote.
+
+    A topic that matched a wildcard stays, unless it is another of the join's destinations. No dead letter is sent to a topic.
+    """
+    stored = decode(envelope)
+    stated = stored.header("destination") or ""
+    matched = isinstance(source, Topic) and stated.startswith("topic:") and all(stated != one.address for one in join.destinations)
+    if matched or stated == source.address:
+        return envelope
+    content = stored.plain()
+    content.destination = source.address
+    return encode(content)
 
 
 def set_in_order(message: Message, entry: Entry | None, join: JoinSpec) -> list[Message]:

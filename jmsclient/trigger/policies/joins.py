@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from jmsclient.history.entries import Reply, State
 from jmsclient.message.envelope import encode
-from jmsclient.trigger.declaration.joins import JoinSpec, members
+from jmsclient.trigger.declaration.joins import JoinSpec, members, with_source
 from jmsclient.trigger.policies.disposal import MOVED_ON_PAUSE, Disposal
 from jmsclient.trigger.policies.failures import FailurePolicy
 from jmsclient.trigger.state.context import TriggerContext
@@ -51,6 +51,8 @@ class JoinPolicy:
         try:
             activation = join.activation_of(work.message)
             envelope = encode(work.arrival.content)
+            if work.parked is None:
+                envelope = with_source(envelope, self._declaration.destination, join)
         except BaseException as error:  # noqa: BLE001  the application's function, or a message that cannot be read
             return (yield from self._failure_policy.failed(work, error))
         if activation is None:
