@@ -44,7 +44,9 @@ BASIC = [
     Form("json", PERSON, DOCUMENT.encode(), JSON),
     Form("bytes", b"\x00\xff", b"\x00\xff", "application/octet-stream"),
 ]
+XML = "<?xml version='1.0' encoding='ISO-8859-1'?><name>Zoë</name>"
 TYPED = [
+    Form("xml", XML, XML.encode("latin-1"), "application/xml"),
     Form("untyped text", "Zoë", "Zoë".encode()),
     Form("protobuf", b"\x08\x11", b"\x08\x11", "application/x-protobuf", explicit=True),
     Form("utf-16", PERSON, DOCUMENT.encode("utf-16"), f"{JSON}; charset=utf-16; v=2", explicit=True),
@@ -60,6 +62,7 @@ NESTED = Form("nested map", {"customer": PERSON, "items": ["tea", {"count": 2}]}
 JMS = [
     *BASIC,
     STREAM,
+    Form("emoji", "tea 🍵"),
     Form("large text", "Zoë" * 50_000),
     Form("map", {"id": Int(17), "label": b"\x00\xff"}, kind=MessageKind.MAP),
     Form("no body", None),
@@ -73,11 +76,16 @@ TABLE = [
     ("rabbitmq_with_plugins", clients.QpidJmsOnRabbitMQ, [*JMS[:-1], OBJECT]),  # RabbitMQ requires a body section
     ("artemis", clients.rhea, [*BASIC, GZIP, STREAM, NESTED]),
     ("artemis", clients.qpid_jms, [*JMS, OBJECT]),
-    ("artemis", clients.artemis_core, [*JMS, OBJECT]),
+    ("artemis", clients.artemis_core, [*JMS, OBJECT, Form("xml", XML)]),
     ("classic_with_openwire", clients.openwire, [*JMS, OPENWIRE_OBJECT]),
 ]
 PER_DELIVERY = {"message_id", "to", "destination", "subscription", "redelivered", "JMSXDeliveryCount"}
 """Headers that differ between any two deliveries."""
+PER_JOURNEY = {"__AMQ_CID", "_AMQ_LARGE_SIZE", "_AMQ_ROUTING_TYPE"}
+"""Headers that a client library adds for the broker, and that no copy keeps."""
+PER_SEND = {"timestamp", "priority", "delivery_mode", "persistent", "JMSXUserID"}
+"""Headers that every send sets, so a forward has its own."""
+DELAY = 0.2
 
 
 @pytest.fixture(scope="module")
@@ -135,13 +143,16 @@ def requeue_one_of_two(url, failed, target, topic):
 )
 def test_exchange(connect, broker_name, client_type, form):
     broker, client = connect(broker_name, client_type)
-    control, orders, replies, failed = (name + uuid4().hex[:8] for name in ("control", "orders", "replies", "failed"))
+    control, orders, replies, failed, forwards = (
+        name + uuid4().hex[:8] for name in ("control", "orders", "replies", "failed", "forwards")
+    )
     client.inbox(control)
     client.send(control, form)
-    reference = {name: value for name, value in client.receive(control).items() if name not in PER_DELIVERY}
+    reference = {name: value for name, value in client.receive(control).items() if name not in PER_DELIVERY | PER_JOURNEY}
     client.declare(orders)
     reply_destination, failed_destination = client.inbox(replies), client.inbox(failed)
-    runs, outcomes = Queue(), iter(["reply", "fail", "fail", "succeed"])
+    forward_destination, has_delays = client.inbox(forwards), not isinstance(client, clients.Pika)
+    runs, outcomes = Queue(), iter(["reply", "forward twice", *["delay"] * has_delays, "fail", "fail", "succeed"])
     parameter_type = type(form.value) if isinstance(form.value, str | bytes | dict) else Message
     worker = jmsclient.Worker(broker.url, history="memory:")
 
@@ -151,6 +162,11 @@ def test_exchange(connect, broker_name, client_type, form):
         match next(outcomes):
             case "fail":
                 raise KeyError("price")
+            case "forward twice":
+                for _ in range(2):
+                    delivery.send(forward_destination, delivery.message)
+            case "delay":
+                delivery.send(forward_destination, delivery.message, delivery_delay=DELAY)
             case "reply":
                 headers = {"content_type": form.content_type, "content_encoding": form.encoding} if form.explicit else {}
                 reply = delivery.message if form is NESTED else form.value  # a nested MAP can only be forwarded
@@ -161,8 +177,16 @@ def test_exchange(connect, broker_name, client_type, form):
         assert (body, message.properties["region"], message.content_encoding) == (form.value, "eu", form.encoding)
         if isinstance(client, clients.Pika):
             assert (message.exchange, message.routing_key) == ("amq.topic", orders)
-        if "x-tenant" in reference:
-            assert message.headers["x-tenant"] == "north"
+        for name, value in {"x-tenant": "north", "mood": "😀"}.items():
+            assert name not in reference or message.headers[name] == value
+
+    def check_forwards(count):
+        client.send(orders, form)
+        check_next_run()
+        expected = {name: value for name, value in reference.items() if name not in PER_SEND}
+        for _ in range(count):
+            forward = client.receive(forwards)
+            assert {name: forward.get(name) for name in expected} == expected
 
     with worker:
         # They send, and a handler reads.
@@ -172,8 +196,17 @@ def test_exchange(connect, broker_name, client_type, form):
         # The handler sends, and they read.
         reply = client.receive(replies)
         assert reply["body"] == reference["body"]
-        for name in ("content_type", "content_encoding"):
+        for name in (
+            ("content_type", "content_encoding") if form.name != "xml" else ()
+        ):  # the reply's content type names the charset
             assert reference.get(name) in (None, reply.get(name))
+
+        # The handler forwards the message twice, and then with a delay. They read each copy.
+        check_forwards(2)
+        if has_delays:
+            started_at = time.time()
+            check_forwards(1)
+            assert time.time() - started_at >= DELAY - 0.01
 
         # The handler fails twice. One dead letter is requeued and runs, and they read the other.
         for _ in range(2):

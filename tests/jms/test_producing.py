@@ -170,7 +170,7 @@ def test_destinations_of_a_send(connection: Connection) -> None:
         ({"priority": True}, ConfigurationError),
         ({"time_to_live": -1}, ConfigurationError),
         ({"delivery_delay": float("nan")}, ConfigurationError),
-        ({"properties": {"no good": 1}}, MessageFormatError),
+        ({"properties": {"": 1}}, MessageFormatError),
         ({"properties": {"ok": [1]}}, MessageFormatError),
     ],
     ids=lambda value: str(value),

@@ -14,6 +14,8 @@ from jmsclient.errors import (
     InvalidDestinationError,
     InvalidSelectorError,
     JmsClientError,
+    MessageFormatError,
+    MessageTooLargeError,
     ResourceAllocationError,
     UnsupportedFeatureError,
 )
@@ -26,6 +28,8 @@ _NOT_NOW = ("amqp:resource-locked", "amqp:illegal-state", "amqp:internal-error")
 """Somebody else has it, or it is not in a state for that: such as a subscription that is in use with another selector."""
 _OF_THE_LINK = ("amqp:connection:", "amqp:session:")
 """Beginnings of what a broker says that stops, or that could not follow us; nothing of that is about one thing to open."""
+_TOO_LARGE = re.compile(r"AMQ149005|AMQ149007|Record is too large")
+"""Artemis has no condition for a message whose headers do not fit in a journal record."""
 _NODE_DOWN = re.compile(
     r"is down or inaccessible|is stopped by supervisor|crashed and failed to restart|due to timeout"
     r"|[ {,](noproc|nodedown|noconnection)\b"
@@ -148,10 +152,14 @@ def connection_ended(peer: str, condition: Condition | None) -> JmsClientError:
 
 
 def never_accepted(what: str, condition: Condition | None) -> JmsClientError | None:
-    """Why a message was rejected, where every other would be too: there is no such destination, or no right to it."""
-    if condition is None or condition.name not in (*_FORBIDDEN, "amqp:not-found"):
+    """Return why another attempt would be rejected too: because of the destination, the user's rights or the message itself."""
+    if condition is None:
         return None
-    return link_refused(what, condition)
+    if condition.name == MESSAGE_SIZE_EXCEEDED or _TOO_LARGE.search(condition.description):
+        return MessageTooLargeError(f"{what}: the broker {not_accepted(condition)}; send less, or raise the broker's limit")
+    if condition.name in ("amqp:decode-error", "amqp:invalid-field"):
+        return MessageFormatError(f"{what}: the broker {not_accepted(condition)}")
+    return link_refused(what, condition) if condition.name in (*_FORBIDDEN, "amqp:not-found") else None
 
 
 def not_accepted(condition: Condition | None) -> str:

@@ -201,7 +201,7 @@ class AmqpSender(Sender):
 
     def _hand_over(self, batch: SendBatch) -> None:
         most = self._max_bytes
-        if most and batch.size > most // 2:  # a figure that is about right
+        if most and (batch.size > most // 2 or len(batch.messages) == 1):  # the size of a copy can be far off
             largest = max(len(one) if isinstance(one, bytes) else len(one[0]) + len(one[1]) for one in batch.messages)
             if largest > most:
                 raise MessageTooLargeError(

@@ -17,18 +17,22 @@ from jmsclient.errors import (
     ConnectionLostError,
     JmsClientError,
     MessageFormatError,
+    MessageTooLargeError,
+    in_words,
 )
 from jmsclient.events import emit
 from jmsclient.history.commands import DEAD_LETTERED, FAILED_ONCE
 from jmsclient.history.contract import new_token, stored_id
 from jmsclient.history.entries import Reply, State
 from jmsclient.jms.failures import wait_after
-from jmsclient.message import PropertyValue
+from jmsclient.message import Content, PropertyValue
+from jmsclient.message.envelope import decode
 from jmsclient.message.unreadable import envelope_of, readable
 from jmsclient.transport.contract import RELEASE, RETRY, NotAQueueError, Outcome, Verb
 from jmsclient.trigger.declaration.joins import SetContent
-from jmsclient.trigger.execution.dead_letters import KEY, TRIGGER, failure_properties
+from jmsclient.trigger.execution.dead_letters import ERROR_TEXT, ERROR_TYPE, KEY, LONGEST_TEXT, REASON, TRIGGER, failure_properties
 from jmsclient.trigger.policies import in_doubt_text
+from jmsclient.trigger.policies.dead_letter_loops import DeadLetterLoop
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.effects import Defer, Ending, MarkCompleted, PolicySteps, QueryHistory, Redeliver, SendCopy, Step, Wait
 from jmsclient.trigger.state.in_flight import QUIET, InFlight
@@ -44,8 +48,11 @@ MOVED_ON_PAUSE = 0.1
 """Seconds until a message is decided again whose entry changed while it was parked."""
 IN_DOUBT = "in_doubt: "
 """What the reason of a dead letter begins with that was In Doubt."""
+COPY_REFUSED = "JMS_jmsclient_copy_refused"
+"""The property of a parked message that says why no error destination took it."""
 OTHER_KEY = ("id_reused", "unknown_version")
 """Reasons to park under a key of its own, because the id's own entry is in use: by another message, by another version."""
+_UNACCEPTABLE = (MessageFormatError, MessageTooLargeError)
 _TOKEN = re.compile(r"[\w-]{1,64}", re.ASCII)
 """What a token looks like. Any sender can set the property, and not every store takes every text."""
 
@@ -91,9 +98,15 @@ class Disposal:
         _keep_failed_run(work)
         if self.at_its_end and work.parked is None:
             return (yield from self.redeliver(work, error, wait_after(work.arrival.delivery_count), reason))
-        if self._destinations:
+        destinations = self._destinations
+        if self._loop_has_ended(work):
+            self._tell("delivery_limit", work, logging.ERROR, "has reached the delivery limit in a retry loop, and leaves the loop")
+            if self._declaration.options.on_max_deliveries == "acknowledge":
+                return MarkCompleted("delivery_limit")
+            reason, destinations = "delivery_limit", self.loop_of(work).exits()
+        if destinations:
             yield from self.release(work, State.FAILED)
-            refused = yield from self._copy(work, reason, error)
+            refused = yield from self._copy(work, destinations, reason, error)
             if refused is not None:
                 return refused
             return MarkCompleted(FAILED_ONCE if _stays_without_token(work) else DEAD_LETTERED)
@@ -105,17 +118,35 @@ class Disposal:
         reason = IN_DOUBT + reason
         if self.at_its_end:
             return Redeliver(replace(RETRY, reason=reason), wait_after(work.arrival.delivery_count), in_order=True)
-        if not self._destinations:
+        destinations = self.loop_of(work).exits() if self._loop_has_ended(work) else self._destinations
+        if not destinations:
             return (yield from self._without_copy(work, reason))
-        return (yield from self._copy(work, reason)) or Ending.ACCEPT
+        return (yield from self._copy(work, destinations, reason)) or Ending.ACCEPT
 
-    def _without_copy(self, work: WorkItem, reason: str, error: BaseException | None = None) -> PolicySteps:
+    def loop_of(self, work: WorkItem) -> DeadLetterLoop:
+        """Return what the message shows of its way through dead letter exchanges."""
+        return DeadLetterLoop(work.arrival, self._declaration.name, self._declaration.destination)
+
+    def _loop_has_ended(self, work: WorkItem) -> bool:
+        return not self.at_its_end and work.parked is None and self.loop_of(work).has_ended(self._declaration.max_deliveries)
+
+    def _without_copy(
+        self, work: WorkItem, reason: str, error: BaseException | None = None, refused: JmsClientError | None = None
+    ) -> PolicySteps:
         """Have the provider dead-letter the message, or park it, because no queue takes a copy."""
         if work.parked is None and self._may_reject():
             yield from self.release(work, State.FAILED)
             return self._reject(work, reason, error)
         if work.parked is not None or self._declaration.durable:
-            return (yield from self.park(work, reason.removeprefix(IN_DOUBT) if reason.startswith(IN_DOUBT) else "failed"))
+            why: dict[str, PropertyValue] = {}
+            if refused is not None:
+                why = {
+                    name: value
+                    for name, value in self._why(work, reason, error).items()
+                    if name in (REASON, ERROR_TYPE, ERROR_TEXT)
+                }
+                why[COPY_REFUSED] = in_words(refused, LONGEST_TEXT)
+            return (yield from self.park(work, reason.removeprefix(IN_DOUBT) if reason.startswith(IN_DOUBT) else "failed", why=why))
         return Redeliver(RETRY, wait_after(work.arrival.delivery_count), counted=True)
 
     def _may_reject(self) -> bool:
@@ -124,18 +155,18 @@ class Disposal:
         return not self._has_fallback and self._rejects()
 
     def _copy(
-        self, work: WorkItem, reason: str, error: BaseException | None = None
+        self, work: WorkItem, destinations: list[Destination], reason: str, error: BaseException | None = None
     ) -> Generator[Any, Any, Ending | MarkCompleted | Redeliver | Defer | None]:
         """Copy the message to an error destination. Return None once it is on a queue, or else the message's outcome.
 
         The message stays unsettled between attempts: redeliveries would use up the provider's limit, which may delete it."""
         work.copying = True
-        destinations, delay = list(self._destinations), COPY_AGAIN
+        destinations, delay = list(destinations), COPY_AGAIN
         while (refused := (yield from self._attempt_copy(work, destinations, reason, error))) is not None:
             taken = work.arrival.settled and not self._declaration.transacted
             if (_is_permanent(refused) or taken) and (self._declaration.durable or (self._may_reject() and not taken)):
                 work.copying = False
-                return (yield from self._without_copy(work, reason, error))
+                return (yield from self._without_copy(work, reason, error, refused))
             text = f"cannot be sent to {destinations[-1].address}: {refused}; it stays unacknowledged until a copy succeeds"
             self._tell("dead_letter_failed", work, logging.ERROR, text)
             if self._in_flight.stopping:
@@ -164,7 +195,9 @@ class Disposal:
                 self._tell_dead_letter(work, reason, destination.address)
             if refused is None or not _is_permanent(refused):
                 break
-            self._tell_no_copies(destination, refused)
+            self._tell_no_copies(destination, refused, destinations)
+            if _is_unacceptable(refused):
+                continue  # the destination may take the next message
             if isinstance(refused.__cause__, NotAQueueError):
                 continue  # an exchange routed this message nowhere, but may route the next
             if not isinstance(refused, NotAQueueError):
@@ -205,14 +238,16 @@ class Disposal:
             text += " " + in_doubt_text.instructions(history, self._declaration.name, _parked_id(work, reason), reason)
         self._tell("in_doubt", work, level, text, error=error)
 
-    def park(self, work: WorkItem, reason: str, outgoing: list[Outgoing] | None = None) -> PolicySteps:
-        """Store a full copy and any unconfirmed `outgoing` messages with the entry, in one step; then accept."""
+    def park(
+        self, work: WorkItem, reason: str, outgoing: list[Outgoing] | None = None, *, why: dict[str, PropertyValue] | None = None
+    ) -> PolicySteps:
+        """Store a full copy with the properties `why`, and any unconfirmed `outgoing` messages, in one step; then accept."""
         work.renew_at = None
         if work.id is None:  # each such copy gets an id of its own (TR-32)
             work.id, work.source = f"none:{new_token()}", "made-up"
         elif reason in OTHER_KEY:
             work.id, work.source = _parked_id(work, reason), reason
-        envelope = work.parked.envelope if work.parked is not None else envelope_of(work.arrival.content)
+        envelope = work.parked.envelope if work.parked is not None else _envelope(work.arrival.content, why)
         if outgoing is not None:
             envelope = with_outgoing(envelope, work.source, outgoing)
         reply: Reply = yield QueryHistory(self._context.commands.park(work, reason, envelope))
@@ -233,6 +268,8 @@ class Disposal:
         nobody could read goes back counted too, or it would come for ever."""
         if self._in_flight.stopping:
             return (yield from self.postpone(work))
+        if self._loop_has_ended(work):  # the broker's own limit would send it round again
+            return (yield from self.dead_letter(work, reason, error))
         why = reason if error is None else type(error).__name__
         outcome = replace(RETRY, reason=why, properties=self._why(work, reason, error))
         yield from self.release(work, State.RETRYING)
@@ -261,7 +298,7 @@ class Disposal:
             why[KEY] = work.id
         elif address is not None and KEY in readable(work.arrival.content).properties():  # left by an earlier failure
             why[KEY] = ""
-        return {**why, TRIGGER: self._declaration.name}
+        return {**why, TRIGGER: self._declaration.name, **self.loop_of(work).dead_letter_properties()}
 
     def _report_parked(self, work: WorkItem, reason: str) -> None:
         """Emit `parked`. A failed message has no `in_doubt` event, so this one says how to resolve it."""
@@ -271,21 +308,22 @@ class Disposal:
             level, text = logging.WARNING, f"is parked as In Doubt (failed). {instructions}"
         self._tell("parked", work, level, text, reason=reason)
 
-    def _tell_no_copies(self, destination: Destination, refused: JmsClientError) -> None:
+    def _tell_no_copies(self, destination: Destination, refused: JmsClientError, destinations: list[Destination]) -> None:
         """Warn once per destination, and say what happens to failed messages instead."""
         if destination.address in self._told_refused:
             return
         self._told_refused.add(destination.address)
         name = self._declaration.name
-        if destination != self._destinations[-1]:
-            instead = f"copied to {self._destinations[-1].address}"
+        if destination != destinations[-1]:
+            instead = f"copied to {destinations[-1].address}"
         elif self._may_reject():
             instead = "dead-lettered by the broker, without the reason"
         elif self._declaration.durable:
             instead = "parked in the history"
         else:
             instead = "left unacknowledged, which can block the trigger; give it a writable error queue or a durable history"
-        text = f"trigger {name!r}: failed messages cannot be copied to {destination.address} ({refused}): they are {instead}"
+        some = "some " if _is_unacceptable(refused) else ""
+        text = f"trigger {name!r}: {some}failed messages cannot be copied to {destination.address} ({refused}): they are {instead}"
         emit("trigger", "error_destination_refused", text, level=logging.WARNING, trigger=name, destination=destination.address)
 
     def _tell_dead_letter(self, work: WorkItem, reason: str, where: str) -> None:
@@ -294,8 +332,22 @@ class Disposal:
 
 
 def _is_permanent(error: BaseException | None) -> bool:
-    """Return whether a send fails until the configuration changes: the queue is missing, or the user may not send to it."""
-    return error is not None and (isinstance(error, ConfigurationError) or _is_permanent(error.__cause__))
+    """Return whether a send fails until the configuration changes: the queue is missing or forbidden, or cannot take the copy."""
+    return error is not None and (isinstance(error, (ConfigurationError, *_UNACCEPTABLE)) or _is_permanent(error.__cause__))
+
+
+def _is_unacceptable(error: BaseException | None) -> bool:
+    """Return whether a send fails because of the message itself."""
+    return error is not None and (isinstance(error, _UNACCEPTABLE) or _is_unacceptable(error.__cause__))
+
+
+def _envelope(content: Content, added: dict[str, PropertyValue] | None) -> bytes:
+    envelope = envelope_of(content)
+    if not added or isinstance(content, SetContent):
+        return envelope
+    copy = decode(envelope).plain()
+    copy._properties = {**copy.properties(), **added}
+    return envelope_of(copy)
 
 
 def _origin(work: WorkItem, source: Destination) -> str:

@@ -13,23 +13,24 @@ from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from sys import maxsize
 
-from jmsclient.destination import Destination
+from jmsclient.destination import Destination, Queue
 from jmsclient.errors import (
     TransientError,
     in_words,
 )
 from jmsclient.history.entries import Reply, State
+from jmsclient.jms.send_errors import is_backpressure, is_outage
 from jmsclient.transport.contract import RELEASE, RETRY
 from jmsclient.trigger.decision import AskResolver, Decision, Duplicate, InDoubt, InProgress, New, classify, was_rolled_back
 from jmsclient.trigger.declaration.joins import JoinSpec, SetContent
 from jmsclient.trigger.delivery import ResolverRequest
 from jmsclient.trigger.execution.dead_letters import failed_run
-from jmsclient.trigger.policies.disposal import MOVED_ON_PAUSE, Disposal
+from jmsclient.trigger.policies.disposal import COPY_AGAIN, MOVED_ON_PAUSE, Disposal
 from jmsclient.trigger.policies.failures import FailurePolicy
 from jmsclient.trigger.policies.joins import JoinPolicy
 from jmsclient.trigger.policies.sends import is_being_sent_again
 from jmsclient.trigger.state.context import TriggerContext
-from jmsclient.trigger.state.effects import Defer, Ending, MarkCompleted, PolicySteps, QueryHistory, Redeliver, Resolve
+from jmsclient.trigger.state.effects import Defer, Ending, MarkCompleted, PolicySteps, QueryHistory, Redeliver, Resolve, SendCopy
 from jmsclient.trigger.state.history_client import LAST_WORD
 from jmsclient.trigger.state.in_flight import QUIET, InFlight
 from jmsclient.trigger.state.parked_sends import SEND_AGAIN
@@ -136,12 +137,30 @@ class DuplicatePolicy:
                 if work.parked is None:  # parking this delivery would replace the copy that holds the outgoing messages
                     return Ending.ACCEPT
                 return (yield from self.in_doubt(work, "send_in_doubt"))
+            case InDoubt(reason="redelivered") | AskResolver(reason="redelivered") if self._may_be_first_delivery(work):
+                return (yield from self._renew(work, decision))
             case InDoubt(reason=reason):
                 return (yield from self.in_doubt(work, reason))
             case InProgress(until=until):
                 return (yield from self._in_progress(work, until))
             case AskResolver():
                 return (yield from self._resolve(work, decision))
+
+    def _may_be_first_delivery(self, work: WorkItem) -> bool:
+        return self.disposal.loop_of(work).may_be_first_delivery
+
+    def _renew(self, work: WorkItem, decision: InDoubt | AskResolver) -> PolicySteps:
+        """Replace a message whose redelivered flag says nothing with a copy on the same queue, whose flag is reliable.
+
+        Its first delivery and a redelivery are identical, so no handler gets either. Therefore it cannot have run."""
+        refused = yield SendCopy(Queue(self._declaration.destination.name), self.disposal.loop_of(work).renewal_properties())
+        if refused is None:
+            return Ending.ACCEPT
+        if is_outage(refused) or is_backpressure(refused):
+            return Redeliver(RELEASE, COPY_AGAIN)
+        if isinstance(decision, AskResolver):
+            return (yield from self._resolve(work, decision))
+        return (yield from self.in_doubt(work, decision.reason))
 
     def _classify(self, work: WorkItem, reply: Reply | None) -> Decision:
         declaration = self._declaration
@@ -161,7 +180,7 @@ class DuplicatePolicy:
     def _new(self, work: WorkItem) -> PolicySteps:
         """To a handler, or into its set; unless the message was delivered too often (TR-58) and nobody decided to run it."""
         count = work.arrival.delivery_count
-        if count > self.most and work.parked is None:
+        if count > self.most and work.parked is None and not self._may_be_first_delivery(work):
             self._tell(
                 "delivery_limit", work, logging.ERROR, f"was delivered {count} times, which exceeds the delivery limit: not run"
             )

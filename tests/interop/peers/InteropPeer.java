@@ -28,6 +28,8 @@ public class InteropPeer {
     static Message create(Session session, String form) throws JMSException {
         switch (form) {
             case "text": return session.createTextMessage("Zo\u00eb");
+            case "emoji": return session.createTextMessage("tea \ud83c\udf75");
+            case "xml": return session.createTextMessage("<?xml version='1.0' encoding='ISO-8859-1'?><name>Zo\u00eb</name>");
             case "large text": return session.createTextMessage("Zo\u00eb".repeat(50_000));
             case "json": return session.createTextMessage("{\"name\":\"Zo\u00eb\"}");
             case "object": return session.createObjectMessage("tea");
@@ -54,6 +56,7 @@ public class InteropPeer {
         message.setJMSType("order.created");
         message.setJMSCorrelationID("c-1");
         message.setStringProperty("region", "eu");
+        message.setStringProperty("mood", "\ud83d\ude00");
         message.setShortProperty("shelf", (short) 12);
         message.setFloatProperty("weight", 0.5f);
         return message;

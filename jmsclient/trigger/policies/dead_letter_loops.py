@@ -1,0 +1,76 @@
+"""Recognizes messages that reach a trigger through a RabbitMQ dead letter exchange: delayed messages, and rounds of a retry loop.
+
+RabbitMQ 4 records each passage as a *death*. A worker's copies have no deaths, so it counts their rounds in a property.
+
+Rules: TR-58.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from jmsclient.destination import Destination, Queue
+from jmsclient.errors import MessageFormatError
+from jmsclient.message import PropertyValue
+from jmsclient.message.copy_rules import ROUNDS
+from jmsclient.transport.contract import Arrival
+from jmsclient.trigger.execution.dead_letters import ORIGINAL_DESTINATION, TRIGGER
+
+_EXIT = Queue("DLQ")
+"""Not the queue's own dead letter route, which is usually the loop."""
+
+
+class DeadLetterLoop:
+    """What one delivery to `trigger` from `queue` shows of its way through other queues."""
+
+    def __init__(self, arrival: Arrival, trigger: str, queue: Destination) -> None:
+        self._arrival, self._trigger, self._queue = arrival, trigger, queue
+        wire = arrival.content.wire_details()
+        annotations = wire.annotations if wire else {}
+        self._is_rabbitmq = arrival.count_derived or "x-exchange" in annotations
+        deaths = annotations.get("x-opt-deaths")
+        self._deaths: list[dict[str, Any]] = [one for one in deaths if type(one) is dict] if type(deaths) is list else []
+        """The queues that the message has left, the latest first."""
+
+    @property
+    def may_be_first_delivery(self) -> bool:
+        """Whether the redelivered flag may be set only because the message comes from another queue, as on a classic queue."""
+        is_flagged = self._arrival.count_derived and self._arrival.delivery_count == 2 and isinstance(self._queue, Queue)
+        return is_flagged and bool(self._deaths) and self._deaths[0].get("queue") != self._queue.name
+
+    @property
+    def rounds(self) -> int:
+        """How often the message has failed here and come back by itself."""
+        if not self._deaths and not self._arrival.count_derived:  # RabbitMQ 3 shows no deaths, nor does a renewed message
+            return 0
+        counts = [
+            one.get("count") for one in self._deaths if one.get("queue") == self._queue.name and one.get("reason") != "expired"
+        ]
+        properties = self._properties()
+        if properties.get(TRIGGER, self._trigger) == self._trigger:
+            counts.append(properties.get(ROUNDS))
+        return sum(one for one in counts if isinstance(one, int) and 0 < one < 1 << 31)
+
+    def has_ended(self, max_deliveries: int) -> bool:
+        """Return whether the message is in a loop, and this was its last permitted delivery."""
+        rounds, deliveries = self.rounds, 1 if self.may_be_first_delivery else self._arrival.delivery_count
+        return rounds > 0 and rounds + deliveries >= max_deliveries
+
+    def exits(self) -> list[Destination]:
+        """Return the error destinations that lead out of the loop."""
+        return [] if any(one.get("queue") == _EXIT.name for one in self._deaths) else [_EXIT]
+
+    def dead_letter_properties(self) -> dict[str, PropertyValue]:
+        """Return the properties that count this round."""
+        return {ROUNDS: self.rounds + 1} if self._is_rabbitmq else {}
+
+    def renewal_properties(self) -> dict[str, PropertyValue]:
+        """Return the properties of a copy to the message's own queue. It keeps its rounds, and gains no origin."""
+        return {ROUNDS: self.rounds or None, ORIGINAL_DESTINATION: self._properties().get(ORIGINAL_DESTINATION)}
+
+    def _properties(self) -> Mapping[str, PropertyValue]:
+        try:
+            return self._arrival.content.properties()
+        except MessageFormatError:
+            return {}
