@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
 from jmsclient.clock import Clock
 from jmsclient.destination import Persistence, ReadAheadAllowed, Topic
-from jmsclient.errors import ConfigurationError, JmsClientError
+from jmsclient.errors import ConfigurationError, HistoryUnavailableError, JmsClientError
 from jmsclient.events import emit, emit_messages, wanted
 from jmsclient.history.retention import warn_of_short_history_ttl
 from jmsclient.jms.read_ahead import ReadAhead, ReadAheadDecision, ReadAheadStatus, decide
@@ -64,10 +65,11 @@ class Lane:
         deadline = clock.deadline(OPEN_TIMEOUT)
         capabilities = transport.capabilities
         capabilities.check_destination(declaration.destination)
+        _check_timeout(declaration)
         declaration = _with_window(declaration, capabilities)
         send: Send = publisher.send_and_wait if declaration.same_transaction else publisher.send_later
         if declaration.outbox:
-            send = partial(stage, publisher, declaration.order_key_function())
+            send = partial(stage, declaration.order_key_function())
         self._transaction: HandlerTransaction | None = None
         if declaration.transacted:
             transaction_type = AsyncHandlerTransaction if takes_async_session(declaration.function) else HandlerTransaction
@@ -80,7 +82,7 @@ class Lane:
         bell = clock.bell()
         options = declaration.buffers.get(declaration.destination) or ConsumerOptions()
         capable = capabilities.take_on_arrival
-        before = _read_ahead(declaration, DefaultReadAhead.UNKNOWN, options, capable=capable)
+        before = _read_ahead(declaration, default_read_ahead, options, capable=capable)
         takes_all = declaration.destination.persistence is Persistence.NON and before.used
         intake = Intake(
             window=declaration.window,
@@ -98,7 +100,13 @@ class Lane:
         if wanted("trigger", logging.DEBUG):  # a journal is there before its worker's triggers are
             intake.on_batch = partial(_tell_buffered, declaration.name)
         kind: SubscriptionKind = "topic" if isinstance(declaration.destination, Topic) else "queue"
-        spec = ReceiverSpec(destination=declaration.destination, selector=declaration.selector, kind=kind, takes_all=takes_all)
+        spec = ReceiverSpec(
+            destination=declaration.destination,
+            selector=declaration.selector,
+            kind=kind,
+            takes_all=takes_all,
+            read_ahead=before.used,
+        )
         try:
             receiver = self._session.open_receiver(spec, intake, deadline)
         except BaseException:
@@ -111,11 +119,10 @@ class Lane:
         self._intake = intake
         if decision.used:
             intake.set_window(options.read_ahead_messages, takes=True)
-        if is_first:
-            _tell(declaration, self.read_ahead)
         self.pipeline = Pipeline(
             declaration,
             call=call_of(declaration.function, batch=declaration.batch, join=declaration.join, transacted=declaration.transacted),
+            prepare=publisher.prepare,
             send=send,
             send_queue=publisher.queue,
             send_copy=publisher.dead_letter,
@@ -135,6 +142,8 @@ class Lane:
             is_first=is_first,
         )
         intake.attach(receiver, lambda: transport.capabilities.records_hand_over)
+        if is_first:
+            _tell(declaration, self.read_ahead)
         _check_retention(declaration, receiver)
         if lane_group.begins_suspended_by is not None:
             self.pipeline.suspend(lane_group.begins_suspended_by)
@@ -170,6 +179,18 @@ class Lane:
         report = self.pipeline.join()
         self.close_session()
         return report
+
+
+def _check_timeout(declaration: Declaration) -> None:
+    """Refuse a timeout that could leave the history locked, because no thread can end another's SQLite transaction."""
+    if declaration.timeout is None or declaration.history is None or not declaration.same_transaction:
+        return
+    with suppress(HistoryUnavailableError):  # the trigger starts suspended, and a database that is down is no SQLite file
+        if declaration.history.has_single_writer():
+            raise ConfigurationError(
+                f"trigger {declaration.name!r}: timeout= cannot be used with a HistoryTransaction on SQLite, because a handler "
+                "that hangs would keep the only write lock and stop every trigger; remove timeout=, or use PostgreSQL"
+            )
 
 
 def _with_window(declaration: Declaration, capabilities: Capabilities) -> Declaration:

@@ -47,9 +47,9 @@ class Middleware:
         return nullcontext()
 
     def around_send(self, outgoing: PendingMessage) -> AbstractContextManager[object]:
-        """Wrap the submission of a message from `Delivery.send`, inside `around_handler`. Must not block.
+        """Wrap the preparation of a message from `Delivery.send`, inside `around_handler`. Must not block.
 
-        The broker's confirmation may arrive after the block. The block cannot suppress an error.
+        The call's messages are sent after the last such block, unless one raises. The block cannot suppress an error.
 
         Args:
             outgoing: Has the `destination`, and a `message` that may be changed before the block starts.

@@ -8,7 +8,7 @@ Rules: TR-74.
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 
@@ -16,7 +16,7 @@ from jmsclient.errors import MessageFormatError, printable
 from jmsclient.events import LONGEST_ID, NAMED_TOGETHER
 from jmsclient.instrumentation import instruments
 from jmsclient.transport.contract import Peer
-from jmsclient.trigger.execution.batch import Item, parts_of
+from jmsclient.trigger.execution.batch import Item
 from jmsclient.trigger.execution.middleware_chain import WorkCall
 from jmsclient.trigger.middleware import HandlerCall, Middleware
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
@@ -89,11 +89,11 @@ class TracingMiddleware(Middleware):
         except BaseException as error:
             span.end(error)
             raise
-        span.end(next((work.error for work in call.works if work.error is not None), None))
+        span.end(next(iter(call.works[0].call.failed_alone.values()), None))
 
 
-def _works(item: Item) -> list[WorkItem]:
-    return [part.work if isinstance(part, ResolverCall) else part for part in parts_of(item)]
+def _works(item: Item) -> Sequence[WorkItem]:
+    return (item.work,) if isinstance(item, ResolverCall) else item.works
 
 
 def _fields(trigger: str, item: Item) -> tuple[str, str, int]:

@@ -1,8 +1,7 @@
 """Calls a trigger's handler and resolver: plain functions on threads, `async def` functions on an event loop.
 
 Every call goes through `_execute`, `_execute_async` or the fast path `_execute_with_message`; `_wrap_calls` wraps them.
-`long_runs.py` finds running handlers by this file's name and those methods' parameter `work`. Results go to `finished`, for the
-pipeline to collect.
+They advance the call's record and put its item into `finished`, for the pipeline to collect.
 
 Rules: TR-55, TR-57, TR-62.
 """
@@ -11,42 +10,45 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+from _thread import get_ident
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Any
 
+from jmsclient.aio import Session as AsyncSession
 from jmsclient.clock import Wakeup
 from jmsclient.concurrency.event_loops import LAST_MOMENT
 from jmsclient.history.entries import Complete, Status
 from jmsclient.instrumentation import instruments
+from jmsclient.jms.session import Session
 from jmsclient.system.fork import awaited, contained, end_child, forks
 from jmsclient.transport.contract import Peer
 from jmsclient.trigger.declaration.binding import Call, CallWithMessage, is_async, refuse_what_did_not_run, wraps_async
 from jmsclient.trigger.declaration.spec import Declaration
-from jmsclient.trigger.delivery import Delivery, PendingMessage
-from jmsclient.trigger.execution.batch import Item, Prepared, WorkBatch, fail_call, grouped
+from jmsclient.trigger.delivery import Delivery
+from jmsclient.trigger.execution.batch import BatchArguments, HandlerItem, Item, MessageArguments, Requests, WorkBatch
 from jmsclient.trigger.execution.call_context import LogContext, TracingMiddleware
-from jmsclient.trigger.execution.middleware_chain import MiddlewareChain, with_send_middleware
+from jmsclient.trigger.execution.middleware_chain import MiddlewareChain, Prepare, with_send_middleware
 from jmsclient.trigger.execution.tasks import HandlerLoop
 from jmsclient.trigger.execution.threads import HandlerThreads
-from jmsclient.trigger.execution.timeouts import HandlerTimeout, current_timer
+from jmsclient.trigger.execution.timeouts import HandlerTimeout
 from jmsclient.trigger.execution.transaction import HandlerTransaction, recording
+from jmsclient.trigger.state.call_record import COMMITTED, COMMITTING, RETURNED, RUNNING, CallPhase, CallRecord, TimedCallRecord
 from jmsclient.trigger.state.history_client import unclaimed_completion
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
-Send = Callable[[Sequence[PendingMessage], Sequence[WorkItem]], None]
+Send = Callable[[CallRecord, Sequence[WorkItem]], None]
 """Takes the outgoing messages of a call. It may block only inside a broker or history transaction."""
-Returned = Callable[[], Sequence[PendingMessage]]
-"""Closes the deliveries of a call and returns the messages that the handler asked to send."""
+Arguments = MessageArguments | BatchArguments
 NOTHING: AbstractContextManager[None] = nullcontext()
 
 
 class HandlerExecutor:
     """Runs one lane's handler and resolver.
 
-    `call` runs the handler. `send` gets its outgoing messages after it returns and before its message is completed. Call
+    `call` runs the handler. After it returns, `prepare` builds each outgoing message and `send` takes them all. Call
     `begin`, `start`, `cancel` and `stop` from one thread at a time.
     """
 
@@ -54,6 +56,7 @@ class HandlerExecutor:
         self,
         declaration: Declaration,
         call: Call,
+        prepare: Prepare,
         send: Send,
         bell: Wakeup,
         transaction: HandlerTransaction | None = None,
@@ -71,20 +74,21 @@ class HandlerExecutor:
         """Calls that were started and are not collected."""
         self._declaration = declaration
         self._call: Any = call
-        self._send: Send = with_send_middleware(send, declaration.middleware)
+        self._prepare = with_send_middleware(prepare, declaration.middleware)
+        self._send = send
         self._bell = bell
         self._peer = peer
         self._handler_is_async = is_async(declaration.function)
         self._wraps_async = wraps_async(declaration.function)
         self._timeout = timeout
-        self._may_abandon = timeout is not None and not self._handler_is_async
+        self._new_record = CallRecord if timeout is None else TimedCallRecord
         self._records = declaration.same_transaction
         self._resolver_is_async = declaration.resolver is not None and is_async(declaration.resolver)
         name, number = declaration.name, declaration.concurrency
         self.inline = may_be_inline and number == 1 and not self._handler_is_async and declaration.resolver is None
         """Handlers run on the thread that starts them: `start` returns when they have ended."""
         gives_more = self._records or transaction is not None or declaration.resolver is not None
-        is_simple = not (gives_more or self._may_abandon or self._wraps_async)
+        is_simple = not (gives_more or self._wraps_async)
         self._call_with_message = call if isinstance(call, CallWithMessage) and is_simple else None
         self._function: Any = self._call_with_message and self._call_with_message.function
         on_threads = not self.inline and (
@@ -101,8 +105,7 @@ class HandlerExecutor:
         self._stopped = False
 
     def begin(self) -> None:
-        """Start the threads."""
-        self._threads.begin()
+        """Start the event loop, if the handler needs one."""
         if self._loop is not None:
             self._loop.begin()
 
@@ -181,11 +184,18 @@ class HandlerExecutor:
             self._loop.stop(timeout)
 
     def _calls(self, ready: Sequence[WorkItem | ResolverCall]) -> Sequence[Item]:
-        """What each call of a handler or resolver is about; the calls count as begun."""
+        """Group messages into calls, and give each call a new record. The calls count as started."""
         if instruments.tracer is not self._tracer or instruments.log_context is not self._log_context:
             self._wrap_calls()
-        batch = self._declaration.batch
-        items = ready if batch == 1 else grouped(ready, batch)
+        size, new_record = self._declaration.batch, self._new_record
+        items: Sequence[Item] = ready
+        works = [one for one in ready if isinstance(one, WorkItem)]
+        if size == 1:
+            for work in works:
+                work.call = new_record()
+        else:
+            batches = [WorkBatch(works[start : start + size], new_record()) for start in range(0, len(works), size)]
+            items = [*(one for one in ready if isinstance(one, ResolverCall)), *batches]
         self.busy += len(items)
         return items
 
@@ -217,46 +227,40 @@ class HandlerExecutor:
     def _execute_with_message(self, work: Any) -> None:
         """`_execute` for a handler that takes nothing but the message or its body. Hot path: it looks itself for a child that
         the handler forked."""
-        before = forks.number
+        call, before = work.call, forks.number
+        call.runner = get_ident()
         try:
+            call.advance(RUNNING)
             returned = self._function(work.message)
             if forks.number != before:
                 end_child()
             if returned is not None and self._call_with_message is not None:
                 self._call_with_message.check(returned)
+            call.advance(RETURNED)
         except BaseException as error:  # noqa: BLE001  as below
             if forks.number != before:
                 end_child(error)
-            work.error = error
+            call.fail(error)
 
-    def _execute(self, work: Item) -> None:
-        """Call a plain handler for a message or a batch, send its messages and commit. Store any error in the work items."""
-        if isinstance(work, ResolverCall):
-            self._resolve(work)
+    def _execute(self, item: Item) -> None:
+        """Call a plain handler for a message or a batch, send its messages and commit."""
+        if isinstance(item, ResolverCall):
+            self._resolve(item)
             return
-        call = self._prepared(work) if isinstance(work, WorkBatch) else work
-        works = call.works if isinstance(call, Prepared) else (call,)
-        if not works:
-            return
+        call = item.call
+        call.runner = get_ident()
         try:
-            arguments, returned = self._bind(call)
-            if self._records and isinstance(call, WorkItem):
-                with self._recording(call, delivery=arguments[1]):
-                    self._call_and_send(arguments, returned, works)
+            arguments = self._begin(item)
+            if arguments is None:
+                return
+            if self._records and isinstance(item, WorkItem):
+                with self._recording(item, delivery=arguments.values[-1]):
+                    self._call_and_send(call, arguments)
             else:
-                self._call_and_send(arguments, returned, works)
-            if self._transaction is not None:
-                self._transaction.commit(works)
-        except BaseException as error:  # noqa: BLE001  whatever application code raises is the result of this work
-            self._stop_timer()
-            fail_call(work, works, error)
-            if self._transaction is not None:
+                self._call_and_send(call, arguments)
+        except BaseException as error:  # noqa: BLE001  whatever application code raises is the result of the call
+            if self._fail(call, error) and self._transaction is not None:  # an abandoned call no longer has the transaction
                 self._transaction.failed(error)
-
-    def _stop_timer(self) -> None:
-        """Raise if the call was abandoned, because its messages and the transaction are no longer this thread's."""
-        if self._may_abandon:
-            current_timer.get().stop()
 
     def _resolve(self, call: ResolverCall) -> None:
         assert self._declaration.resolver is not None
@@ -265,56 +269,49 @@ class HandlerExecutor:
         except BaseException as error:  # noqa: BLE001  as above
             call.error = error
 
-    def _bind(self, call: WorkItem | Prepared) -> tuple[tuple[Any, ...], Returned]:
-        """Return the arguments of the call, and the function to call after it."""
-        if isinstance(call, Prepared):
-            return (call.rows,), call.returned
-        delivery = self._delivery(call)
-        return (call.message, delivery), delivery.returned
-
-    def _call_and_send(self, arguments: tuple[Any, ...], returned: Returned, works: Sequence[WorkItem]) -> None:
+    def _call_and_send(self, call: CallRecord, arguments: Arguments) -> None:
         try:
-            result = contained(self._call, *arguments)
+            result = contained(self._call, *arguments.values)
             if self._wraps_async and inspect.isawaitable(result):
                 assert self._loop is not None
                 self._loop.run_from_thread(result)
             elif self._wraps_async:
                 refuse_what_did_not_run(self._declaration.function, result)
         finally:
-            gathered = returned()
-        self._stop_timer()
-        _raise_failure(works[0])
-        if gathered:
-            self._send(gathered, works)
+            requests = arguments.close()
+        self._returned(call, arguments, requests)
+        self._send_and_commit(call, arguments.works)
 
-    async def _execute_async(self, work: Item) -> None:
+    async def _execute_async(self, item: Item) -> None:
         """Do the same as `_execute` for an `async def` handler. Blocking steps run off the event loop."""
         assert self._loop is not None
-        if isinstance(work, ResolverCall):
-            await self._resolve_async(work)
+        if isinstance(item, ResolverCall):
+            await self._resolve_async(item)
             return
-        call = self._prepared(work) if isinstance(work, WorkBatch) else work
-        works = call.works if isinstance(call, Prepared) else (call,)
-        if not works:
-            return
+        call, transaction = item.call, self._transaction
+        call.runner = asyncio.current_task()
         try:
-            arguments, returned = self._bind(call)
+            arguments = self._begin(item)
+            if arguments is None:
+                return
             try:
-                called = awaited(self._call(*arguments))
-                await (called if self._timeout is None else self._timeout.wait_for(called))
+                called = awaited(self._call(*arguments.values))
+                await (called if self._timeout is None else self._timeout.wait_for(called, item))
             finally:
-                gathered = returned()
-                if self._transaction is not None:
-                    self._transaction.returned()
-            _raise_failure(works[0])
-            if self._transaction is not None:
-                await self._loop.off_loop(self._send_and_commit, gathered, works)
-            elif gathered:
-                self._send(gathered, works)
+                requests = arguments.close()
+                if transaction is not None:
+                    transaction.returned()
+            self._returned(call, arguments, requests)
+            if transaction is None:
+                self._send_and_commit(call, arguments.works)
+            else:
+                await self._loop.off_loop(self._send_and_commit, call, arguments.works)
         except BaseException as error:  # noqa: BLE001  as above; a cancellation is a result too
-            fail_call(work, works, error)
-            if self._transaction is not None:
-                await self._loop.off_loop(self._transaction.failed, error, to_the_end=True)
+            try:
+                if transaction is not None:  # first, because this waits for a commit that a cancellation has left running
+                    await self._loop.off_loop(transaction.failed, error, to_the_end=True)
+            finally:
+                self._fail(call, error)
 
     async def _resolve_async(self, call: ResolverCall) -> None:
         assert self._declaration.resolver is not None
@@ -325,20 +322,43 @@ class HandlerExecutor:
         except BaseException as error:  # noqa: BLE001  as above
             call.error = error
 
-    def _send_and_commit(self, gathered: Sequence[PendingMessage], works: Sequence[WorkItem]) -> None:
-        """What follows an `async def` handler that has returned; off its loop."""
-        assert self._transaction is not None
-        self._transaction.wait_for_sends()
-        if gathered:
-            self._send(gathered, works)
-        self._transaction.commit(works)
+    def _begin(self, item: HandlerItem) -> Arguments | None:
+        """Start a call and build its arguments. Return None if no message of a batch has a usable body."""
+        item.call.advance(RUNNING)
+        transaction, on_loop = self._transaction, self._handler_is_async or self._wraps_async
+        session = None if transaction is None else transaction.lend(to_one_thread=not on_loop)
+        if isinstance(item, WorkItem):
+            return MessageArguments(item, self._delivery(item, session))
+        arguments = BatchArguments(item, [self._delivery(work, session) for work in item.works], self._call)
+        if arguments.works:
+            return arguments
+        item.call.advance(RETURNED)
+        if transaction is not None:
+            transaction.take_back()
+        return None
 
-    def _prepared(self, batch: WorkBatch) -> Prepared:
-        prepared = Prepared(((work, self._delivery(work)) for work in batch.works), self._call)
-        if self._transaction is not None and not prepared.rows:
-            self._stop_timer()
-            self._transaction.take_back()
-        return prepared
+    def _returned(self, call: CallRecord, arguments: Arguments, requests: Requests) -> None:
+        """Record the handler's return and its outgoing messages. Raises if it failed its message or was abandoned."""
+        call.advance(RETURNED)
+        arguments.raise_failure()
+        if requests:
+            call.outgoing = [self._prepare(token, pending) for token, pending in requests]
+
+    def _send_and_commit(self, call: CallRecord, works: Sequence[WorkItem]) -> None:
+        transaction = self._transaction
+        if transaction is not None:
+            transaction.wait_for_sends()
+        if call.outgoing:
+            self._send(call, works)
+        if transaction is not None:
+            call.advance(COMMITTING)
+            transaction.commit(works)
+            call.advance(COMMITTED)
+
+    def _fail(self, call: CallRecord, error: BaseException) -> bool:
+        """Fail the call. A transaction that is lost before its commit is no error of the handler, although that may raise it."""
+        lost = self._transaction is not None and self._transaction.has_failed(error)
+        return call.fail(error, CallPhase.TRANSACTION if lost else None)
 
     def _recording(self, work: WorkItem, delivery: Delivery) -> AbstractContextManager[None]:
         """The history's transaction, where the handler asks for it (TR-36)."""
@@ -359,10 +379,8 @@ class HandlerExecutor:
             )
         return recording(declaration.history, work, delivery, completion)
 
-    def _delivery(self, work: WorkItem) -> Delivery:
-        if self._may_abandon:
-            current_timer.get().check()  # middleware may have used up the time
-        delivery = work.delivery = Delivery(
+    def _delivery(self, work: WorkItem, session: Session | AsyncSession | None) -> Delivery:
+        delivery = Delivery(
             message=work.message,
             trigger=self._declaration.name,
             status=Status.NEW,
@@ -370,12 +388,5 @@ class HandlerExecutor:
             history_entry=work.entry,
             fencing_token=work.fencing_token,
         )
-        if self._transaction is not None:
-            delivery.lent_session = self._transaction.lend(to_one_thread=not (self._handler_is_async or self._wraps_async))
+        delivery.lent_session = session
         return delivery
-
-
-def _raise_failure(work: WorkItem) -> None:
-    """Raise the error of `Delivery.fail`. In a batch, the first remaining message has one only if all have."""
-    if work.delivery is not None and work.delivery.failure is not None:
-        raise work.delivery.failure

@@ -13,7 +13,7 @@ from typing import Any
 
 from jmsclient.clock import Clock
 from jmsclient.destination import Destination
-from jmsclient.errors import JmsClientError, TransactionRolledBackError
+from jmsclient.errors import ConnectionLostError, JmsClientError, SendError, TransactionRolledBackError
 from jmsclient.instrumentation import instruments
 from jmsclient.jms.destination_settings import DestinationSettings
 from jmsclient.jms.outgoing import MessageIds, outgoing
@@ -21,47 +21,109 @@ from jmsclient.jms.send_errors import is_outage
 from jmsclient.jms.sender_cache import SenderCache
 from jmsclient.message import Message, PlainContent
 from jmsclient.message.copies import faithful_copy, keep_identity
-from jmsclient.transport.contract import NotAQueueError, Transport
+from jmsclient.transport.contract import NotAQueueError, Transport, TransportSession
 from jmsclient.trigger.delivery import PendingMessage
-from jmsclient.trigger.execution.send_queue import SEND_TIMEOUT, SendQueue
-from jmsclient.trigger.state.publication import Outgoing, Publication
+from jmsclient.trigger.execution.send_queue import SEND_TIMEOUT, SendMode, SendQueue
+from jmsclient.trigger.execution.send_watch import SendWatch
+from jmsclient.trigger.state.call_record import SENDING, CallRecord
+from jmsclient.trigger.state.publication import OutgoingMessage, Publication, by_destination
 from jmsclient.trigger.state.work_item import WorkItem
 
 
-class Publisher:
-    """Sends one trigger's messages through a pool of transport sessions."""
+class PooledSession:
+    """A transport session and its senders. One thread at a time."""
 
-    def __init__(self, transport: Transport, clock: Clock, trigger: str, settings: DestinationSettings) -> None:
+    def __init__(self, session: TransportSession, clock: Clock) -> None:
+        self.senders = SenderCache(session, clock, SEND_TIMEOUT)
+        self._session = session
+        self._uncommitted = False
+        self._clock = clock
+
+    def send_atomically(self, destination: Destination, contents: Sequence[PlainContent], deadline: float | None) -> None:
+        """Send and commit on a transacted session. Raises as `Sender.send` does, with all messages unsent or all in doubt."""
+        ids = [str(content.message_id) for content in contents]
+        self._roll_back()  # in case the last rollback failed
+        self._uncommitted = True
+        try:
+            self.senders.send(destination, contents, deadline)
+        except JmsClientError as error:
+            with suppress(JmsClientError):
+                self._roll_back()
+            if isinstance(error, SendError):
+                raise SendError(error.args[0], unsent=ids) from error.__cause__
+            raise
+        self._uncommitted = False
+        try:
+            self._session.commit(self._clock.deadline(SEND_TIMEOUT))
+        except (TransactionRolledBackError, ConnectionLostError) as error:
+            raise SendError(f"{destination.address}: {error}", unsent=ids) from error
+        except JmsClientError as error:
+            raise SendError(f"{destination.address}: {error}", in_doubt=ids) from error
+
+    def _roll_back(self) -> None:
+        if self._uncommitted:
+            self._session.rollback(redelivery_delay=0.0, deadline=self._clock.deadline(SEND_TIMEOUT))
+            self._uncommitted = False
+
+
+class Publisher:
+    """Sends one trigger's messages through a pool of transport sessions. `ordered` is the trigger's setting."""
+
+    def __init__(
+        self, transport: Transport, clock: Clock, trigger: str, settings: DestinationSettings, ordered: bool = True
+    ) -> None:
         self._settings = settings
-        self.queue = SendQueue(trigger, clock, self._send)
+        self.queue = SendQueue(trigger, clock, self._send, self._mode)
+        self.watch = SendWatch(trigger, clock)
+        self._ordered = ordered
         self._transport = transport
         self._clock = clock
         self._ids = MessageIds()
         self._pool: deque[SenderCache] = deque()
-        self._idle: deque[SenderCache] = deque()  # append and pop are atomic: no lock
+        self._idle: dict[bool, deque[PooledSession]] = {False: deque(), True: deque()}
+        """By whether they are transacted. Append and pop are atomic: no lock."""
 
-    def send_later(self, gathered: Sequence[PendingMessage], works: Sequence[WorkItem]) -> None:
-        """Attach a call's messages to its work items, for the pipeline to submit. Never blocks."""
-        publication = self._traced(self.prepare(gathered))
-        for work in works:
-            work.publication = publication
+    def prepare(self, token: str, pending: PendingMessage) -> OutgoingMessage:
+        """Copy a handler's message and give it an id and headers. Raises MessageFormatError."""
+        destination = self._settings.resolve(pending.destination)
+        content = outgoing(
+            pending.message,
+            destination=destination,
+            message_id=self._ids.next(),
+            now=self._clock.wall(),
+            persistent=True if pending.persistent is None else pending.persistent,
+            priority=pending.priority,
+            time_to_live=pending.time_to_live,
+            delivery_delay=pending.delivery_delay or 0.0,
+        )
+        if content.reply_to is not None:
+            self._settings.resolve_reply_to(content)
+        return OutgoingMessage(token, destination, content)
 
-    def send_and_wait(self, gathered: Sequence[PendingMessage], works: Sequence[WorkItem]) -> None:
+    def send_later(self, call: CallRecord, works: Sequence[WorkItem]) -> None:
+        """Leave the call's messages for the pipeline to submit. Never blocks."""
+        call.publication = self._publication(call)
+
+    def send_and_wait(self, call: CallRecord, works: Sequence[WorkItem]) -> None:
         """Send from inside a history transaction, which must not stay open for a whole outage.
 
         Raises SendInDoubtError, or the broker's error if it refuses all messages permanently."""
-        publication, done = self._traced(self.prepare(gathered)), self._clock.bell()
+        publication, done = self._publication(call), self._clock.bell()
+        call.advance(SENDING)
         self.queue.submit([publication], lambda _: done.ring())
-        if not done.wait(SEND_TIMEOUT):
-            self.queue.withdraw([publication])
-            done.wait()
+        confirmed = 0
+        while not done.wait(SEND_TIMEOUT):
+            if publication.confirmed == confirmed:
+                self.queue.withdraw([publication])
+            confirmed = publication.confirmed
         if publication.error is not None:
             raise publication.error
 
-    def send_in_transaction(self, senders: SenderCache, gathered: Sequence[PendingMessage], works: Sequence[WorkItem]) -> None:
+    def send_in_transaction(self, senders: SenderCache, call: CallRecord, works: Sequence[WorkItem]) -> None:
         """Send on a transacted session. Raises what `Sender.send` does, and TransactionRolledBackError for an outage."""
+        call.advance(SENDING)
         tracer = instruments.tracer
-        for part in self.prepare(gathered).parts:
+        for part in by_destination(call.outgoing):
             if tracer is None:
                 _send_in_transaction(senders, part.destination, part.contents)
             else:
@@ -69,28 +131,9 @@ class Publisher:
                     span.inject(part.contents)
                     _send_in_transaction(senders, part.destination, part.contents)
 
-    def prepare(self, gathered: Sequence[PendingMessage]) -> Publication:
-        """Copy a call's messages and give them ids and headers. Raises MessageFormatError."""
-        messages: list[Outgoing] = []
-        for one in gathered:
-            destination = self._settings.resolve(one.destination)
-            content = outgoing(
-                one.message,
-                destination=destination,
-                message_id=self._ids.next(),
-                now=self._clock.wall(),
-                persistent=True if one.persistent is None else one.persistent,
-                priority=one.priority,
-                time_to_live=one.time_to_live,
-                delivery_delay=one.delivery_delay or 0.0,
-            )
-            if content.reply_to is not None:
-                self._settings.resolve_reply_to(content)
-            messages.append((destination, content))
-        return Publication(messages, gathered)
-
-    def _traced(self, publication: Publication) -> Publication:
+    def _publication(self, call: CallRecord) -> Publication:
         """Start the send spans in the handler's context. The send queue ends them."""
+        publication = Publication(call.outgoing)
         if (tracer := instruments.tracer) is not None:
             for part in publication.parts:
                 part.span = tracer.sending(self._transport.peer, part.destination)
@@ -119,20 +162,31 @@ class Publisher:
         self.queue.close()
         while self._pool:
             self._pool.pop().close()
-        self._idle.clear()
+        for idle in self._idle.values():
+            idle.clear()
 
-    def _send(self, destination: Destination, contents: Sequence[PlainContent], deadline: float | None = None) -> None:
+    def _mode(self) -> SendMode:
+        capabilities = self._transport.capabilities
+        if capabilities.refusal_ends_send or not self._ordered:
+            return SendMode.PIPELINED
+        return SendMode.ATOMIC if capabilities.transactions else SendMode.SINGLY
+
+    def _send(
+        self, destination: Destination, contents: Sequence[PlainContent], deadline: float | None, atomic: bool = False
+    ) -> None:
         self._transport.ready(deadline)  # opening would wait longer for the end of an outage
+        idle = self._idle[atomic]
         try:
-            senders = self._idle.pop()  # the one used last
+            session = idle.pop()  # the one used last
         except IndexError:
-            session = self._transport.open_session(transacted=False, deadline=self._clock.deadline(SEND_TIMEOUT))
-            senders = SenderCache(session, self._clock, SEND_TIMEOUT)
-            self._pool.append(senders)
+            opened = self._transport.open_session(transacted=atomic, deadline=self._clock.deadline(SEND_TIMEOUT))
+            session = PooledSession(opened, self._clock)
+            self._pool.append(session.senders)
         try:
-            senders.send(destination, contents, deadline)
+            with self.watch.attempt(destination.address):
+                (session.send_atomically if atomic else session.senders.send)(destination, contents, deadline)
         finally:
-            self._idle.append(senders)
+            idle.append(session)
 
 
 def _send_in_transaction(senders: SenderCache, destination: Destination, contents: Sequence[PlainContent]) -> None:

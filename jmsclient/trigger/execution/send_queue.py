@@ -1,6 +1,7 @@
 """Sends the publications of many handler calls together, and retries messages that are known to be unsent. Thread-safe.
 
 Each destination has a backlog and at most one batch in flight, which keeps its order. A few threads take turns at the backlogs.
+A call's own messages keep theirs even if the broker refuses one and accepts the next: see `SendMode`.
 The queue needs no size limit, because a handler's slot stays occupied until its publication is done.
 """
 
@@ -10,6 +11,7 @@ import logging
 import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from enum import Enum, auto
 
 from jmsclient.clock import Clock, Wakeup
 from jmsclient.destination import Destination
@@ -29,6 +31,21 @@ REFUSAL_TIMEOUT = 60.0
 """Seconds for which a message is retried if the broker refuses it without saying whether that is temporary."""
 
 
+class SendMode(Enum):
+    """How several messages of one call are sent to a destination. Different calls always share an attempt."""
+
+    PIPELINED = auto()
+    """Together, because a refusal ends the send or their order does not matter."""
+    ATOMIC = auto()
+    """Together in a transaction, so that a refusal undoes them all."""
+    SINGLY = auto()
+    """Each after the confirmation of the previous one."""
+
+
+SendBatch = Callable[[Destination, list[PlainContent], float | None, bool], None]
+"""Sends one batch and waits for its confirmation. Takes the deadline for room, and whether to use a transaction."""
+
+
 @dataclass(slots=True)
 class SendBacklog:
     """The publications whose next part goes to one destination."""
@@ -40,15 +57,17 @@ class SendBacklog:
     """Why the last attempt has to be repeated."""
     delay: float = 0.0
     retry_at: float = 0.0
+    warned: bool = False
 
 
 class SendQueue:
-    """`send` sends one batch and waits for its confirmation, and for room until the deadline that it is given."""
+    """One per trigger. `mode` is asked for each attempt, because a failover may lead to another product."""
 
-    def __init__(self, trigger: str, clock: Clock, send: Callable[[Destination, list[PlainContent], float | None], None]) -> None:
+    def __init__(self, trigger: str, clock: Clock, send: SendBatch, mode: Callable[[], SendMode]) -> None:
         self._trigger = trigger
         self._clock = clock
         self._send = send
+        self._mode = mode
         self._lock = threading.Lock()  # guards the fields below, the backlogs and their publications; never held during a send
         self._backlogs: dict[str, SendBacklog] = {}
         self._threads: list[threading.Thread] = []
@@ -100,6 +119,7 @@ class SendQueue:
     def _run(self) -> None:
         wakeup = self._clock.bell()
         while True:
+            mode = self._mode()
             with self._lock:
                 if self._closed:
                     return
@@ -113,24 +133,28 @@ class SendQueue:
                 else:
                     count = 1 if backlog.waiting[0].alone else len(backlog.waiting)
                     backlog.sending, backlog.waiting = backlog.waiting[:count], backlog.waiting[count:]
+                    for publication in backlog.sending:
+                        publication.attempt(singly=mode is SendMode.SINGLY)
                     self._wake()
             if backlog is None:
                 wakeup.wait(delay)
             else:
-                self._attempt(backlog)
+                self._attempt(backlog, mode)
 
-    def _attempt(self, backlog: SendBacklog) -> None:
-        contents = [content for one in backlog.sending for content in one.parts[0].contents]
+    def _attempt(self, backlog: SendBacklog, mode: SendMode) -> None:
+        contents = [message.content for one in backlog.sending for message in one.attempted]
         slow_to_open = isinstance(backlog.error, RequestTimeoutError)  # reopening a sender counts against the same deadline
+        deadline = self._clock.deadline(SEND_TIMEOUT if slow_to_open else ROOM_TIMEOUT)
+        atomic = mode is SendMode.ATOMIC and len(contents) > len(backlog.sending)
         error = None
         try:
-            self._send(backlog.destination, contents, self._clock.deadline(SEND_TIMEOUT if slow_to_open else ROOM_TIMEOUT))
+            self._send(backlog.destination, contents, deadline, atomic)
         except BaseException as failure:  # noqa: BLE001  becomes the result of the publications
             error = failure
         with self._lock:
-            was_blocked = backlog.error is not None
-            blocked = self._record(backlog, error)
-        if blocked and not was_blocked:
+            warn = self._record(backlog, error) and not backlog.warned
+            backlog.warned |= warn
+        if warn:
             address = backlog.destination.address
             text = f"trigger {self._trigger!r} cannot send to {address} ({error}); it keeps the messages and retries"
             emit("trigger", "send_delayed", text, level=logging.WARNING, trigger=self._trigger, destination=address)
@@ -174,16 +198,12 @@ class SendQueue:
         for publication in batch:
             if publication.on_done is None:  # withdrawn by force
                 continue
-            part = publication.parts[0]
-            left = [] if error is None else [one for one in part.contents if one.message_id not in confirmed]
-            if len(left) < len(part.contents):
-                publication.partly_sent, publication.refused_at, part.contents = True, None, left
+            left = publication.confirm(None if error is None else confirmed)
             if error is None or not left:
-                del publication.parts[0]
-                if part.span is not None:
-                    part.span.end(None)
                 self._enqueue(publication)
-            elif self._retries(publication, error, in_doubt=any(one.message_id in in_doubt for one in left), shared=len(batch) > 1):
+                continue
+            unknown = any(one.content.message_id in in_doubt for one in left)
+            if self._retries(publication, error, in_doubt=unknown, shared=len(batch) > 1):
                 again.append(publication)
         backlog.waiting[:0] = again
         blocked = bool(again) and error is not None and not is_permanent(error)
@@ -233,8 +253,6 @@ def _give_up(publication: Publication, kind: type[SendInDoubtError], cause: Base
 
 def _finish(publication: Publication, error: BaseException | None) -> None:
     on_done, publication.on_done, publication.error = publication.on_done, None, error
-    for part in publication.parts:
-        if part.span is not None:
-            part.span.end(error)
+    publication.end_spans(error)
     assert on_done is not None
     on_done(publication)

@@ -20,7 +20,9 @@ from typing import Any
 from jmsclient.concurrency.event_loops import ApplicationLoop, PrivateLoop
 from jmsclient.errors import IllegalStateError
 from jmsclient.system.fork import awaited
-from jmsclient.trigger.execution.batch import Item, parts_of
+from jmsclient.trigger.execution.batch import Item
+from jmsclient.trigger.state.call_record import CANCELLED, FAILED
+from jmsclient.trigger.state.work_item import ResolverCall
 
 
 class HandlerLoop:
@@ -127,18 +129,25 @@ class HandlerLoop:
         """Hand the work back. This is a callback, because a task that is cancelled before its first step runs none of its code."""
         item = self._tasks.pop(task)
         escaped = asyncio.CancelledError() if task.cancelled() else task.exception()
-        ctrl_c = None
-        for part in parts_of(item):
-            if part.error is None:
-                part.error = escaped
-            if isinstance(part.error, asyncio.CancelledError):
-                part.interrupted = self._cancelled or task.cancelling() > 0  # else the handler raised it, as any other error
-            elif isinstance(part.error, KeyboardInterrupt) and self._loop.thread is threading.main_thread():
-                part.interrupted, ctrl_c = True, part.error
+        if isinstance(item, ResolverCall):
+            error = item.error = item.error or escaped
+            item.interrupted = self._is_interruption(error, task)
+        else:
+            if escaped is not None:
+                item.call.fail(escaped)
+            error = item.call.error
+            if item.call.state is FAILED and self._is_interruption(error, task):
+                item.call.advance(CANCELLED)
         self._done(item)  # first: a stop that finds no handler active must find what they have left
         self._ended += 1
-        if ctrl_c is not None:
-            raise ctrl_c  # it struck the handler by chance, and is meant for the application
+        if isinstance(error, KeyboardInterrupt) and self._is_interruption(error, task):
+            raise error  # it struck the handler by chance, and is meant for the application
+
+    def _is_interruption(self, error: BaseException | None, task: asyncio.Task[None]) -> bool:
+        """Return whether an error came from outside the handler, which may also raise these types itself."""
+        if isinstance(error, asyncio.CancelledError):
+            return self._cancelled or task.cancelling() > 0
+        return isinstance(error, KeyboardInterrupt) and self._loop.thread is threading.main_thread()
 
     def _cancel(self) -> None:
         for task in self._tasks:

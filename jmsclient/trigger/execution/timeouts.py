@@ -1,7 +1,8 @@
 """Enforces a trigger's `timeout`: cancels an async handler, and abandons the thread of a plain one.
 
 A plain call runs on a separate thread while the usual one waits for it, so abandoning it needs no help from the pipeline.
-`CallTimer` decides the race between the handler's return and the deadline. If the deadline wins, nothing is sent or committed.
+The call's record decides the race between the handler's return and the deadline. If the deadline wins, nothing is sent or
+committed.
 """
 
 from __future__ import annotations
@@ -11,68 +12,52 @@ import logging
 import queue
 import threading
 from collections import deque
-from collections.abc import Awaitable, Callable
-from contextvars import ContextVar
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
 from functools import partial
+from itertools import dropwhile
+from types import FunctionType, TracebackType
 
 from jmsclient.clock import Clock
 from jmsclient.errors import HandlerTimeoutError, JmsClientError
 from jmsclient.events import emit
-from jmsclient.trigger.execution.batch import Item, WorkBatch, fail_call
+from jmsclient.trigger.execution.batch import HandlerItem, Item
+from jmsclient.trigger.execution.long_runs import thread_stacks
+from jmsclient.trigger.execution.thread_jobs import tracking_thread_jobs
+from jmsclient.trigger.execution.threads import IDLE_TIMEOUT
 from jmsclient.trigger.execution.transaction import HandlerTransaction
+from jmsclient.trigger.state.call_record import ABANDONED
 from jmsclient.trigger.state.stuck_calls import StuckCalls
-from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
+from jmsclient.trigger.state.work_item import ResolverCall
 
 CLOCK_INTERVAL = 0.1
 """Seconds between checks of an async handler's deadline. The event loop's own timers would ignore a test's clock."""
 
 
 class HandlerAbandonedError(JmsClientError):
-    """A plain handler exceeded its timeout, and its thread may still be running."""
-
-
-class CallTimer:
-    """Lets exactly one of `stop` and `expire` succeed."""
-
-    def __init__(self) -> None:
-        self._lock = threading.Lock()  # guards both attributes
-        self._stopped = False
-        self._error: HandlerAbandonedError | None = None
-
-    def check(self) -> None:
-        """Raise HandlerAbandonedError if the call has expired."""
-        if self._error is not None:
-            raise self._error
-
-    def stop(self) -> None:
-        """Record that the handler has ended. Raises HandlerAbandonedError if it is too late."""
-        with self._lock:
-            self.check()
-            self._stopped = True
-
-    def expire(self, item: WorkItem | WorkBatch, error: HandlerAbandonedError) -> bool:
-        """Fail the call, unless the handler has ended."""
-        with self._lock:
-            if not self._stopped:
-                fail_call(item, item.works if isinstance(item, WorkBatch) else (item,), error)
-                self._error = error
-            return not self._stopped
-
-
-current_timer: ContextVar[CallTimer] = ContextVar("jmsclient_timer")
+    """A handler exceeded its timeout, and a thread may still be doing its work."""
 
 
 class CallThread(threading.Thread):
-    """Runs the functions in `calls` until it gets None."""
+    """Runs the functions in `calls` until it gets None, or has been in the pool `idle` for too long."""
 
-    def __init__(self, name: str, owner: object) -> None:
+    def __init__(self, name: str, idle: deque[CallThread]) -> None:
         super().__init__(name=name, daemon=True)
-        self.owner = owner
+        self.idle = idle
         self.calls: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
 
     def run(self) -> None:
-        for call in iter(self.calls.get, None):
+        for call in iter(self._next, None):
             call()
+
+    def _next(self) -> Callable[[], None] | None:
+        while True:
+            try:
+                return self.calls.get(timeout=IDLE_TIMEOUT)
+            except queue.Empty:
+                with suppress(ValueError):  # it has just been taken for a call
+                    self.idle.remove(self)
+                    return None
 
 
 class HandlerTimeout:
@@ -87,14 +72,14 @@ class HandlerTimeout:
         self._stuck = stuck
         self._transaction = transaction
         self._text = f"the handler did not return within its timeout of {seconds:g} s"
-        self._idle: deque[CallThread] = deque()  # append and pop are atomic
+        self._idle: deque[CallThread] = deque()  # append, pop and remove are atomic
         self._stopped = False
 
     @property
     def inside(self) -> bool:
         """Whether the current thread runs this lane's handler."""
         thread = threading.current_thread()
-        return isinstance(thread, CallThread) and thread.owner is self
+        return isinstance(thread, CallThread) and thread.idle is self._idle
 
     def stop(self, timeout: float | None) -> None:
         """End the idle threads. The others end when their call returns."""
@@ -108,28 +93,26 @@ class HandlerTimeout:
         if isinstance(item, ResolverCall):
             execute(item)
             return
-        works = item.works if isinstance(item, WorkBatch) else (item,)
-        timer, done = CallTimer(), self._clock.bell()
+        done = self._clock.bell()
 
         def call() -> None:
-            current_timer.set(timer)
             try:
                 execute(item)
-                timer.stop()
             except BaseException as error:  # noqa: BLE001  the waiting thread must not take this for a success
-                fail_call(item, works, error)
+                item.call.fail(error)
             done.ring()
 
         thread = self._idle_thread()
         if thread is None:
-            thread = CallThread(f"jmsclient-{self._trigger}-handler-timed", self)
+            thread = CallThread(f"jmsclient-{self._trigger}-handler-timed", self._idle)
             thread.start()
         deadline = self._stuck.deadlines[item] = self._clock.monotonic() + self._seconds
         thread.calls.put(call)
         try:
             if not done.wait(self._clock.left(deadline)):
-                if timer.expire(item, error := HandlerAbandonedError(self._text)):
-                    self._stuck.abandoned[thread] = works
+                error = HandlerAbandonedError(self._text).with_traceback(_traceback_of(thread))
+                if item.call.fail(error, state=ABANDONED):
+                    self._stuck.abandoned[thread] = item.works
                     thread.calls.put(partial(self._returned_late, thread))
                     thread.calls.put(None)
                     if self._transaction is not None:
@@ -151,26 +134,39 @@ class HandlerTimeout:
         finally:
             self._stuck.deadlines.pop(item, None)
 
-    async def wait_for(self, called: Awaitable[object]) -> None:
-        """Await an async handler. Raises HandlerTimeoutError after cancelling it."""
+    async def wait_for(self, called: Awaitable[object], item: HandlerItem) -> None:
+        """Await an async handler. Raises HandlerTimeoutError after cancelling it.
+
+        A cancellation does not stop a thread, so the call is abandoned if the handler has left a job on one."""
         loop, limit = asyncio.get_running_loop(), asyncio.timeout(None)
         deadline = self._clock.monotonic() + self._seconds
         handle: asyncio.TimerHandle
+        left_running = False
 
         def check() -> None:
-            nonlocal handle
+            nonlocal handle, left_running
             if (left := deadline - self._clock.monotonic()) > 0:
                 handle = loop.call_later(min(left, CLOCK_INTERVAL), check)
             else:
+                left_running = bool(jobs)
                 limit.reschedule(loop.time())
 
         handle = loop.call_later(min(self._seconds, CLOCK_INTERVAL), check)
         try:
-            async with limit:
-                await called
-        except TimeoutError as error:
-            if limit.expired():
-                raise HandlerTimeoutError(self._text) from error.__cause__  # the cancellation shows where the handler was
+            with tracking_thread_jobs(loop) as jobs:
+                async with limit:
+                    await called
+        except Exception as error:
+            if not limit.expired():
+                raise
+            waited_at = (error.__cause__ or error).__traceback__  # that of the cancellation
+            if left_running or jobs:
+                text = f"{self._text}, and a blocking call that it started may still take effect"
+                abandoned = HandlerAbandonedError(text).with_traceback(waited_at)
+                item.call.fail(abandoned, state=ABANDONED)
+                raise abandoned from None
+            if isinstance(error, TimeoutError):
+                raise HandlerTimeoutError(self._text).with_traceback(waited_at) from None
             raise
         finally:
             handle.cancel()
@@ -185,3 +181,17 @@ class HandlerTimeout:
         for work in self._stuck.abandoned.pop(thread):
             text = f"trigger {self._trigger!r}: the handler of message {work.id} ended after its timeout; its sends are dropped"
             emit("trigger", "handler_ended_late", text, level=logging.WARNING, trigger=self._trigger, id=work.id)
+
+
+def _traceback_of(thread: threading.Thread) -> TracebackType | None:
+    """Return a traceback that shows where a thread is. Its frames are stand-ins, because live ones are not safe to read."""
+    stack = dropwhile(lambda frame: frame.filename == threading.__file__, thread_stacks().get(thread.ident or 0, []))
+    traceback = None
+    for frame in reversed(list(stack)):
+        code = _stand_in.__code__.replace(co_filename=frame.filename, co_name=frame.name, co_qualname=frame.name)
+        traceback = TracebackType(traceback, FunctionType(code, {})().gi_frame, -1, frame.lineno or 0)
+    return traceback
+
+
+def _stand_in() -> Iterator[None]:
+    yield

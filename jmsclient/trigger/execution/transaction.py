@@ -37,10 +37,12 @@ from jmsclient.history.entries import Complete
 from jmsclient.jms.connection import Connection
 from jmsclient.jms.guard import PER_CALL, Timeout
 from jmsclient.jms.producer import MessageProducer
+from jmsclient.jms.send_errors import is_outage
 from jmsclient.jms.session import Session
 from jmsclient.options import AcknowledgeMode, ConnectionOptions
 from jmsclient.transport.contract import ACCEPT, Transport
 from jmsclient.trigger.delivery import Delivery
+from jmsclient.trigger.state.call_record import COMMITTED, COMMITTING, RECORDED, CallPhase
 from jmsclient.trigger.state.work_item import WorkItem
 
 CLOSED_BEFORE = "the trigger was disabled or stopped before the commit"
@@ -71,6 +73,7 @@ class UnrecordedError(JmsClientError):
 def recording(history: DocumentHistory, work: WorkItem, delivery: Delivery, completion: Complete | None) -> Iterator[None]:
     """Have the handler run inside this. `completion` None: there is no claim, and only the effects commit. What the handler
     raises passes; raises UnrecordedError for what the history raises."""
+    call = work.call
     own: BaseException | None = None
     try:
         with history.transaction(completion) as transaction:
@@ -80,13 +83,25 @@ def recording(history: DocumentHistory, work: WorkItem, delivery: Delivery, comp
             except BaseException as error:
                 own = error
                 raise
+            call.advance(COMMITTING)
             if completion is not None:
                 completion.outgoing = work.outgoing
-    except (LeaseLostError, HistoryUnavailableError) as error:
+    except BaseException as error:
         if error is own:
             raise
-        raise UnrecordedError(str(error), lease_lost=isinstance(error, LeaseLostError)) from error
-    work.recorded = completion is not None
+        failure = _unrecorded(error)
+        call.fail(failure, CallPhase.TRANSACTION)
+        raise failure  # noqa: B904  it has its cause
+    call.advance(COMMITTED if completion is None else RECORDED)
+
+
+def _unrecorded(error: BaseException) -> BaseException:
+    """Wrap an error of the history. Others, such as a deferred constraint's, are the result of the handler's own writes."""
+    if not isinstance(error, LeaseLostError | HistoryUnavailableError):
+        return error
+    unrecorded = UnrecordedError(str(error), lease_lost=isinstance(error, LeaseLostError))
+    unrecorded.__cause__ = error
+    return unrecorded
 
 
 class RolledBackError(IllegalStateError):
@@ -242,6 +257,10 @@ class HandlerTransaction:
     def take_back(self) -> None:
         """The handler has ended, or is not called after all."""
         self.session.take_back(self._clock.deadline(self._timeout))
+
+    def has_failed(self, error: BaseException) -> bool:
+        """Return whether an error that the handler raised may be that of its session, which has lost the transaction."""
+        return self._closed or is_outage(error) or isinstance(error, TransactionRolledBackError | TransactionInDoubtError)
 
     def commit(self, works: Sequence[WorkItem]) -> None:
         """Accept these, and commit all that was sent. Raises RolledBackError where the handler asked for that (nothing is accepted

@@ -2,7 +2,7 @@
 
 `suspend` takes no messages. `run` decides like a trigger without a history, so a redelivery is still not run unchecked. `run`,
 `in_doubt` and `resolver` decide at once and emit an event per message. The history is probed until it responds, and then
-receives the writes it missed.
+receives the writes it missed. The result of a finished call waits for it however long that takes.
 
 Requires the pipeline lock. Rules: TR-49, TR-50.
 """
@@ -12,10 +12,13 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
+from jmsclient.concurrency.standstill import Standstill
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.events import emit
+from jmsclient.history.probe import probe_writes
 from jmsclient.transport.contract import RELEASE, RETRY
 from jmsclient.trigger.pipeline.suspension import Suspension
+from jmsclient.trigger.state.call_record import SUCCEEDED, UNCONFIRMED
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.work_item import WorkItem
@@ -25,7 +28,7 @@ LONGEST_PROBE = 30.0
 LONGEST_PROBE_SUSPENDED = 2.0
 """A probe blocks the pipeline for up to the operation timeout, which only costs throughput if the trigger is still working."""
 RECORD_FOR = 60.0
-"""Seconds for which it is tried to record that a message was processed, whatever its lease is: its token counts past it."""
+"""Seconds for which a message waits for its history write, if its trigger goes on without the history."""
 REASON = "history_unavailable"
 
 
@@ -74,9 +77,9 @@ class Outage:
             return
         probing = self._probe_at is not None
         try:
-            if probing and not self._context.history:
+            if probing:
                 assert self._declaration.history is not None
-                self._declaration.history.lookup_many(self._declaration.name, [("probe", "probe")])
+                probe_writes(self._declaration.history, self._declaration.name)
             self._context.history.exchange()
         except HistoryUnavailableError as error:
             self._failed(error)
@@ -96,6 +99,7 @@ class Outage:
     def _failed(self, error: HistoryUnavailableError) -> None:
         in_flight = self._in_flight
         self._counters.store_errors += 1
+        self._suspension.lane_group.history_standstills.setdefault(self, Standstill(self._clock, "")).cause = str(error)
         first = self._probe_at is None
         if first:
             self._pause = FIRST_PROBE
@@ -120,33 +124,46 @@ class Outage:
                 )
             for work in unclaimed:
                 self.decide(work)
-        self._give_up_completions(self._clock.monotonic())
+        if not self._declaration.needs_history:
+            self._stop_waiting(self._clock.monotonic())
 
-    def _give_up_completions(self, now: float) -> None:
-        """A message that ran, and could not be recorded in time, goes back to be In Doubt (TR-50)."""
-        in_flight = self._in_flight
+    def _stop_waiting(self, now: float) -> None:
+        """Settle the messages whose history writes are overdue, so that they do not block a trigger that runs on (TR-50).
+
+        Parked copies and unconfirmed sends keep waiting, because only the history can take them."""
+        in_flight, history = self._in_flight, self._context.history
+        assert history is not None
         for work in list(in_flight.running.values()):
-            if not work.claimed or work.renew_at is not None:
+            if not work.claimed or work.renew_at is not None or work.parked is not None or work.call.state is UNCONFIRMED:
                 continue
-            over = self._record_until.setdefault(work.token, now + RECORD_FOR) <= now
-            if not over or self._context.history is None or not self._context.history.forget(work.token):
+            if self._record_until.setdefault(work.token, now + RECORD_FOR) > now or not history.forget(work.token):
                 continue
-            if work.arrival.settled and work.parked is None:  # its transaction has taken it, and nothing can go back (TR-37)
-                text = "ran and was committed, but could not be recorded in the history; another delivery will be In Doubt"
-                in_flight.tell("completed_not_recorded", work, logging.ERROR, text)
-                in_flight.forget(work)
+            if work.call.state is SUCCEEDED:
+                text = "ran and is acknowledged; its completion is recorded when the history is available again"
+                in_flight.tell("completed_not_recorded", work, logging.WARNING, text)
+                work.claimed, work.unrecorded = False, True
+                in_flight.complete(work, work.outcome)
             else:
-                in_flight.tell(
-                    "completed_not_recorded",
-                    work,
-                    logging.ERROR,
-                    "ran, but could not be recorded in the history; it is released to the broker",
-                )
+                text = "has an outcome that could not be recorded in the history; it is released to the broker"
+                in_flight.tell("completed_not_recorded", work, logging.ERROR, text)
                 in_flight.give_back(work, RETRY)
+
+    def close(self) -> None:
+        """Report the results that are lost because the pipeline ends during an outage."""
+        self._suspension.lane_group.history_standstills.pop(self, None)
+        if self._probe_at is None:
+            return
+        for work in self._in_flight.running.values():
+            if work.call.state in (SUCCEEDED, UNCONFIRMED):
+                text = "ran, but the trigger stopped before the history could record that; another delivery will be In Doubt"
+                if unsent := sum(not one.confirmed for one in work.call.outgoing_of(work.token)):
+                    text += f", and its {unsent} unconfirmed outgoing messages are dropped: run it again to send them"
+                self._in_flight.tell("completed_not_recorded", work, logging.ERROR, text)
 
     def _ended(self) -> None:
         self._probe_at = None
         self._record_until.clear()
+        self._suspension.lane_group.history_standstills.pop(self, None)
         if self._policy == "suspend":
             self._suspension.end(REASON, "the history is available again", actor="probe")
         elif self._suspension.lane_group.outages.end(REASON, self):

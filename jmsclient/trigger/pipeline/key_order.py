@@ -17,6 +17,7 @@ from jmsclient.trigger.declaration.keys import is_expression
 from jmsclient.trigger.pipeline.claims import ClaimBatcher
 from jmsclient.trigger.pipeline.deferred import Deferred
 from jmsclient.trigger.pipeline.flow_control import FlowControl
+from jmsclient.trigger.state.call_record import SUCCEEDED
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.in_flight import InFlight
 
@@ -47,7 +48,7 @@ class KeyOrder:
         """Asked about one message after the other, in order: may it run now, together with those before it that may?"""
         in_flight = self._in_flight
         works = (*self._claim_batcher.waiting.values(), *in_flight.running.values())
-        arrivals = [work.arrival for work in works if not work.ended]
+        arrivals = [work.arrival for work in works if work.call.state is not SUCCEEDED]
         arrivals += self._deferred.arrivals
         arrivals += in_flight.heads_back
         busy = set(map(in_flight.key_of, arrivals)) - {None}

@@ -27,10 +27,11 @@ from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Peer
 from jmsclient.trigger.declaration.binding import Call
 from jmsclient.trigger.declaration.spec import Declaration
-from jmsclient.trigger.execution.batch import parts_of
+from jmsclient.trigger.execution.batch import HandlerItem, Item, WorkBatch
 from jmsclient.trigger.execution.dead_letters import DeadLetters, SendCopy
 from jmsclient.trigger.execution.executor import HandlerExecutor, Send
 from jmsclient.trigger.execution.long_runs import places_of_handlers
+from jmsclient.trigger.execution.middleware_chain import Prepare
 from jmsclient.trigger.execution.send_queue import SendQueue
 from jmsclient.trigger.execution.timeouts import HandlerTimeout
 from jmsclient.trigger.execution.transaction import HandlerTransaction
@@ -50,6 +51,7 @@ from jmsclient.trigger.pipeline.suspension import REASON as RETRY_FAILURE
 from jmsclient.trigger.pipeline.throttle import Throttle
 from jmsclient.trigger.pipeline.wind_down import WindDown
 from jmsclient.trigger.policies.duplicates import DuplicatePolicy
+from jmsclient.trigger.state.call_record import CANCELLED, CLAIMED, RECORDED, SUCCEEDED
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.counters import Counters
 from jmsclient.trigger.state.in_flight import QUIET, InFlight
@@ -67,6 +69,7 @@ class Pipeline:
         declaration: Declaration,
         *,
         call: Call,
+        prepare: Prepare,
         send: Send,
         send_queue: SendQueue,
         send_copy: SendCopy,
@@ -85,7 +88,7 @@ class Pipeline:
         idle_timeout: float,
         is_first: bool,
     ) -> None:
-        """`call` runs the handler, `send` what it gathered, `send_copy` a dead-lettered copy; `capabilities` are those of the
+        """`call`, `prepare` and `send` are the executor's; `send_copy` sends a dead letter; `capabilities` are those of the
         present `peer`, which after a failover may be another product; `bell` is rung by the intake; `counters` go on from an
         earlier pipeline's; `flush` is the session's, `transaction` the lane's; `watchdog` stands in while a handler runs on the
         pipeline's own thread (None: handlers have threads of their own); `idle_timeout` is RA-13's, 0 for never. The first lane of
@@ -163,12 +166,12 @@ class Pipeline:
             start=self._ready.extend,
         )
         in_flight.awaited.join(in_flight.running, self._claim_batcher.waiting)
-        may_be_inline = watchdog is not None and transaction is None
+        inline = watchdog is not None and transaction is None
         timeout = None
         if declaration.timeout is not None:
             timeout = HandlerTimeout(declaration.name, declaration.timeout, clock, context.stuck_calls, transaction)
         self._executor = HandlerExecutor(
-            declaration, call, send, bell, transaction, peer=peer, may_be_inline=may_be_inline, go_on=self._go_on, timeout=timeout
+            declaration, call, prepare, send, bell, transaction, peer=peer, may_be_inline=inline, go_on=self._go_on, timeout=timeout
         )
         if transaction is not None:
             in_flight.lent = lambda: self._executor.busy > 0
@@ -440,7 +443,7 @@ class Pipeline:
         declaration = self.declaration
         if declaration.serial:
             for work in self._in_flight.running.values():
-                if work.error is not None or work.copying:
+                if work.call.error is not None or work.copying:
                     return 0  # it keeps its order: the one that failed may be tried again, or go back
         if declaration.batch > 1:
             capacity = max(0, declaration.concurrency - self.calls) * declaration.batch
@@ -471,7 +474,7 @@ class Pipeline:
 
     def _start(self, item: WorkItem | ResolverCall) -> None:
         """Schedule a call, or only the sends of a parked message whose handler has already run."""
-        if isinstance(item, WorkItem) and item.publication is not None:
+        if isinstance(item, WorkItem) and item.call.state is CLAIMED and item.call.publication is not None:
             self._sends.submit([item])
         else:
             self._ready.append(item)
@@ -500,27 +503,34 @@ class Pipeline:
         return True
 
     def _collect(self) -> None:
-        """Complete what handlers have ended well, and go on with the rest."""
-        well: list[WorkItem] = []
-        others: list[WorkItem | ResolverCall] = []
-        for item in self._executor.collect():
-            if isinstance(item, WorkItem) and item.error is None:  # as nearly all
-                well.append(item)
-                continue
-            for one in parts_of(item):
-                if isinstance(one, WorkItem) and one.error is None:
-                    well.append(one)
-                else:
-                    others.append(one)
-        self._ended_well(self._sends.submit(well))
-        for one in others:
-            self._ended_otherwise(one)
+        """Go on with the calls that have ended: submit their sends, complete their messages or apply a policy."""
+        succeeded: list[WorkItem] = []
+        sending: list[HandlerItem] = []
+        others: list[Item] = []
+        items = self._executor.collect()
+        if self.declaration.batch > 1:
+            items = [one for item in items for one in (item.split() if isinstance(item, WorkBatch) else (item,))]
+        for item in items:
+            if isinstance(item, ResolverCall) or (call := item.call).error is not None:
+                others.append(item)
+            elif call.publication is not None:
+                sending.append(item)
+            else:
+                if call.state is not RECORDED:
+                    call.advance(SUCCEEDED)
+                succeeded += item.works
+        if sending:
+            self._sends.submit(sending)
+        self._ended_well(succeeded)
+        for item in others:
+            self._ended_otherwise(item)
 
     def _collect_sends(self) -> None:
-        confirmed, failed = self._sends.collect()
-        self._ended_well(confirmed)
-        for work in failed:
-            self._ended_otherwise(work)
+        items = self._sends.collect()
+        self._ended_well([work for item in items if item.call.error is None for work in item.works])
+        for item in items:
+            if item.call.error is not None:
+                self._ended_otherwise(item)
 
     def _park_sends(self) -> None:
         """Save the unconfirmed outgoing messages in the history, because the trigger has lost its receiver for good."""
@@ -537,18 +547,24 @@ class Pipeline:
                 self._duplicate_policy.failure_policy.tell_of_retried(works)
             self._in_flight.finished += len(works)
             self.durations.append(self._clock.monotonic() - works[0].started)
-            if self._key_order is not None:
-                for work in works:
-                    work.ended = True
             self._in_flight.complete_all(works)
 
-    def _ended_otherwise(self, one: WorkItem | ResolverCall) -> None:
-        if self._shutdown.cancelled(one):
-            return
-        if isinstance(one, ResolverCall):
-            self._policy_runner.answered(one)
-        elif one.error is not None:
-            self._policy_runner.begin(one, self._duplicate_policy.failure_policy.handler_failed(one, one.error))
+    def _ended_otherwise(self, item: Item) -> None:
+        if not isinstance(item, ResolverCall):
+            for work in item.works:
+                self._failed(work)
+        elif item.interrupted and not item.given_up:
+            self._policy_runner.forget(item)
+            self._shutdown.release_cancelled(item.work)
+        else:
+            self._policy_runner.answered(item)
+
+    def _failed(self, work: WorkItem) -> None:
+        assert work.call.error is not None
+        if work.call.state is CANCELLED:
+            self._shutdown.release_cancelled(work)
+        else:
+            self._policy_runner.begin(work, self._duplicate_policy.failure_policy.handler_failed(work, work.call.error))
 
     # -- what its rooms ask for -------------------------------------------------------------------------------------
 
@@ -575,6 +591,7 @@ class Pipeline:
         self._over = True
         self._dead_letters.stop()
         self._sends.withdraw(force=True)
+        self._outage.close()
         self._shutdown.give_back_all(self._ready)
         if self._watchdog is not None:
             self._watchdog.remove(self._watchdog_turn)

@@ -78,7 +78,6 @@ class PolicyRunner:
     def begin(self, work: WorkItem, way: PolicySteps) -> None:
         """The message is on this way from here on, whatever it was on before."""
         self._in_flight.keep(work)
-        work.outgoing = ()  # a failed run sends nothing
         work.way = way
         self._go_on(work, None)
 
@@ -173,7 +172,6 @@ class PolicyRunner:
         in_flight, work.way = self._in_flight, None
         match end:
             case Ending.RUN:
-                work.error = None
                 work.started = self._clock.monotonic()
                 self._start(work)
             case Ending.ACCEPT:

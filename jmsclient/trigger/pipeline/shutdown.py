@@ -200,21 +200,13 @@ class Shutdown:
             return [self._wind_down.ends_at(deadline)]
         return [self._deadline] if self.asked and self._deadline is not None else []
 
-    def cancelled(self, item: WorkItem | ResolverCall) -> bool:
-        """True: a handler or resolver was cancelled at the end of the grace or by the application; its message goes back."""
-        if not item.interrupted:
-            return False
-        if isinstance(item, ResolverCall):
-            if item.given_up:
-                return False
-            self._policy_runner.forget(item)
-        work = item.work if isinstance(item, ResolverCall) else item
+    def release_cancelled(self, work: WorkItem) -> None:
+        """Release a message whose handler or resolver was cancelled at the end of the grace period or by the application."""
         if self.asked:
             self._unfinished += 1
         why = "at the end of the grace period" if self.grace_is_over else "by the application"
         self._in_flight.tell("cancelled", work, logging.WARNING, f"was cancelled {why} and is released to the broker")
         self._in_flight.give_back(work, RETRY)
-        return True
 
     def give_back_all(self, ready: Iterable[WorkItem | ResolverCall]) -> None:
         """The last word on every delivery this pipeline still has, whatever ended it (TR-66). Those that still run are left to

@@ -27,11 +27,11 @@ from jmsclient.history.entries import State
 from jmsclient.options import MAY_PASS
 from jmsclient.transport.contract import RETRY
 from jmsclient.trigger.decision import ROLLED_BACK
-from jmsclient.trigger.execution.timeouts import HandlerAbandonedError
 from jmsclient.trigger.execution.transaction import RolledBackError, UnrecordedError
 from jmsclient.trigger.policies.disposal import IN_DOUBT, Disposal
 from jmsclient.trigger.policies.history_failures import HistoryFailurePolicy
 from jmsclient.trigger.policies.sends import SendPolicy
+from jmsclient.trigger.state.call_record import ABANDONED
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.effects import Ending, MarkCompleted, PolicySteps, QueryHistory, Redeliver, Step, Wait
 from jmsclient.trigger.state.in_flight import QUIET, InFlight
@@ -57,16 +57,15 @@ class FailurePolicy:
     def handler_failed(self, work: WorkItem, error: BaseException) -> PolicySteps:
         """The handler raised, or what it sent or wrote did not come through."""
         declaration = self._declaration
-        publication, work.publication = work.publication, None  # a retry starts without it
         way: PolicySteps
-        if isinstance(error, HandlerAbandonedError):
+        if work.call.state is ABANDONED:
             way = self.timed_out(work, error)
         elif isinstance(error, UnrecordedError):
             way = self.history_policy.unrecorded(work, error, comes_again=self._comes_again(work))
         elif declaration.transacted and self._ended_the_transaction(error):
             way = self._not_committed(work, error)
         elif isinstance(error, SendInDoubtError):
-            way = self.send_policy.unconfirmed(work, publication, error)
+            way = self.send_policy.unconfirmed(work, error)
         elif self._may_pass(error) and (self._retries_left(work) or declaration.on_retry_failure == "suspend"):
             return (yield from self._try_again(work, error))
         else:
@@ -107,7 +106,7 @@ class FailurePolicy:
         return (yield from self._disposal.dead_letter(work, "delivery_limit"))
 
     def timed_out(self, work: WorkItem, error: BaseException | None = None) -> PolicySteps:
-        """Set aside a message whose handler thread was abandoned. A policy that would run it again gives way to the default."""
+        """Set aside a message whose call was abandoned. A policy that would run it again gives way to the default."""
         policy = self._declaration.policy
         if work.parked is not None or policy in ("run", "redeliver"):
             policy = "park" if self._declaration.durable else "dead_letter"

@@ -13,6 +13,7 @@ from jmsclient.jms.failures import wait_after
 from jmsclient.transport.contract import RETRY
 from jmsclient.trigger.execution.transaction import UnrecordedError
 from jmsclient.trigger.policies.disposal import Disposal
+from jmsclient.trigger.state.call_record import CallRecord
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.effects import Ending, MarkCompleted, PolicySteps, QueryHistory, Redeliver, Wait
 from jmsclient.trigger.state.in_flight import QUIET, InFlight
@@ -36,6 +37,7 @@ class HistoryFailurePolicy:
     def refused(self, work: WorkItem, command: Command | None, error: HistoryDataError) -> PolicySteps:
         """Set aside a message whose key, copy or outgoing messages the history cannot store. `on_error` does not apply, because
         the handler has not failed."""
+        work.call = CallRecord()  # the dead letter's completion must not carry the refused messages
         self._context.counters.failed += 1
         text = f"cannot be stored in the history: {in_words(error)}"
         self._in_flight.tell(REASON, work, logging.ERROR, text, error=error)

@@ -10,11 +10,12 @@ import logging
 from jmsclient.history.entries import Decide, State
 from jmsclient.transport.contract import RETRY
 from jmsclient.trigger.policies.disposal import IN_DOUBT, Disposal
+from jmsclient.trigger.state.call_record import UNCONFIRMED, CallRecord
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.effects import Ending, MarkCompleted, PolicySteps, QueryHistory, Redeliver
 from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.parked_sends import SEND_AGAIN, outgoing_of
-from jmsclient.trigger.state.publication import Publication, SendInDoubtError, SendWithdrawnError
+from jmsclient.trigger.state.publication import OutgoingMessage, Publication, SendInDoubtError, SendWithdrawnError
 from jmsclient.trigger.state.work_item import WorkItem
 
 REASON = "send_in_doubt"
@@ -29,12 +30,12 @@ class SendPolicy:
         self._tell = in_flight.tell
         self._disposal = disposal
 
-    def unconfirmed(self, work: WorkItem, publication: Publication | None, error: SendInDoubtError) -> PolicySteps:
+    def unconfirmed(self, work: WorkItem, error: SendInDoubtError) -> PolicySteps:
         """Apply the trigger's In Doubt policy at once. The resolver is not asked: it would only find that the handler ran."""
-        if publication is None:  # sent inside a history transaction, whose rollback has undone the handler's work
+        if work.call.state is not UNCONFIRMED:  # sent inside a history transaction, whose rollback has undone the handler's work
             self._tell(REASON, work, logging.ERROR, f"is rolled back, because its send was not confirmed ({error})", error=error)
             return (yield from self._disposal.redeliver(work, error, reason=REASON))
-        outgoing = publication.unconfirmed(None if work.delivery is None else work.delivery.sent)
+        outgoing = [(one.destination, one.content) for one in work.call.outgoing_of(work.token) if not one.confirmed]
         policy = self._declaration.policy if work.parked is None else "park"
         withdrawn = isinstance(error, SendWithdrawnError)
         if withdrawn and policy == "park":
@@ -62,8 +63,10 @@ class SendPolicy:
         if outgoing is None:
             self._tell(REASON, work, logging.ERROR, "has no stored messages to send again; run it again or settle it as done")
             return (yield from self._disposal.park(work, REASON))
-        work.publication = Publication(outgoing)
-        work.publication.partly_sent = True  # so a refusal parks it again, and does not count as a failure of the handler
+        call = work.call = CallRecord()
+        call.outgoing = [OutgoingMessage(work.token, destination, content) for destination, content in outgoing]
+        call.publication = Publication(call.outgoing)
+        call.publication.partly_sent = True  # so a refusal parks it again, and does not count as a failure of the handler
         return Ending.RUN
 
 

@@ -22,6 +22,7 @@ from jmsclient.instrumentation import instruments
 from jmsclient.jms.failures import Failures
 from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import ACCEPT, RELEASE, Arrival, Outcome, Peer, Verb
+from jmsclient.trigger.state.call_record import RECORDED
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.history_client import LAST_WORD, unclaimed_completion
 from jmsclient.trigger.state.lane_group import Awaited
@@ -263,10 +264,10 @@ class InFlight:
         """Write `completed`, then accept. Without a claim there is nothing to write."""
         work.renew_at = None
         work.outcome = outcome
-        if work.recorded:
+        if work.call.state is RECORDED:
             self._finished(work, recorded=True)
             return
-        if not work.claimed and work.outgoing and self._context.history is not None:
+        if not work.claimed and self._context.declaration.outbox and work.outgoing and self._context.history is not None:
             self._context.history.add(unclaimed_completion(self._context.declaration, work), work, self._completed)
             return
         if not work.claimed:
@@ -281,7 +282,7 @@ class InFlight:
         """Handlers have ended well: `complete` for each, those that are alike together."""
         alike: list[WorkItem] = []
         for work in works:
-            if work.recorded or not work.claimed:
+            if work.call.state is RECORDED or not work.claimed:
                 self.complete(work, "done")
                 continue
             work.renew_at = None
@@ -313,7 +314,7 @@ class InFlight:
 
     def _finished(self, work: WorkItem, *, recorded: bool) -> None:
         self._context.counters.completed += 1
-        if work.outgoing:
+        if work.call.outgoing:
             self._wake_relay()
         if self.heard:
             seconds = round(self._context.clock.monotonic() - work.started, 6) if work.started else None

@@ -1,16 +1,20 @@
-"""The outgoing messages of one handler call, and the errors that report why they were not confirmed."""
+"""The outgoing messages of one handler call, how far they are sent, and the errors that report why they were not confirmed."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections import deque
+from collections.abc import Callable, Iterable, Set
+from dataclasses import dataclass
+from itertools import islice
 
 from jmsclient.destination import Destination
 from jmsclient.errors import JmsClientError
+from jmsclient.history.commands import Outgoing as OutboxRow
 from jmsclient.instrumentation import SendSpan
 from jmsclient.message import PlainContent
-from jmsclient.trigger.delivery import PendingMessage
 
 Outgoing = tuple[Destination, PlainContent]
+MAX_WINDOW = 1024
 
 
 class SendInDoubtError(JmsClientError):
@@ -21,50 +25,102 @@ class SendWithdrawnError(SendInDoubtError):
     """The trigger stopped waiting for the broker. The unconfirmed messages are known to be unsent."""
 
 
+@dataclass(slots=True, eq=False)
+class OutgoingMessage:
+    """A message that a handler call sends, with its final id and headers."""
+
+    token: str
+    """The token of the received message that it was sent for."""
+    destination: Destination
+    content: PlainContent
+    confirmed: bool = False
+    row: OutboxRow | None = None
+    """Its stored form, with `outbox=True`."""
+
+
 class PublicationPart:
     """The unconfirmed messages of a publication for one destination, in order."""
 
-    __slots__ = ("contents", "destination", "span")
+    __slots__ = ("destination", "messages", "span")
 
-    def __init__(self, destination: Destination, contents: list[PlainContent]) -> None:
+    def __init__(self, destination: Destination) -> None:
         self.destination = destination
-        self.contents = contents
+        self.messages: deque[OutgoingMessage] = deque()
         self.span: SendSpan | None = None
+
+    @property
+    def contents(self) -> list[PlainContent]:
+        return [message.content for message in self.messages]
+
+    def end_span(self, error: BaseException | None) -> None:
+        span, self.span = self.span, None
+        if span is not None:
+            span.end(error)
+
+
+def by_destination(messages: Iterable[OutgoingMessage]) -> deque[PublicationPart]:
+    """Group messages by destination. Those for one address keep their order, even if its options differ between them."""
+    parts: deque[PublicationPart] = deque()
+    latest: dict[str, PublicationPart] = {}
+    for message in messages:
+        destination = message.destination
+        address = destination.address
+        part = latest.get(address)
+        if part is None or part.destination.route != destination.route:
+            part = latest[address] = PublicationPart(destination)
+            parts.append(part)
+        part.messages.append(message)
+    return parts
 
 
 class Publication:
-    """The messages of one handler call. From its submission until `on_done` is called, the send queue's lock guards it."""
+    """Sends a call's messages. From its submission until `on_done` is called, the send queue's lock guards it."""
 
     error: BaseException | None = None
     on_done: Callable[[Publication], None] | None = None
     """Set while the send queue has the publication."""
     repeatable = False
     """The trigger accepts duplicates, so a message in doubt is sent again."""
+    confirmed = 0
+    """The number of confirmed messages."""
     partly_sent = False
     withdrawn = False
     alone = False
     """A shared batch was refused as a whole, and this publication may be the reason."""
     refused_at: float | None = None
+    attempted: list[OutgoingMessage]
+    """The messages of the latest attempt, which are the first of the first part."""
+    window = MAX_WINDOW
+    """The most messages in the next attempt. It shrinks at a refusal, so that a full queue does not make the cost quadratic."""
 
-    def __init__(self, messages: Sequence[Outgoing], requests: Sequence[PendingMessage] = ()) -> None:
-        """`requests` are the `Delivery.send` calls behind `messages`, in the same order."""
-        self.messages = messages
-        self._requests = requests
-        parts: dict[str, PublicationPart] = {}
-        for destination, content in messages:
-            route = destination.route
-            if route in parts:
-                parts[route].contents.append(content)
-            else:
-                parts[route] = PublicationPart(destination, [content])
-        self.parts = list(parts.values())
+    def __init__(self, messages: Iterable[OutgoingMessage]) -> None:
+        self.parts = by_destination(messages)
         """The parts that are not confirmed yet. Each is sent once the previous one is confirmed."""
 
-    def unconfirmed(self, requests: Sequence[PendingMessage] | None = None) -> list[Outgoing]:
-        """Return the unconfirmed messages in order: all, or those of one delivery's `requests`."""
-        left = {id(content) for part in self.parts for content in part.contents}
-        messages = self.messages
-        if requests is not None:
-            own = set(map(id, requests))
-            messages = [one for one, request in zip(messages, self._requests, strict=True) if id(request) in own]
-        return [one for one in messages if id(one[1]) in left]
+    def attempt(self, *, singly: bool) -> None:
+        """Choose the messages to send next."""
+        self.attempted = list(islice(self.parts[0].messages, 1 if singly else self.window))
+
+    def confirm(self, ids: Set[str] | None) -> list[OutgoingMessage]:
+        """Record which messages of the attempt the broker has confirmed: these ids, or all for None. Return the others."""
+        part, left = self.parts[0], []
+        for message in self.attempted:
+            part.messages.popleft()
+            message.confirmed = ids is None or message.content.message_id in ids
+            if not message.confirmed:
+                left.append(message)
+        if count := len(self.attempted) - len(left):
+            self.confirmed += count
+            self.partly_sent, self.refused_at = True, None
+        if left:
+            part.messages.extendleft(reversed(left))
+            self.window = count + 1
+        elif part.messages:
+            self.window = min(2 * self.window, MAX_WINDOW)
+        else:
+            self.parts.popleft().end_span(None)
+        return left
+
+    def end_spans(self, error: BaseException | None) -> None:
+        for part in self.parts:
+            part.end_span(error)

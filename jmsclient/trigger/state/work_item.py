@@ -21,9 +21,9 @@ from jmsclient.message import Content, Message
 from jmsclient.message.copies import ORIGINAL_ID
 from jmsclient.message.envelope import encode_body
 from jmsclient.transport.contract import Arrival
-from jmsclient.trigger.delivery import Delivery, ResolverRequest
+from jmsclient.trigger.delivery import ResolverRequest
+from jmsclient.trigger.state.call_record import CallRecord
 from jmsclient.trigger.state.effects import PolicySteps
-from jmsclient.trigger.state.publication import Publication
 
 _PLACEHOLDER = re.compile(
     r"""(?:ID:(?:AMQP_(?:NO_PREFIX|STRING|UUID|BINARY):)?)?
@@ -64,24 +64,19 @@ def body_hash(message: Message, parts: bool | Callable[[Message], bytes | str] =
 
 
 class WorkItem:
-    """The processing state of one delivery.
+    """The state of one delivery. What its handler did is in `call`.
 
-    `id` and `source` are None where the message has no id or is not checked; `token` owns its claim while `claimed`;
-    `history_lost`: there was no entry, and the store may have lost one (TR-53); `unrecorded` runs although the history cannot be
-    asked; `recorded`: its handler's transaction wrote `completed` (TR-36); `parked` is the stored copy that it was made from
-    (TR-34); `copying`: it is not settled before its copy is confirmed; `resolved`: the resolver said that it is New; `way`, where
-    it does not simply run, is its policy generator."""
+    `id` and `source` are None if the message has no id or is not checked. `token` owns its claim while `claimed`."""
 
-    # What most messages never change is the class's: five stores a message, not twenty-four.
+    # Defaults belong to the class, so that a message stores only what it changes.
     attempt: int = 1
     body_hash: bytes | None = None
+    call = CallRecord()
+    """The record of the latest handler call. The default stands for none, and never changes."""
     claimed: bool = False
     copying: bool = False
-    delivery: Delivery | None = None
-    ended: bool = False
-    """The handler has returned, and nothing failed: the next message of its key may run (TR-71)."""
+    """The message is not settled before its dead letter is confirmed."""
     entry: Entry | None = None
-    error: BaseException | None = None
     failed_run: str | None = None
     """The run that failed, where this is a dead letter that somebody put back: its token, as the message says; empty where the
     dead letter is older than that."""
@@ -89,25 +84,23 @@ class WorkItem:
     freed: bool = False
     """An operator has given the message back while its handler still runs (OP-11)."""
     history_lost: bool = False
-    interrupted: bool = False
-    """The handler's task was cancelled or struck by Ctrl-C, so its `error` says nothing about the message (TR-73)."""
+    """There was no entry, and the store may have lost one (TR-53)."""
     outcome: str = "done"
     """What the `completed` entry says, or would say."""
-    outgoing: Sequence[Outgoing] = ()
-    """With `outbox=True`, the messages to store with the completion."""
     parked: ParkedMessage | None = None
-    publication: Publication | None = None
-    """The outgoing messages to confirm before the completion. The messages of a batch share them."""
-    recorded: bool = False
+    """The stored copy that the message was made from (TR-34)."""
     renew_at: float | None = None
     renew_until: float | None = None
     resolved: bool = False
+    """The resolver said that the message is New."""
     retries: int = 0
     runs_before: int = 0
     """Runs of the message that do not count as retries of this one."""
     started: float = 0.0
     unrecorded: bool = False
+    """The message runs although the history is unavailable."""
     way: PolicySteps | None = None
+    """The policy generator that decides about the message."""
 
     def __init__(self, arrival: Arrival, message: Message, id: str | None, source: str | None, token: str) -> None:  # noqa: A002
         self.arrival = arrival
@@ -115,6 +108,16 @@ class WorkItem:
         self.id = id
         self.source = source
         self.token = token
+
+    @property
+    def works(self) -> Sequence[WorkItem]:
+        """The messages of its call, as `WorkBatch` has them."""
+        return (self,)
+
+    @property
+    def outgoing(self) -> Sequence[Outgoing]:
+        """The outbox rows to store with the completion."""
+        return [message.row for message in self.call.outgoing_of(self.token) if message.row is not None]
 
     @property
     def sent(self) -> float | None:

@@ -37,7 +37,6 @@ Start = Callable[..., RedisProgram]
 @pytest.fixture(autouse=True)
 def quick_probes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.FIRST_PROBE", 0.1)
-    monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.RECORD_FOR", LEASE)
     monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.LONGEST_PROBE", 0.2)
 
 
@@ -113,7 +112,7 @@ def test_d06_a_stopped_and_started_it_runs_what_came_meanwhile_once(shop: Shop, 
     assert shop.checked().findings == []
 
 
-def test_d06_b_what_ran_and_could_not_be_recorded_is_in_doubt_when_it_comes_again(
+def test_tr50_what_ran_is_recorded_when_redis_is_back_even_without_its_entry(
     shop: Shop, start_redis: Start, events: list[Event]
 ) -> None:
     server = start_redis()
@@ -121,13 +120,12 @@ def test_d06_b_what_ran_and_could_not_be_recorded_is_in_doubt_when_it_comes_agai
     shop.in_handler = lambda body: server.stop() if body == "m1" and shop.ran == ["m1"] else None
     with shop.open() as worker:
         shop.deliver("m1")
-        until(lambda: named(events, "completed_not_recorded"))  # the lease is over
+        until(lambda: counters(worker)["store_errors"] > 3)
         assert Verb.ACCEPT not in shop.verbs()
         server.start()
-        until(lambda: counters(worker)["parked"] == 1)
+        until(lambda: Verb.ACCEPT in shop.verbs())
     assert shop.ran == ["m1"]
-    (parked,) = named(events, "parked")
-    assert parked.fields["reason"] == "history_lost"
+    assert named(events, "parked") == []
     assert shop.checked().findings == []
 
 
@@ -140,16 +138,11 @@ def test_tr50_paused_for_longer_than_the_lease_nothing_runs_twice(
     shop.in_handler = lambda body: server.pause() if body == "m1" and shop.ran == ["m1"] else None
     with shop.open(**settings) as worker:
         shop.deliver("m1")
-        if settings.get("transacted"):  # committed: it does not come again by itself
-            until(lambda: worker.triggers[Q].state == "suspended")
-            time.sleep(LEASE)
-            server.go_on()
-            shop.deliver("m1")
-        else:
-            until(lambda: named(events, "completed_not_recorded"))
-            server.go_on()
-        # What was on its way to the paused server may have arrived or not: Duplicate or In Doubt, never New.
-        until(lambda: counters(worker)["duplicate"] + counters(worker)["parked"] == 1)
+        until(lambda: worker.triggers[Q].state == "suspended")
+        time.sleep(LEASE)
+        server.go_on()
+        shop.deliver("m1")
+        until(lambda: counters(worker)["duplicate"] == 1)
         shop.deliver("m2")
         until(lambda: "m2" in shop.ran)
     assert shop.ran == ["m1", "m2"]

@@ -19,6 +19,7 @@ from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.execution.batch import WorkBatch
 from jmsclient.trigger.execution.tasks import HandlerLoop
+from jmsclient.trigger.state.call_record import CallRecord
 
 from ...seen import verbs
 
@@ -271,7 +272,7 @@ def test_o01_a_handler_that_ignores_its_cancellation_does_not_keep_the_worker(
 def test_a_loop_that_is_stopped_as_its_last_handler_ends_has_nothing_left_to_wait_for() -> None:
     done: list[Any] = []
     loops: list[asyncio.AbstractEventLoop] = []
-    item = WorkBatch([])
+    item = WorkBatch([], CallRecord())
 
     async def execute(item: Any) -> None:
         loops.append(asyncio.get_running_loop())
@@ -304,7 +305,7 @@ def test_tr37_work_is_not_handed_back_while_its_rollback_runs_even_after_the_gra
 
     loop = HandlerLoop("test", 1, execute, lambda _: steps.append("handed back"))
     loop.begin()
-    loop.start([WorkBatch([])])
+    loop.start([WorkBatch([], CallRecord())])
     until(lambda: len(steps) == 2)
     loop.stop(20)
     assert steps == ["rolled back", "handed back"]

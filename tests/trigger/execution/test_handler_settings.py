@@ -551,7 +551,8 @@ def test_a_low_rate_resumes_after_a_reconnect_and_does_not_delay_a_stop(backend,
 # -- with databases and brokers -----------------------------------------------------------------------------------------
 
 
-def test_an_abandoned_thread_cannot_commit_its_history_transaction(backend, until, events, release, tmp_path):
+def test_an_abandoned_thread_cannot_commit_its_history_transaction(backend, until, events, release, tmp_path, monkeypatch):
+    monkeypatch.setattr(SqlHistory, "has_single_writer", lambda _: False)  # SQLite stands in for a server
     connect = functools.partial(sqlite3.connect, tmp_path / "shop.db")
     with closing(connect()) as database, SqlHistory(connect) as history:
         database.execute("CREATE TABLE orders (name)")

@@ -98,7 +98,7 @@ def test_d06_a_fail_open_runs_at_once_with_a_mark_on_each_message(
     assert names == ["history_outage", "history_back"]
 
 
-def test_d06_b_a_completion_lost_with_the_history_makes_the_next_delivery_in_doubt_never_new(
+def test_tr50_a_trigger_that_runs_on_acknowledges_the_message_and_records_it_later(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event], switchable: Switchable
 ) -> None:
     away = switchable(history)
@@ -112,17 +112,17 @@ def test_d06_b_a_completion_lost_with_the_history_makes_the_next_delivery_in_dou
 
     with worker:
         backend.deliver(Q, message("m1", "1"))
-        until(lambda: Verb.RETRY in verbs(backend))
+        until(lambda: verbs(backend) == [Verb.ACCEPT])
         away.off = None
-        until(lambda: worker.triggers[Q].pipeline.counters.in_doubt == 1)
+        until(lambda: history.statistics().get("completed"))
     assert ran == ["m1"]
     assert [one.name for one in events].count("completed_not_recorded") == 1
 
 
-def test_tr50_what_was_committed_and_cannot_be_recorded_is_not_said_to_be_gone(
+def test_tr50_what_was_committed_is_recorded_when_the_history_is_back(
     history: DocumentHistory, until: Until, events: list[Event], switchable: Switchable
 ) -> None:
-    """TR-37: the message was committed with what its handler sent; a further copy of it is In Doubt."""
+    """TR-37: the message was committed with what its handler sent; a further copy of it is a Duplicate."""
     away = switchable(history)
     ran: list[str] = []
 
@@ -137,16 +137,14 @@ def test_tr50_what_was_committed_and_cannot_be_recorded_is_not_said_to_be_gone(
 
         with worker:
             broker.send(Q, "m1", properties={"uuid": "1"})
-            until(lambda: "completed_not_recorded" in [one.name for one in events])
+            until(lambda: worker.triggers[Q].counters["store_errors"] > 3)
             away.off = None
             until(lambda: worker.triggers[Q].state == "enabled")
             broker.send(Q, "m1", properties={"uuid": "1"})
-            until(lambda: worker.triggers[Q].counters["in_doubt"] == 1)
+            until(lambda: worker.triggers[Q].counters["duplicate"] == 1)
         assert [one.body for one in broker.messages("queue:///invoices")] == ["m1"]
     assert ran == ["m1"]
-    (told,) = [one.text for one in events if one.name == "completed_not_recorded"]
-    assert "was committed" in told
-    assert not {"taken_message_gone", "given_back"} & {one.name for one in events}
+    assert not {"completed_not_recorded", "taken_message_gone", "given_back"} & {one.name for one in events}
 
 
 def test_tr49_in_doubt_carries_out_the_in_doubt_policy(

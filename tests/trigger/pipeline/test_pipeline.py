@@ -329,7 +329,7 @@ def test_tr49_without_its_history_a_trigger_suspends_and_resumes_by_itself(
     assert [one.name for one in events if one.name in ("suspended", "resumed")] == ["suspended", "resumed"]
 
 
-def test_tr50_a_completion_that_cannot_be_written_is_tried_for_a_while_then_given_back(
+def test_tr50_a_completion_that_cannot_be_written_waits_for_the_history(
     backend: ScriptedBackend,
     history: DocumentHistory,
     until: Until,
@@ -338,7 +338,7 @@ def test_tr50_a_completion_that_cannot_be_written_is_tried_for_a_while_then_give
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.FIRST_PROBE", 0.1)
-    monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.RECORD_FOR", 0.5)
+    monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.RECORD_FOR", 0.0)
     failing = switchable(history)
     failing.off = Complete
     worker = Worker(backend.url, history=failing)
@@ -349,10 +349,11 @@ def test_tr50_a_completion_that_cannot_be_written_is_tried_for_a_while_then_give
 
     with worker:
         backend.deliver(Q, [Message("a", properties={"uuid": "1"})])
-        until(lambda: Verb.RETRY in verbs(backend))
-        assert "completed_not_recorded" in [one.name for one in events]
+        until(lambda: counters(worker).store_errors > 2)
+        assert verbs(backend) == []
         failing.off = None
-        until(lambda: counters(worker).in_doubt == 1)  # In Doubt, never New
+        until(lambda: verbs(backend) == [Verb.ACCEPT])
+    assert "completed_not_recorded" not in [one.name for one in events]
 
 
 def test_tr32_the_id_is_the_uuid_property_or_the_message_id() -> None:

@@ -1,0 +1,152 @@
+"""The record of one handler call: its state, the phase in which it failed, and its outgoing messages.
+
+The executor, middleware, timeouts, transactions, the outbox and parking all read this record, and `TRANSITIONS` lists every change
+of state that they may make. The messages of a batch share one record, and each retry gets a new one.
+
+Rules: TR-36, TR-37, TR-48, TR-57.
+"""
+
+from __future__ import annotations
+
+import threading
+from asyncio import Task
+from collections.abc import Mapping, Sequence
+from enum import StrEnum, auto
+from functools import cached_property
+from types import MappingProxyType
+from typing import Any
+
+from jmsclient.errors import IllegalStateError
+from jmsclient.trigger.state.publication import OutgoingMessage, Publication
+
+
+class CallState(StrEnum):
+    """How far a handler call has come."""
+
+    CLAIMED = auto()
+    """The call waits for a thread or task, or its middleware is being entered."""
+    RUNNING = auto()
+    RETURNED = auto()
+    """The handler has returned. Nothing has been sent or committed, so middleware can still fail the call."""
+    SENDING = auto()
+    COMMITTING = auto()
+    COMMITTED = auto()
+    """The transaction has committed, and the history does not have the completion."""
+    RECORDED = auto()
+    """The history's transaction has committed together with the completion."""
+    SUCCEEDED = auto()
+    """Only the completion is left to write, together with any outbox messages."""
+    FAILED = auto()
+    SUPPRESSED = auto()
+    """Middleware has suppressed the error, so the message is completed without its sends."""
+    UNCONFIRMED = auto()
+    """The handler's work stands, but the broker has not confirmed all of its messages."""
+    ABANDONED = auto()
+    """The call timed out, and a thread may still be doing its work."""
+    CANCELLED = auto()
+    """The task was cancelled from outside, so the error says nothing about the message."""
+
+
+CLAIMED, RUNNING, RETURNED = CallState.CLAIMED, CallState.RUNNING, CallState.RETURNED
+SENDING, COMMITTING, COMMITTED = CallState.SENDING, CallState.COMMITTING, CallState.COMMITTED
+RECORDED, SUCCEEDED, FAILED = CallState.RECORDED, CallState.SUCCEEDED, CallState.FAILED
+SUPPRESSED, UNCONFIRMED = CallState.SUPPRESSED, CallState.UNCONFIRMED
+ABANDONED, CANCELLED = CallState.ABANDONED, CallState.CANCELLED
+
+TRANSITIONS: Mapping[CallState, set[CallState]] = {
+    CLAIMED: {RUNNING, SENDING, FAILED, ABANDONED},  # SENDING: the stored messages of a parked call are sent again
+    RUNNING: {RETURNED, FAILED, ABANDONED},
+    RETURNED: {SENDING, COMMITTING, SUCCEEDED, FAILED},
+    SENDING: {COMMITTING, SUCCEEDED, FAILED, UNCONFIRMED},
+    COMMITTING: {COMMITTED, RECORDED, FAILED},
+    COMMITTED: {SUCCEEDED},
+    FAILED: {SUPPRESSED, CANCELLED},
+    SUPPRESSED: {SUCCEEDED},
+    RECORDED: set(),
+    SUCCEEDED: set(),
+    UNCONFIRMED: set(),
+    ABANDONED: set(),
+    CANCELLED: set(),
+}
+
+
+class CallPhase(StrEnum):
+    """The part of a call that failed."""
+
+    HANDLER = auto()
+    """The handler, its arguments or its middleware. Only these errors are the application's to replace or suppress."""
+    SEND = auto()
+    TRANSACTION = auto()
+
+
+_PHASES = {SENDING: CallPhase.SEND, COMMITTING: CallPhase.TRANSACTION}
+
+
+class CallRecord:
+    """One call of a handler. It belongs to one thread at a time, and has no reference to its messages, which refer to it."""
+
+    # Defaults belong to the class, so that a call stores only what it changes.
+    state = CLAIMED
+    error: BaseException | None = None
+    failed_in: CallPhase | None = None
+    failed_alone: Mapping[str, BaseException] = MappingProxyType({})
+    """The errors of single messages of a batch, by token. The call goes on without these messages."""
+    outgoing: Sequence[OutgoingMessage] = ()
+    """What the call sends, in order. A failure empties it."""
+    publication: Publication | None = None
+    """The send queue's position in `outgoing`, unless an outbox or a broker transaction takes the messages."""
+    runner: int | Task[Any] | None = None
+    """The id of the thread, or the task, that runs the handler."""
+
+    def advance(self, state: CallState) -> None:
+        """Move to the next state. Raises IllegalStateError if `TRANSITIONS` forbids it, as it does after a timeout."""
+        if state not in TRANSITIONS[self.state]:
+            raise IllegalStateError(f"a handler call that is {self.state} cannot become {state}")
+        self.state = state
+
+    def fail(self, error: BaseException, phase: CallPhase | None = None, *, state: CallState = FAILED) -> bool:
+        """End the call with an error and drop its outgoing messages. Return False if it is too late for that.
+
+        `phase` defaults to that of the present state."""
+        if state not in TRANSITIONS[self.state]:
+            return False
+        self.failed_in = phase or _PHASES.get(self.state, CallPhase.HANDLER)
+        self.state, self.error = state, error
+        if self.publication is not None:
+            self.publication.end_spans(error)
+        if state is not UNCONFIRMED:
+            self.outgoing, self.publication = (), None
+        return True
+
+    def overrule(self, error: BaseException | None) -> None:
+        """Replace the error of a failed call, or suppress it with None. Only an exception of the handler phase gives way."""
+        if self.state is FAILED and self.failed_in is CallPhase.HANDLER and isinstance(self.error, Exception):
+            if error is None:
+                self.advance(SUPPRESSED)
+            self.error = error
+
+    def outgoing_of(self, token: str) -> Sequence[OutgoingMessage]:
+        """Return the outgoing messages of one message of the call, once the call has ended."""
+        return self._by_token.get(token, ()) if self.outgoing else ()
+
+    @cached_property
+    def _by_token(self) -> dict[str, list[OutgoingMessage]]:
+        grouped: dict[str, list[OutgoingMessage]] = {}
+        for message in self.outgoing:
+            grouped.setdefault(message.token, []).append(message)
+        return grouped
+
+
+class TimedCallRecord(CallRecord):
+    """The record of a call that another thread may abandon. Exactly one of the handler's end and the timeout takes effect."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()  # guards changes of state
+
+    def advance(self, state: CallState) -> None:
+        with self._lock:
+            super().advance(state)
+
+    def fail(self, error: BaseException, phase: CallPhase | None = None, *, state: CallState = FAILED) -> bool:
+        with self._lock:
+            return super().fail(error, phase, state=state)

@@ -1,0 +1,341 @@
+"""A call's messages go out, unchanged and in order, if and only if it succeeded; a timeout repeats no work that still runs."""
+
+import asyncio
+import sqlite3
+import threading
+import uuid
+from contextlib import closing, contextmanager, suppress
+
+import pytest
+
+from jmsclient import ConfigurationError, Delivery, Message, Middleware, Worker, connect
+from jmsclient.errors import HistoryUnavailableError, SendError
+from jmsclient.history import HistoryTransaction, SqlHistory, open_history
+from jmsclient.history.entries import Command
+from jmsclient.jms.sender_cache import SenderCache
+from jmsclient.testing import TestBroker
+from jmsclient.trigger.execution.dead_letters import ERROR_AT, REASON
+from jmsclient.trigger.execution.publisher import Publisher
+from jmsclient.trigger.execution.send_queue import SendMode
+
+from .test_handler_settings import Recorder, Using, bodies, each_kind, echo, release, run, worker_of  # noqa: F401
+from .test_publisher import shop, unconfirmed  # noqa: F401
+
+# ruff: noqa: F811  the imported fixtures
+
+pytestmark = pytest.mark.timeout(120)
+
+
+def sent(backend, queue="out"):
+    return [content.body() for content in backend.waiting(queue)]
+
+
+# -- if and only if -----------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("kind", ["plain", "async", "batch"])
+def test_messages_that_middleware_changed_are_parked_with_their_own_message(shop, until, kind):
+    shop.fault = unconfirmed
+    shop.order("first bad last", "first bad")
+    with shop.worker(kind, middleware=[Recorder("stamp", [])]):
+        until(lambda: len(shop.stored()) == 2)
+        assert shop.stored() == {"m0": [("bad", "m0"), ("last", "m0")], "m1": [("bad", "m1")]}
+        shop.fault = None
+        shop.cli("decide", "m0", "m1", "--send-again")
+        until(lambda: shop.completed() == 2)
+    assert [one.properties()["stamp"] for one in shop.backend.waiting("bad")] == ["bad", "bad"]
+
+
+class FailsAfterSend(Middleware):
+    @contextmanager
+    def around_send(self, outgoing):
+        yield
+        raise ValueError("afterwards")
+
+
+@pytest.fixture
+def database(tmp_path):
+    def connect():
+        connection = sqlite3.connect(tmp_path / "shop.db")
+        connection.execute("PRAGMA foreign_keys = ON")
+        return connection
+
+    with closing(connect()) as connection:
+        connection.execute("CREATE TABLE orders (id PRIMARY KEY, parent REFERENCES orders DEFERRABLE INITIALLY DEFERRED)")
+    with SqlHistory(connect) as history:
+        yield history
+
+
+@each_kind
+@pytest.mark.parametrize("settings", [{}, {"transacted": True}, {"outbox": True}], ids=str)
+def test_a_suppressed_error_of_send_middleware_sends_nothing(jms, kind, settings):
+    run(jms, worker_of(kind, echo, middleware=[Using(lambda: suppress(ValueError)), FailsAfterSend()], **settings), "a")
+    assert (jms.dead_letters, jms.messages("out")) == ([], [])
+
+
+def test_an_error_of_send_middleware_comes_before_the_sends_of_a_history_transaction(backend, database, until):
+    worker = Worker(backend.url, history=database, middleware=[FailsAfterSend()])
+
+    @worker.trigger("in", error_destination="DLQ")
+    def book(delivery: Delivery, transaction: HistoryTransaction):
+        echo(delivery)
+
+    backend.deliver("in", "a")
+    with worker:
+        until(lambda: backend.waiting("DLQ"))
+    assert sent(backend) == []
+
+
+def test_middleware_cannot_suppress_a_failed_commit(backend, database, until, monkeypatch):
+    real = database.transaction
+
+    @contextmanager
+    def failing(completion):  # as a framework reports a deferred constraint
+        with real(completion) as transaction:
+            yield transaction
+            raise ValueError("at the commit")
+
+    monkeypatch.setattr(database, "transaction", failing)
+    worker = Worker(backend.url, history=database, middleware=[Using(lambda: suppress(Exception))])
+
+    @worker.trigger("in", outbox=True, error_destination="DLQ")
+    def book(delivery: Delivery, transaction: HistoryTransaction):
+        delivery.send("out", delivery.message.body)
+
+    backend.deliver("in", "rolled back")
+    with worker:
+        until(lambda: backend.waiting("DLQ"))
+        monkeypatch.undo()
+        backend.deliver("in", "next")
+        until(lambda: sent(backend))
+    assert sent(backend) == ["next"]
+
+
+@pytest.fixture
+def outage(backend, tmp_path, monkeypatch):
+    """A worker whose history fails from just before its handler returns, until `down` is cleared."""
+    monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.FIRST_PROBE", 0.005)
+    monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.RECORD_FOR", 0.0)
+    down, ran = threading.Event(), []
+    with open_history(f"sqlite:{tmp_path / 'history.db'}") as history:
+        real = history.exchange
+
+        def exchange(commands: list[Command]):
+            if down.is_set():
+                raise HistoryUnavailableError("down")
+            return real(commands)
+
+        def handle(delivery):
+            echo(delivery)
+            ran.append(delivery.message.body)
+            down.set()
+
+        monkeypatch.setattr(history, "exchange", exchange)
+        backend.deliver("in", "a")
+        yield worker_of("plain", handle, url=backend.url, history=history, outbox=True, lease=0.05), down, ran
+
+
+def test_a_finished_call_outlasts_a_history_outage(backend, outage, until):
+    worker, down, ran = outage
+    with worker:
+        until(lambda: worker.triggers["t"].counters["store_errors"] > 4)
+        down.clear()
+        until(lambda: sent(backend) and not backend.unsettled("in"))
+        assert worker.triggers["t"].counters["in_doubt"] == 0
+    assert ran == sent(backend) == ["a"]
+
+
+def test_a_stop_during_the_outage_reports_the_dropped_sends(outage, until, events):
+    worker, _, _ = outage
+    with worker:
+        until(lambda: worker.triggers["t"].counters["store_errors"])
+        worker.stop(0)
+    (text,) = [one.text for one in events if one.name == "completed_not_recorded"]
+    assert "run it again" in text
+
+
+# -- as it was given ----------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("settings", [{}, {"transacted": True}, {"outbox": True}, {"middleware": [Recorder("stamp", [])]}])
+def test_a_message_is_sent_as_it_was_given(jms, settings):
+    def handle(delivery):
+        row, data, properties, message = {"ids": [0]}, bytearray(b"0"), {"n": 0}, Message({"ids": [0]})
+        received = delivery.message.body
+        for number in (1, 2):
+            delivery.send("out", row, properties=properties)
+            delivery.send("out", data)
+            delivery.send("out", message)
+            delivery.send("out", message, type="changed")
+            delivery.send("out", received)
+            row["ids"][0] = properties["n"] = message.body["ids"][0] = received["ids"][0] = number
+            data[0] += 1
+
+    run(jms, worker_of("plain", handle, **settings), {"ids": [0]})
+    found = jms.sent("out")
+    assert bodies(found) == [one for n in (0, 1) for one in ({"ids": [n]}, b"%d" % n, *[{"ids": [n]}] * 3)]
+    assert [one.properties["n"] for one in found[::5]] == [0, 1]
+
+
+# -- order and cost -----------------------------------------------------------------------------------------------------
+
+
+def splitter(url, count, source="in", target="out", **settings):
+    worker = Worker(url, history="memory:")
+
+    @worker.trigger(source, **settings)
+    def split(delivery: Delivery):
+        for number in range(count):
+            delivery.send(target, str(number))
+
+    return worker
+
+
+@pytest.mark.parametrize("mode", [SendMode.SINGLY, SendMode.ATOMIC])
+def test_a_refused_message_is_not_overtaken(until, monkeypatch, mode):
+    real, refused = SenderCache.send, set()
+
+    def send(cache, destination, contents, deadline=None):
+        """Refuse every tenth message once, and accept those behind it."""
+        unsent = [one for one in contents if one.body().endswith("5") and one.body() not in refused]
+        refused.update(one.body() for one in unsent)
+        accepted = [one for one in contents if one not in unsent]
+        if accepted:
+            real(cache, destination, accepted, deadline)
+        if unsent:
+            raise SendError("full", [one.message_id for one in accepted], unsent=[one.message_id for one in unsent])
+
+    monkeypatch.setattr(SenderCache, "send", send)
+    monkeypatch.setattr(Publisher, "_mode", lambda _: mode)
+    with TestBroker(worker := splitter(None, 30)) as broker:
+        broker.send("in", "file")
+        until(lambda: worker.triggers["queue:///in"].counters["completed"])
+        assert bodies(broker.messages("out")) == [str(number) for number in range(30)]
+
+
+def test_a_destination_with_little_room_is_offered_each_message_only_a_few_times(backend, monkeypatch, until):
+    real, offered = SenderCache.send, []
+
+    def send(cache, destination, contents, deadline=None):
+        offered.append(len(contents))
+        real(cache, destination, contents[:10], deadline)
+        if ids := [one.message_id for one in contents[10:]]:
+            raise SendError("full", [one.message_id for one in contents[:10]], unsent=ids)
+
+    monkeypatch.setattr(SenderCache, "send", send)
+    backend.deliver("in", "file")
+    with splitter(backend.url, 2000) as worker:
+        until(lambda: worker.triggers["queue:///in"].counters["completed"])
+    assert sent(backend) == [str(number) for number in range(2000)]
+    assert sum(offered) < 3 * 2000
+
+
+def receive_split(url, target, count):
+    source = f"files-{uuid.uuid4().hex}"
+    with connect(url) as connection, splitter(url, count, source, target):
+        consumer = connection.create_session().create_consumer(target)
+        connection.send(source, "file")
+        return [int(consumer.receive(30).body) for _ in range(count)]
+
+
+@pytest.mark.real
+@pytest.mark.filterwarnings("ignore:BlockingConnection is deprecated")
+def test_a_calls_messages_keep_their_order_in_a_rabbitmq_queue_that_overflows(rabbitmq42_url):
+    import pika
+
+    target = f"lines-{uuid.uuid4().hex}"
+    with pika.BlockingConnection(pika.URLParameters(rabbitmq42_url)) as other:
+        other.channel().queue_declare(target, durable=True, arguments={"x-max-length": 10, "x-overflow": "reject-publish"})
+    assert receive_split(rabbitmq42_url, target, 500) == list(range(500))
+
+
+@pytest.mark.real
+def test_a_call_sends_more_than_an_artemis_address_holds(artemis_url):
+    assert receive_split(artemis_url, f"full.{uuid.uuid4().hex}", 1500) == list(range(1500))
+
+
+# -- timeouts -----------------------------------------------------------------------------------------------------------
+
+
+async def in_a_task_group(job):
+    async with asyncio.TaskGroup() as group:
+        group.create_task(asyncio.to_thread(job))
+
+
+async def and_raises_its_own_error(job):
+    try:
+        await asyncio.to_thread(job)
+    except asyncio.CancelledError:
+        raise ConnectionError from None
+
+
+@pytest.mark.parametrize("transacted", [False, True])
+@pytest.mark.parametrize(
+    "start",
+    [
+        asyncio.to_thread,
+        lambda job: asyncio.shield(asyncio.get_running_loop().run_in_executor(None, job)),
+        in_a_task_group,
+        and_raises_its_own_error,
+    ],
+)
+def test_an_async_handler_that_leaves_a_thread_running_is_not_retried(jms, until, release, start, transacted):
+    ran = []
+
+    async def handle(delivery):
+        echo(delivery)
+        await start(lambda: (ran.append(delivery.attempt), release.wait(60)))
+
+    worker = worker_of(
+        "async", handle, timeout=100, retry=3, transacted=transacted, middleware=[Using(lambda: suppress(Exception))]
+    )
+    run(jms, worker, "a")
+    until(lambda: ran)
+    jms.clock.advance(101)
+    assert [one.reason for one in jms.in_doubt] == ["timeout"]
+    assert (ran, jms.messages("out")) == ([1], [])
+
+
+def test_an_async_handler_whose_threads_have_ended_is_retried(jms, until):
+    waiting = []
+
+    async def handle(delivery):
+        await asyncio.to_thread(echo, delivery)
+        if delivery.attempt == 1:
+            waiting.append(delivery)
+            await asyncio.Event().wait()
+
+    run(jms, worker_of("async", handle, timeout=100, retry=1), "a")
+    until(lambda: waiting)
+    jms.clock.advance(101)
+    assert bodies(jms.sent("out")) == ["a"]
+
+
+@pytest.mark.parametrize("kind", ["plain", "async"])
+def test_a_dead_letter_shows_where_the_handler_waited(jms, until, release, kind):
+    waiting = []
+
+    def waits_plain(delivery):
+        waiting.append(delivery)
+        release.wait(60)
+
+    async def waits_async(delivery):
+        waiting.append(delivery)
+        await asyncio.Event().wait()
+
+    handle = waits_plain if kind == "plain" else waits_async
+    run(jms, worker_of(kind, handle, history="memory:", timeout=100, middleware=[Recorder("seen", [])]), "a")
+    until(lambda: waiting)
+    jms.clock.advance(101)
+    (letter,) = jms.dead_letters
+    assert f"waits_{kind}" in letter.properties[ERROR_AT], letter.properties[REASON]
+
+
+def test_a_timeout_around_a_sqlite_transaction_is_refused(backend, database):
+    worker = Worker(backend.url, history=database)
+
+    @worker.trigger("in", timeout=1)
+    def book(text: str, transaction: HistoryTransaction): ...
+
+    with pytest.raises(ConfigurationError, match="write lock"):
+        worker.start()
