@@ -5,8 +5,6 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-import jpype
-
 from jmsclient.destination import Queue
 from jmsclient.errors import ConfigurationError, JmsClientError, ResourceAllocationError
 from jmsclient.transport.capabilities import Capabilities
@@ -38,7 +36,7 @@ class ArtemisProfile(Profile):
         return bool(factory.getConsumerWindowSize())
 
     def confirm_acknowledgements(self, session: Any) -> None:
-        jpype.JObject(session, session.getClass()).getCoreSession().commit()
+        session.getClass().getMethod("getCoreSession").invoke(session).commit()  # the JMS interface hides it
 
     def error(self, exception: Any, text: str) -> JmsClientError | None:
         return ResourceAllocationError(text) if "SESSION_CREATION_REJECTED" in text else None
