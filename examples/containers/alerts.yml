@@ -30,3 +30,17 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.instance }} cannot connect to its broker; /readyz gives the reason"}
+      - alert: Standstill
+        # The cause is history, send, outbox (its database) or relay (its sends).
+        expr: jmsclient_standstill_seconds > 120
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} waits for its {{ $labels.cause }}; /readyz gives the reason"}
+      - alert: OutboxLate
+        # The trigger is empty for messages from application code.
+        expr: max by (job, trigger) (jmsclient_outbox_age_seconds) > 300
+        labels: {severity: critical}
+        annotations: {summary: "An outbox message has waited five minutes; run jmsclient outbox stats"}
+      - alert: OutboxMessagesRefused
+        expr: max by (job, trigger) (jmsclient_outbox_refused) > 0
+        labels: {severity: warning}
+        annotations: {summary: "The broker refused {{ $value }} outbox messages; run jmsclient outbox list"}

@@ -19,9 +19,9 @@ from jmsclient.errors import ConfigurationError, HistoryUnavailableError, Messag
 from jmsclient.history.contract import MANY
 from jmsclient.history.outbox import OutboxBacklog, OutboxQueue, OutboxStore, RefusedMessage
 from jmsclient.message import Message
-from jmsclient.message.envelope import decode
 from jmsclient.operations.browse import fields_of
 from jmsclient.outbox.application import open_database
+from jmsclient.outbox.records import read
 from jmsclient.outbox.relay import Relay
 from jmsclient.settings import read_settings
 from jmsclient.transport.redaction import redact
@@ -131,9 +131,10 @@ def _resolve(database: str | None, namespace: str, uuids: tuple[str, ...], *, re
     with _open(database, namespace) as store:
         found = [(_describe(one)["uuid"], one) for one in _refused(store)]
         _name_other_namespaces(store)
-        for unknown in sorted(set(uuids) - {uuid for uuid, _ in found}):
+        wanted = set(uuids)
+        for unknown in sorted(wanted - {uuid for uuid, _ in found}):
             raise click.ClickException(f"no refused message has the uuid {unknown!r}; see: jmsclient outbox list")
-        chosen = [one for uuid, one in found if not uuids or uuid in uuids]
+        chosen = [one for uuid, one in found if not wanted or uuid in wanted]
         for message in chosen:
             store.resolve(message, retry=retry)
     return len(chosen)
@@ -164,7 +165,7 @@ def _refused(store: OutboxStore) -> list[RefusedMessage]:
 def _describe(refused: RefusedMessage) -> dict[str, Any]:
     fields: dict[str, Any] = {"uuid": f"unreadable-{refused.position}"}
     with suppress(MessageFormatError):
-        message = Message.received(decode(refused.envelope), 0)
+        message = Message.received(read(refused.envelope), 0)
         fields = fields_of(message) | {"uuid": str(message.properties.get("uuid"))}
     return fields | refused.queue._asdict() | {"key": refused.key, "reason": refused.reason}
 

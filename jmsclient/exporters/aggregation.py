@@ -24,6 +24,7 @@ _GAUGES: dict[str, Callable[[list[float]], float]] = {
     "jmsclient_in_doubt_": max,
     "jmsclient_handler_longest": max,
     "jmsclient_outbox_": max,
+    "jmsclient_standstill": max,
     "jmsclient_buffer_": sum,
 }
 """How our own gauges become one, by the beginning of their names."""

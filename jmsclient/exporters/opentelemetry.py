@@ -25,9 +25,11 @@ from jmsclient.exporters.totals import (
     COUNTERS,
     DESCRIPTIONS,
     OUTBOX_GAUGES,
+    STANDSTILL,
     HasTriggers,
     buffers,
     outboxes,
+    standstills,
     totals,
 )
 from jmsclient.instrumentation import instruments
@@ -151,6 +153,14 @@ class OpenTelemetryExporter:
                 if name in values:
                     yield Observation(values[name], {"messaging.system": self._system, "jmsclient.trigger": trigger})
 
+        def observed_standstills(_: CallbackOptions) -> Iterable[Observation]:
+            if self._unsubscribe is None:
+                return
+            for (trigger, cause), standstill in standstills(worker).items():
+                attributes = {"messaging.system": self._system, "jmsclient.trigger": trigger, "jmsclient.cause": cause}
+                yield Observation(0.0 if standstill is None else standstill.seconds, attributes)
+
+        meter.create_observable_gauge("jmsclient.standstill", [observed_standstills], "s", STANDSTILL)
         for name in COUNTERS:
             meter.create_observable_counter(
                 f"jmsclient.trigger.{name}",

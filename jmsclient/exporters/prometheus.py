@@ -23,9 +23,11 @@ from jmsclient.exporters.totals import (
     COUNTERS,
     DESCRIPTIONS,
     OUTBOX_GAUGES,
+    STANDSTILL,
     HasTriggers,
     buffers,
     outboxes,
+    standstills,
     totals,
 )
 from jmsclient.prefetch.buffer import NOW
@@ -107,6 +109,7 @@ class TriggerCounters(Collector):
             *map(_buffer_family, BUFFER_COUNTERS),
             *map(_outbox_family, OUTBOX_GAUGES),
             *map(_gauge_family, GAUGES),
+            _standstill_family(),
         ]
 
     def collect(self) -> Iterable[Metric]:
@@ -129,6 +132,10 @@ class TriggerCounters(Collector):
                 if name in values:
                     gauge.add_metric([trigger], values[name])
             yield gauge
+        gauge = _standstill_family()
+        for labels, standstill in standstills(self._worker).items():
+            gauge.add_metric(labels, 0.0 if standstill is None else standstill.seconds)
+        yield gauge
         if unsent := outboxes(self._worker):
             for name in OUTBOX_GAUGES:
                 gauge = _outbox_family(name)
@@ -141,6 +148,10 @@ def _gauge_family(name: str) -> GaugeMetricFamily:
     unit, description = GAUGES[name]
     metric = f"jmsclient_{name.replace('.', '_')}"
     return GaugeMetricFamily(metric, description, labels=["trigger"], unit="seconds" if unit == "s" else "")
+
+
+def _standstill_family() -> GaugeMetricFamily:
+    return GaugeMetricFamily("jmsclient_standstill", STANDSTILL, labels=["trigger", "cause"], unit="seconds")
 
 
 def _outbox_family(name: str) -> GaugeMetricFamily:

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from dataclasses import fields
 from typing import Protocol
 
+from jmsclient.concurrency.standstill import Standstill
 from jmsclient.prefetch.buffer import BufferCounters
 from jmsclient.trigger.running import RunningTrigger
 from jmsclient.trigger.state.counters import NAMES
@@ -71,6 +72,8 @@ OUTBOX_GAUGES = {
     "age": "Seconds since the oldest waiting outbox message was stored",
 }
 
+STANDSTILL = "Seconds for which work has made no progress, by what it waits for"
+
 
 class HasTriggers(Protocol):
     """A worker, as far as those need it that only look at its triggers."""
@@ -86,11 +89,24 @@ def totals(worker: HasTriggers) -> dict[str, dict[str, float]]:
 
 
 def outboxes(worker: HasTriggers) -> dict[str, dict[str, float]]:
-    """Return the `OUTBOX_GAUGES` of the worker's relays by trigger, without querying a database."""
+    """Return the `OUTBOX_GAUGES` of the worker's relays by trigger, without querying a database.
+
+    A relay that cannot count its messages is left out, because an old number or a zero would resolve an alert.
+    """
     found = {}
     for trigger, relay in list(getattr(worker, "relays", {}).items()):
+        if not relay.counted:
+            continue
         found[trigger] = {name: sum(getattr(one, name) for one in relay.backlog) for name in ("waiting", "refused", "held")}
         found[trigger]["age"] = max((one.age for one in relay.backlog), default=0.0)
+    return found
+
+
+def standstills(worker: HasTriggers) -> dict[tuple[str, str], Standstill | None]:
+    """Return the longest current wait by trigger and by what it waits for. From any thread, and without blocking."""
+    found = {(name, kind): one for name, trigger in list(worker.triggers.items()) for kind, one in trigger.standstills.items()}
+    for name, relay in list(getattr(worker, "relays", {}).items()):
+        found[name, "outbox"], found[name, "relay"] = relay.store_standstill, relay.send_standstill
     return found
 
 

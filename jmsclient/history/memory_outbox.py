@@ -25,9 +25,16 @@ class _Record(NamedTuple):
 class _Queue:
     waiting: OrderedDict[int, _Record] = field(default_factory=OrderedDict)
     refused: dict[int, _Record] = field(default_factory=dict)
-    held: dict[int, _Record] = field(default_factory=dict)
+    held: dict[str, dict[int, _Record]] = field(default_factory=dict)
+    """By key, for each key that has a refused message."""
+    in_order: bool = True
+    """False if messages have returned to the end of `waiting`."""
     owner: str | None = None
     lease_until: float = 0.0
+
+    def sort(self) -> None:
+        if not self.in_order:
+            self.waiting, self.in_order = OrderedDict(sorted(self.waiting.items())), True
 
 
 class MemoryOutbox(OutboxStore):
@@ -68,11 +75,11 @@ class MemoryOutbox(OutboxStore):
         if state.owner not in (None, owner) and state.lease_until > now:
             return None
         state.owner, state.lease_until = owner, now + lease
-        blocked = {record.key for record in state.refused.values() if record.key}
+        state.sort()
         rows = []
         for position, record in list(islice(state.waiting.items(), BATCH_MESSAGES)):
-            if record.key in blocked:
-                state.held[position] = state.waiting.pop(position)
+            if record.key in state.held:
+                state.held[record.key][position] = state.waiting.pop(position)
             else:
                 rows.append((position, record.key, record.envelope))
         return rows
@@ -88,6 +95,8 @@ class MemoryOutbox(OutboxStore):
         for position, reason in refused.items():
             if record := state.waiting.pop(position, None):
                 state.refused[position] = record._replace(reason=reason)
+                if record.key:
+                    state.held.setdefault(record.key, {})
         if state.owner == owner:
             state.owner = None
         self._drop_if_empty(queue, state)
@@ -100,8 +109,10 @@ class MemoryOutbox(OutboxStore):
         now, found = self._clock.monotonic(), []
         for queue, state in self._queues.items():
             if queue.trigger == trigger:
+                state.sort()
+                held = sum(map(len, state.held.values()))
                 age = next((now - record.stored_at for record in state.waiting.values()), 0.0)
-                found.append(OutboxBacklog(*queue, len(state.waiting), len(state.refused), len(state.held), age))
+                found.append(OutboxBacklog(*queue, len(state.waiting), len(state.refused), held, age))
         return found
 
     def refused(self, queue: OutboxQueue, limit: int) -> list[RefusedMessage]:
@@ -112,10 +123,11 @@ class MemoryOutbox(OutboxStore):
     def resolve(self, message: RefusedMessage, *, retry: bool) -> None:
         with self._lock:
             state = self._queues.get(message.queue, _Queue())
-            record = state.refused.pop(message.position, None)
-            if record and retry:
-                state.waiting[message.position] = record
-            state.waiting, state.held = OrderedDict(sorted((state.waiting | state.held).items())), {}
+            if record := state.refused.pop(message.position, None):
+                if retry:
+                    state.waiting[message.position] = record
+                state.waiting.update(state.held.pop(record.key, {}))
+                state.in_order = False
             self._drop_if_empty(message.queue, state)
 
     def _drop_if_empty(self, queue: OutboxQueue, state: _Queue) -> None:

@@ -8,7 +8,7 @@ but never change the order in which they first arrive.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -47,7 +47,7 @@ class OutboxBacklog:
 
 @dataclass(frozen=True, slots=True)
 class RefusedMessage:
-    """A message that the broker refused permanently. `jmsclient.message.envelope` reads `envelope`."""
+    """A message that the broker refused permanently. `jmsclient.outbox.records.read` reads `envelope`."""
 
     queue: OutboxQueue
     position: int
@@ -76,6 +76,10 @@ class OutboxStore(ABC):
     @abstractmethod
     def destinations(self, trigger: str) -> list[str]:
         """List the destinations that have waiting messages. Cheap enough to poll."""
+
+    def waiting(self, triggers: Collection[str]) -> list[str]:
+        """List those of `triggers` that have waiting messages. Cheap enough to poll, even for many triggers."""
+        return [trigger for trigger in triggers if self.destinations(trigger)]
 
     @abstractmethod
     def take(self, queue: OutboxQueue, owner: str, lease: float) -> list[Row] | None:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Coroutine
 from contextlib import closing, suppress
 from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Self, Unpack
 
+from jmsclient.concurrency.coroutines import coroutine_function
 from jmsclient.destination import Destination, parse_destination
 from jmsclient.errors import ConfigurationError
 from jmsclient.history import DocumentHistory, SqlHistory, open_history
@@ -18,7 +20,7 @@ from jmsclient.jms.connection import Connection
 from jmsclient.jms.destination_settings import DestinationSettings
 from jmsclient.options import key_part
 from jmsclient.outbox.records import MessageOptions, new_content, to_record
-from jmsclient.outbox.relay import Relay
+from jmsclient.outbox.relay import NO_BROKER, Relay
 from jmsclient.outbox.writer import insert, insert_async
 from jmsclient.settings import read_settings
 
@@ -81,7 +83,8 @@ class Outbox:
         insert(connection, values)
         return uuid
 
-    async def send_async(
+    @coroutine_function
+    def send_async(
         self,
         destination: str | Destination,
         body: object,
@@ -89,8 +92,8 @@ class Outbox:
         connection: Any,
         key: object = None,
         **options: Unpack[MessageOptions],
-    ) -> str:
-        """Store a message in the caller's async transaction, like `send`.
+    ) -> Coroutine[Any, Any, str]:
+        """Store a message in the caller's async transaction, like `send`. The body is copied at the call, before the `await`.
 
         Args:
             destination: A queue name, a URI or a destination.
@@ -106,8 +109,12 @@ class Outbox:
             JmsClientError: As for `send`.
         """
         uuid, values = self._row(destination, body, key, options)
-        await insert_async(connection, values)
-        return uuid
+
+        async def store() -> str:
+            await insert_async(connection, values)
+            return uuid
+
+        return store()
 
     def create_tables(self) -> None:
         """Create missing tables, as a relay does when it starts.
@@ -136,7 +143,12 @@ class Outbox:
 
         Returns:
             The relay, not yet started.
+
+        Raises:
+            ConfigurationError: The connection has no URL, so it fell back to a broker in memory.
         """
+        if getattr(connection, "is_fallback", False):
+            raise ConfigurationError(NO_BROKER)
         return Relay(self.store, connection.transport, APPLICATION)
 
     @property

@@ -7,24 +7,30 @@ import re
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any, TypedDict
 from uuid import uuid4
 
 from jmsclient.clock import SYSTEM_CLOCK
-from jmsclient.destination import EXCHANGE_PREFIXES, Destination
-from jmsclient.errors import MessageFormatError
+from jmsclient.destination import EXCHANGE_PREFIXES, Destination, parse_destination
+from jmsclient.errors import InvalidDestinationError, MessageFormatError
 from jmsclient.history.commands import Outgoing
 from jmsclient.history.contract import LONGEST_ID
 from jmsclient.history.outbox import Row
 from jmsclient.instrumentation import instruments
 from jmsclient.jms.outgoing import outgoing, overridden
 from jmsclient.message import Message, MessageKind, PlainContent, PropertyValue
-from jmsclient.message.envelope import decode, encode
+from jmsclient.message.envelope import EnvelopeContent, decode, encode
 from jmsclient.transport.contract import Peer
 
 _PEER = Peer(product="outbox", version="")
 _EXCHANGE = re.compile(f"queue:///(?:{'|'.join(EXCHANGE_PREFIXES)})[^/]+")
 """A RabbitMQ exchange. Its routing keys may lead to the same queue, so messages with a key share one outbox queue per exchange."""
+_QUEUE_PREFIX = re.compile("^queue:////(?:queues|queue|amq/queue)/(?=.)")
+"""RabbitMQ's ways to write the name of a queue as an address."""
+_ROUTED = b"to "
+"""Begins a line before the envelope, with a route that differs from the outbox queue's name. Older relays set such a message
+aside, because they cannot read it. They would ignore a new header, and send it to the wrong queue manager."""
 _SENDING = ("persistent", "priority", "time_to_live", "delivery_delay")
 _HEADERS = ("properties", "correlation_id", "reply_to", "type", "content_type", "content_encoding")
 
@@ -66,23 +72,41 @@ def to_record(destination: Destination, content: PlainContent, key: object) -> O
         with tracer.sending(_PEER, destination) as span:
             span.inject([content])
     if key is None:
-        return Outgoing(str(destination), "", encode(content))
-    exchange = _EXCHANGE.match(destination.address)
-    return Outgoing(exchange[0] if exchange else str(destination), _stored_key(str(key)), encode(content))
+        return Outgoing(destination.route, "", encode(content))
+    stored_key, address, route = _stored_key(str(key)), plain_address(destination.address), destination.route
+    exchange = _EXCHANGE.match(address)
+    is_implied = route == (destination.address if exchange else address)
+    prefix = b"" if is_implied else b"%b%b\n" % (_ROUTED, route.encode())
+    return Outgoing(exchange[0] if exchange else address, stored_key, prefix + encode(content))
+
+
+@lru_cache(maxsize=1024)
+def plain_address(uri: str) -> str:
+    """Return the address that all spellings of a destination share. Messages with a key are queued under it."""
+    with suppress(InvalidDestinationError):  # the relay reports it
+        uri = parse_destination(uri).address
+    return _QUEUE_PREFIX.sub("queue:///", uri).replace("queue:////exchange/", "queue:////exchanges/", 1)
 
 
 def destination_of(queue: str, row: Row) -> str:
     """Return where a row of this outbox queue is sent."""
     _, key, envelope = row
+    if envelope.startswith(_ROUTED):
+        return envelope[len(_ROUTED) : envelope.find(b"\n")].decode(errors="replace")
     if key and _EXCHANGE.match(queue):
         with suppress(MessageFormatError):  # `from_record` reports it
             return str(decode(envelope).header("destination"))
     return queue
 
 
+def read(envelope: bytes) -> EnvelopeContent:
+    """Decode a stored message. Raises MessageFormatError."""
+    return decode(envelope.partition(b"\n")[2] if envelope.startswith(_ROUTED) else envelope)
+
+
 def from_record(envelope: bytes, now: float) -> PlainContent:
     """Decode a message for sending at wall-clock time `now`, when its time to live starts. Raises MessageFormatError."""
-    content = decode(envelope).plain()
+    content = read(envelope).plain()
     if content.expiration and content.timestamp:
         content.expiration += now - content.timestamp
     content.timestamp = now  # backends derive the remaining time to live and delay from it

@@ -6,14 +6,16 @@ import logging
 import math
 import threading
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Self
 
 from jmsclient.clock import SYSTEM_CLOCK, Clock
-from jmsclient.errors import HistoryUnavailableError, JmsClientError, in_words
+from jmsclient.concurrency.standstill import Standstill, longest
+from jmsclient.errors import HistoryDataError, HistoryUnavailableError, JmsClientError, in_words
 from jmsclient.events import emit
 from jmsclient.history.contract import new_token
 from jmsclient.history.outbox import APPLICATION, OutboxBacklog, OutboxQueue, OutboxStore
+from jmsclient.outbox.monitor import OutboxMonitor
+from jmsclient.outbox.records import plain_address
 from jmsclient.outbox.sender import BatchResult, BatchSender
 from jmsclient.transport.contract import Transport
 
@@ -25,6 +27,10 @@ MIN_ROUND_TIME = 0.02
 """Seconds between the starts of two rounds, so that a steady flow is sent in large batches."""
 FULL_ROUND = 500
 STOP_TIMEOUT = 5.0
+NO_BROKER = (
+    "the outbox is durable, but no broker URL is set, so its messages would be sent to an in-memory broker and lost; "
+    "pass a URL or set JMSCLIENT_URL (embedded: selects the in-memory broker on purpose)"
+)
 
 
 class Relay:
@@ -41,6 +47,7 @@ class Relay:
         *,
         clock: Clock = SYSTEM_CLOCK,
         on_failed: Callable[[], None] = lambda: None,
+        monitor: OutboxMonitor | None = None,
     ) -> None:
         self.store = store
         self.trigger = trigger
@@ -51,21 +58,45 @@ class Relay:
         """The unsent messages at the last count, about a second ago."""
         self.error: BaseException | None = None
         """The unexpected error that ended the relay."""
-        self.busy = False
-        """Whether a round of reading and sending is in progress."""
+        self.triggers = [trigger or APPLICATION]
+        """The triggers that are known to use this relay (not for applications)."""
+        self.monitor = monitor or OutboxMonitor(store, clock, POLL_INTERVAL, RETRY_INTERVAL)
+        """Polls the store, perhaps for other relays too (not for applications)."""
         self._transport = transport
         self._clock = clock
         self._on_failed = on_failed
         self._sender = BatchSender(transport, clock)
         self._owner = new_token()
-        self._triggers = [trigger or APPLICATION]
         self._unsettled: tuple[OutboxQueue, BatchResult] | None = None
         self._retry_at: dict[OutboxQueue, float] = {}
-        self._count_at = self._discover_at = -math.inf
+        self._standstills: dict[OutboxQueue, Standstill] = {}
+        self._delayed: set[OutboxQueue] = set()
+        """The queues whose delay is logged. A full destination stays here while it accepts only a part of each batch."""
+        self._discover_at = -math.inf
         self._stop_at = math.inf
-        self._prepared = self._unavailable = False
+        self._in_round = False
         self._wakeup, self._pause, self._ended = clock.bell(), clock.bell(), clock.bell()
         self._thread = threading.Thread(target=self._run, name=f"jmsclient-{trigger or 'outbox'}-relay", daemon=True)
+
+    @property
+    def busy(self) -> bool:
+        """Whether the relay is reading or sending."""
+        return self._in_round or self.monitor.busy
+
+    @property
+    def counted(self) -> bool:
+        """Whether `backlog` is up to date (not for applications)."""
+        return self in self.monitor.counted
+
+    @property
+    def store_standstill(self) -> Standstill | None:
+        """Since when and why the store fails (not for applications)."""
+        return longest(filter(None, map(self.monitor.outages.get, (self, self.monitor))))
+
+    @property
+    def send_standstill(self) -> Standstill | None:
+        """The longest wait for a destination to accept a message (not for applications)."""
+        return longest(self._standstills.copy().values())
 
     def start(self) -> None:
         """Start the relay's thread.
@@ -73,8 +104,7 @@ class Relay:
         Raises:
             ConfigurationError: The outbox tables are missing and must not be created.
         """
-        with suppress(HistoryUnavailableError):  # the thread reports it
-            self._prepare()
+        self.monitor.add(self)
         self._thread.start()
 
     def wake(self) -> None:
@@ -93,6 +123,15 @@ class Relay:
         if self._thread.is_alive() and self._ended.wait(timeout + 0.5):  # a moment more for the batch in progress
             self._ended.ring()
             self._thread.join()
+        self.monitor.remove(self, max(0.0, self._stop_at - self._clock.monotonic()) + 0.5)
+
+    def fail(self, error: BaseException) -> None:
+        """End the relay because of an unexpected error (not for applications)."""
+        self.error, self._stop_at = error, -math.inf
+        self._wakeup.ring()
+        text = f"the outbox relay stopped: {type(error).__name__}: {in_words(error)}; its messages stay in the outbox"
+        emit("outbox", "relay_failed", text, level=logging.ERROR, exception=error, trigger=self.trigger)
+        self._on_failed()
 
     def has_work(self) -> bool:
         """Return whether messages wait for a destination that is not blocked. Raises HistoryUnavailableError."""
@@ -109,64 +148,71 @@ class Relay:
         try:
             self._loop()
         except BaseException as error:  # noqa: BLE001  the relay's owner reports it
-            self.error = error
-            text = f"the outbox relay stopped: {type(error).__name__}: {in_words(error)}; its messages stay in the outbox"
-            emit("outbox", "relay_failed", text, level=logging.ERROR, exception=error, trigger=self.trigger)
-            self._on_failed()
+            self.fail(error)
         self._sender.close()
         self._ended.ring()
 
     def _loop(self) -> None:
+        if self.trigger is not None:  # otherwise the first round finds the triggers
+            self._wakeup.wait()
         while (started := self._clock.monotonic()) < self._stop_at:
             stopping, sent_before = self._stop_at < math.inf, self.sent
-            self.busy = True
+            self._in_round = True
             progressed = self._round()
-            self.busy = False
+            self._in_round = False
             if stopping:
                 if not progressed:
                     return
-                continue
-            self._count()
-            if self._unavailable:
+            elif self in self.monitor.outages:
                 self._pause.wait(RETRY_INTERVAL)
             elif self.sent - sent_before < FULL_ROUND:
                 self._pause.wait(max(0.0, started + MIN_ROUND_TIME - self._clock.monotonic()))
                 if not progressed:
-                    self._wakeup.wait(POLL_INTERVAL)
+                    self._wakeup.wait(self._idle_time())
+
+    def _idle_time(self) -> float | None:
+        """Return how long to wait if the monitor finds no messages."""
+        if self._delayed:  # another relay may send them, which ends the standstill
+            return RETRY_INTERVAL
+        return DISCOVERY_INTERVAL if self.trigger is None else None
 
     def _round(self) -> bool:
         """Send one batch of each queue. Return whether any queue got shorter."""
         progressed = False
         try:
-            self._prepare()
             self._settle()
             for queue in self._queues():
                 if self._retry_at.get(queue, -math.inf) <= self._clock.monotonic() < self._stop_at and self._connected():
                     progressed |= self._send_batch(queue)
         except HistoryUnavailableError as error:
-            if not self._unavailable and self._stop_at == math.inf:
-                text = f"the outbox is unavailable, and the relay keeps trying: {error}"
-                emit("outbox", "outbox_unavailable", text, level=logging.WARNING, trigger=self.trigger)
-            self._unavailable = True
+            if self._stop_at == math.inf:
+                self.monitor.failed(self, self.trigger, error)
             return False
-        self._unavailable = False
+        self.monitor.recovered(self)
         return progressed
 
-    def _prepare(self) -> None:
-        if not self._prepared:
-            self.store.prepare()
-            self._prepared = True
-
     def _queues(self) -> list[OutboxQueue]:
+        """List the queues to serve, and forget the troubles of those that are empty."""
         if self.trigger is None and self._clock.monotonic() >= self._discover_at:
-            self._triggers = sorted({*self._triggers, *self.store.triggers()})
+            self.triggers = sorted({*self.triggers, *self.store.triggers()})
             self._discover_at = self._clock.monotonic() + DISCOVERY_INTERVAL
         queues = self._waiting()
-        self._retry_at = {queue: self._retry_at[queue] for queue in queues if queue in self._retry_at}
-        return queues
+        for emptied in self._delayed.difference(queues):
+            self._delayed.remove(emptied)
+            self._unblock(emptied)
+        behind = self._behind_other_spellings(queues)
+        return [queue for queue in queues if queue not in behind]
 
     def _waiting(self) -> list[OutboxQueue]:
-        return [OutboxQueue(trigger, name) for trigger in self._triggers for name in self.store.destinations(trigger)]
+        return [OutboxQueue(trigger, name) for trigger in self.triggers for name in self.store.destinations(trigger)]
+
+    def _behind_other_spellings(self, queues: list[OutboxQueue]) -> set[OutboxQueue]:
+        """Return the queues whose destination has older messages under another spelling, as older releases stored them."""
+        plain = {queue: OutboxQueue(queue.trigger, plain_address(queue.destination)) for queue in queues}
+        pairs = [(spelled, queue) for spelled, queue in plain.items() if spelled != queue and queue in plain]
+        triggers = sorted({queue.trigger for _, queue in pairs})
+        ages = {OutboxQueue(one.trigger, one.destination): one.age for trigger in triggers for one in self.store.backlog(trigger)}
+        return {queue for spelled, queue in pairs if ages.get(spelled, 0.0) > ages.get(queue, 0.0)}
 
     def _connected(self) -> bool:
         """A disconnected relay takes no lease, because another relay may be connected."""
@@ -177,22 +223,39 @@ class Relay:
         return True
 
     def _send_batch(self, queue: OutboxQueue) -> bool:
-        rows = self.store.take(queue, self._owner, LEASE)
+        try:
+            rows = self.store.take(queue, self._owner, LEASE)
+        except HistoryDataError as error:
+            self._block(queue, error)
+            return False
         if rows is None:
             return False
+        self._standstills.setdefault(queue, Standstill(self._clock, f"the broker has not confirmed a send to {queue.destination}"))
         result = self._sender.send(queue.destination, rows)
         self.sent += len(result.sent)
+        progressed = result.error is None or bool(result.sent or result.refused)
+        if progressed:
+            self._unblock(queue)
+        else:
+            self._block(queue, result.error)
+        if result.error is None:
+            self._delayed.discard(queue)
         self._unsettled = queue, result
         self._settle()
-        if result.error is None or result.sent or result.refused:
-            self._retry_at.pop(queue, None)
-            return True
-        if queue not in self._retry_at:
-            text = f"outbox messages for {queue.destination} are delayed, and the relay keeps trying: {result.error}"
-            emit("outbox", "outbox_delayed", text, level=logging.WARNING, trigger=queue.trigger, destination=queue.destination)
+        return progressed
+
+    def _block(self, queue: OutboxQueue, error: JmsClientError | None) -> None:
+        self._standstills.setdefault(queue, Standstill(self._clock, "")).cause = f"cannot send to {queue.destination}: {error}"
         # The interval grows with the number of blocked queues, so that waiting for them leaves time for the others.
         self._retry_at[queue] = self._clock.monotonic() + RETRY_INTERVAL * (1 + len(self._retry_at))
-        return False
+        if queue not in self._delayed:
+            self._delayed.add(queue)
+            text = f"outbox messages for {queue.destination} are delayed, and the relay keeps trying: {error}"
+            emit("outbox", "outbox_delayed", text, level=logging.WARNING, trigger=queue.trigger, destination=queue.destination)
+
+    def _unblock(self, queue: OutboxQueue) -> None:
+        self._retry_at.pop(queue, None)
+        self._standstills.pop(queue, None)
 
     def _settle(self) -> None:
         """Record the last batch. It is remembered through an outage of the store, so that it is not sent again."""
@@ -205,11 +268,3 @@ class Relay:
             reason = next(iter(result.refused.values()))
             text = f"set aside {count} of the outbox messages for {queue.destination}: {reason}; see jmsclient outbox list"
             emit("outbox", "outbox_refused", text, level=logging.ERROR, trigger=queue.trigger, destination=queue.destination)
-
-    def _count(self) -> None:
-        """Refresh `backlog`. With many destinations that is slow, so it gets at most 5 % of the time."""
-        started = self._clock.monotonic()
-        if started >= self._count_at and not self._unavailable:
-            with suppress(HistoryUnavailableError):
-                self.backlog = [one for trigger in self._triggers for one in self.store.backlog(trigger)]
-            self._count_at = started + max(1.0, 20 * (self._clock.monotonic() - started))

@@ -12,6 +12,7 @@ from jmsclient.history.outbox import Row
 from jmsclient.jms.send_errors import is_permanent
 from jmsclient.jms.sender_cache import SenderCache
 from jmsclient.message import PlainContent
+from jmsclient.message.copies import keep_identity
 from jmsclient.outbox.records import destination_of, from_record
 from jmsclient.transport.contract import Sender, Transport
 
@@ -67,6 +68,9 @@ class BatchSender:
         try:
             sender, now = self._sender(destination), self._clock.wall()
             contents = [from_record(envelope, now) for _, _, envelope in rows]
+            if self._transport.capabilities.assigns_message_ids:
+                for content in contents:
+                    keep_identity(content)
             sender.send(contents, room_deadline=self._clock.deadline(ROOM_TIMEOUT), confirm_timeout=CONFIRM_TIMEOUT)
         except JmsClientError as error:
             ids = set(error.confirmed) if isinstance(error, SendError) else ()

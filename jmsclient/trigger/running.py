@@ -14,6 +14,7 @@ from functools import partial
 from typing import Literal
 
 from jmsclient.clock import Clock
+from jmsclient.concurrency.standstill import Standstill, longest
 from jmsclient.errors import ConfigurationError, IllegalStateError, UnsupportedFeatureError
 from jmsclient.events import emit
 from jmsclient.jms.read_ahead import ReadAhead
@@ -205,6 +206,12 @@ class RunningTrigger:
     def long_runs(self, least: float) -> list[tuple[WorkItem, float, str]]:
         """See `Pipeline.long_runs` (not for applications)."""
         return [run for lane in self._all() for run in lane.pipeline.long_runs(least)]
+
+    @property
+    def standstills(self) -> dict[str, Standstill | None]:
+        """The longest current wait for the history and for a send's confirmation (not for applications)."""
+        outages = {} if self._disabled else self._lane_group.history_standstills.copy()
+        return {"history": longest(outages.values())}
 
     def stuck_handlers(self, now: float) -> str | None:
         """Return why timed-out handlers call for a restart, or None (not for applications)."""

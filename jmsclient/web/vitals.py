@@ -59,6 +59,8 @@ class WorkerVitals:
             await self._histories.answered(HISTORY_PATIENCE)
         except (JmsClientError, TimeoutError):
             return "history"
+        if standstill := self._health.standstill():
+            return standstill
         transport = self._health.transport
         unreceivable = [] if transport is None else transport.unreceivable_messages()
         return f"unreceivable: {unreceivable[0]}" if unreceivable else "ready"

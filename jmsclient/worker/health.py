@@ -12,7 +12,9 @@ from functools import partial
 from typing import Literal
 
 from jmsclient.clock import SYSTEM_CLOCK, Clock
-from jmsclient.events import emit
+from jmsclient.errors import printable
+from jmsclient.events import LONGEST_WARNING, emit
+from jmsclient.exporters.totals import standstills
 from jmsclient.transport.contract import Transport
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.pipeline.loop import Pipeline
@@ -21,6 +23,8 @@ from jmsclient.worker.worker import Worker
 
 PATIENCE = 30.0
 """Seconds that a turn may last beyond what the provider and the history may take for an answer."""
+STANDSTILL_TIMEOUT = 10.0
+"""Seconds without progress after which a worker is not ready."""
 
 Readiness = Literal["ready", "starting", "stopping", "disconnected", "unsubscribed"]
 
@@ -90,6 +94,12 @@ class Health:
             return "starting"
         failed = any(trigger.error is not None for trigger in list(worker.triggers.values()))
         return "unsubscribed" if failed or transport.lacking_receivers() else "ready"
+
+    def standstill(self) -> str | None:
+        """Return what the longest standstill waits for and why, if it exceeds `STANDSTILL_TIMEOUT`. Does not block."""
+        found = [(one.seconds, f"{kind}: {one.cause}") for (_, kind), one in standstills(self._worker).items() if one is not None]
+        seconds, text = max(found, default=(0.0, ""))
+        return printable(text, LONGEST_WARNING) if seconds > STANDSTILL_TIMEOUT else None
 
     def look_at_histories(self) -> None:
         """Ask each history of the worker's triggers something. Raises what it raises; waits as long as its time limit says."""

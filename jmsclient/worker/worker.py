@@ -23,7 +23,14 @@ from typing import Any, Self, Unpack
 
 from jmsclient.clock import SYSTEM_CLOCK, Clock
 from jmsclient.concurrency.event_loops import ApplicationLoop
-from jmsclient.errors import ConfigurationError, ConnectionLostError, HistoryUnavailableError, IllegalStateError, JmsClientError
+from jmsclient.errors import (
+    ConfigurationError,
+    ConnectionLostError,
+    HistorySetupError,
+    HistoryUnavailableError,
+    IllegalStateError,
+    JmsClientError,
+)
 from jmsclient.events import emit, logger_of
 from jmsclient.exporters.journal import SharedJournal
 from jmsclient.history.contract import DocumentHistory
@@ -38,7 +45,7 @@ from jmsclient.options import (
     seconds,
 )
 from jmsclient.outbox import Outbox
-from jmsclient.outbox.relay import STOP_TIMEOUT, Relay
+from jmsclient.outbox.relay import NO_BROKER, STOP_TIMEOUT, Relay
 from jmsclient.settings import LayeredSettings, SettingsSource, read_settings
 from jmsclient.transport.contract import Transport
 from jmsclient.transport.failover import FailoverUrls
@@ -57,6 +64,7 @@ from jmsclient.worker.heartbeat import Heartbeat
 from jmsclient.worker.isolation import DeclaredTrigger, Surroundings, isolated
 from jmsclient.worker.lifespan import AsyncLifespan
 from jmsclient.worker.registry import TriggerRegistry, check_history
+from jmsclient.worker.relays import Relays
 from jmsclient.worker.router import TriggerCollection
 from jmsclient.worker.status import OperatorRequest
 from jmsclient.worker.trigger_tables import TriggerTables
@@ -153,7 +161,7 @@ class Worker(TriggerCollection):
         if not isinstance(outbox, Outbox | None):
             raise ConfigurationError(f"outbox=<{type(outbox).__name__}>: expected Outbox(…); outbox=True is a setting of a trigger")
         self.outbox = outbox
-        self.relays: dict[str, Relay] = {}
+        self.relays = Relays()
         """The running outbox relays by trigger name. That of `outbox` has the empty name."""
         self.url = url
         self._given_name = name
@@ -352,6 +360,9 @@ class Worker(TriggerCollection):
                 if patient and self._stopping:  # each may wait for a server that does not answer
                     raise StoppedEarly
                 self._look_at(history, strict=any(one.options.strict for one in declarations if one.history is history))
+            durable = (one.outbox and one.history is not None and one.history.durable for one in declarations)
+            if not settings["url"] and (self.outbox is not None or any(durable)):
+                raise ConfigurationError(NO_BROKER)
             if self.outbox is not None:
                 self._start_relay(self.outbox.store, APPLICATION)
             for declaration in declarations:
@@ -613,17 +624,7 @@ class Worker(TriggerCollection):
 
     def _start_relay(self, store: OutboxStore, trigger: str) -> Relay:
         assert self._transport is not None
-        relay = self.relays[trigger] = Relay(store, self._transport, trigger, clock=self._clock, on_failed=self._bell.ring)
-        relay.start()
-        return relay
-
-    def _stop_relays(self, timeout: float) -> tuple[BaseException, ...]:
-        """Let the relays send for `timeout` seconds in total, and return the errors of those that have failed."""
-        deadline, relays = self._clock.monotonic() + timeout, list(self.relays.values())
-        for relay in relays:
-            relay.stop(max(0.0, deadline - self._clock.monotonic()))
-        self.relays = {}
-        return tuple(relay.error for relay in relays if relay.error is not None)
+        return self.relays.start(store, trigger, self._transport, self._clock, self._bell.ring)
 
     def _open(self, history: str | DocumentHistory | None, operation_timeout: float) -> DocumentHistory | None:
         """One history object a URL and time limit; an object given is the caller's and is not closed."""
@@ -668,7 +669,7 @@ class Worker(TriggerCollection):
                 "until the history is available, messages wait or follow the history_unavailable setting"
             )
             emit("worker", "history_not_there", text, level=logging.WARNING, worker=self.name)
-            if not strict:
+            if not strict and not isinstance(error, HistorySetupError):
                 return  # it checks itself when it answers
         history.check(strict=strict)
 
@@ -686,7 +687,7 @@ class Worker(TriggerCollection):
             heartbeat.stop()
         errors = tuple(error for one in running if (error := one.error) is not None)
         limit = min(one for one in (self._grace if grace is None else grace, *self._stop_graces, math.inf) if one is not None)
-        errors += self._stop_relays(0.0 if errors else min(STOP_TIMEOUT, began + limit - self._clock.monotonic()))
+        errors += self.relays.stop(0.0 if errors else min(STOP_TIMEOUT, began + limit - self._clock.monotonic()), self._clock)
         self.triggers = Triggers()
         with ExitStack() as left:  # the last first; what one raises keeps no other open
             opened, self._opened = self._opened, {}
@@ -709,5 +710,5 @@ class Worker(TriggerCollection):
         self.triggers = Triggers()
         self._transport = self._journal = self._control = self._heartbeat = self._living = self._current_run = self._hosted = None
         self._opened = {}
-        self.relays = {}
+        self.relays = Relays()
         self._watchdog = InlineWatchdog(self.name, self._clock)

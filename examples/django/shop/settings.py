@@ -11,6 +11,13 @@ INSTALLED_APPS = ["jmsclient.contrib.django", "shop"]
 if name := os.environ.get("PGDATABASE"):  # the driver reads PGHOST, PGPORT, PGUSER and PGPASSWORD
     DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "NAME": name, "CONN_MAX_AGE": 600}}
 else:
-    DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.db", "TEST": {"NAME": "test_shop.db"}}}
+    DATABASES = {
+        "default": {
+            "ENGINE": "django.db.backends.sqlite3",
+            "NAME": "shop.db",
+            "OPTIONS": {"transaction_mode": "IMMEDIATE"},
+            "TEST": {"NAME": "test_shop.db"},
+        }
+    }
 
 JMSCLIENT = {"URL": os.environ.get("JMSCLIENT_URL", "embedded:?store=broker.db"), "NAMESPACE": "shop"}

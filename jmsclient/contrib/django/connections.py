@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, contextmanager, suppress
@@ -12,12 +13,14 @@ from django import db
 from django.db.backends.signals import connection_created
 
 from jmsclient import HandlerCall, Middleware
+from jmsclient.contrib.django.connection_limit import CallConnections, ConnectionLimit
 
 
 class ConnectionMiddleware(Middleware):
     """Closes broken and expired connections around each handler call, and persistent ones when their thread or the run ends."""
 
     def __init__(self) -> None:
+        self._limit = ConnectionLimit()
         self._lock = threading.Lock()  # guards the attributes below
         self._running = False
         self._owners: dict[Any, threading.Thread] = {}
@@ -25,7 +28,7 @@ class ConnectionMiddleware(Middleware):
         """Connections that handler threads keep between calls."""
 
     def around_handler(self, call: HandlerCall) -> AbstractContextManager[None] | AbstractAsyncContextManager[None]:
-        return _async_call() if call.is_async else self._plain_call()
+        return _async_call(self._limit) if call.is_async else self._plain_call()
 
     @contextmanager
     def around_run(self) -> Iterator[None]:
@@ -74,13 +77,16 @@ class ConnectionMiddleware(Middleware):
 
 
 @asynccontextmanager
-async def _async_call() -> AsyncIterator[None]:
+async def _async_call(limit: ConnectionLimit) -> AsyncIterator[None]:
     """Give the call its own ORM thread, like an ASGI request, so that it never closes a connection that another call uses."""
+    connections = CallConnections(limit)
     async with ThreadSensitiveContext():
         try:
+            await sync_to_async(connections.install)()
             yield
         finally:
-            await sync_to_async(db.connections.close_all)()
+            connections.end()
+            await asyncio.shield(sync_to_async(connections.close)())  # a cancellation must not leak the slot
 
 
 def _close_stale(*, ping: bool) -> None:

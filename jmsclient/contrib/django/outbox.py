@@ -10,6 +10,7 @@ from django.db import transaction
 from jmsclient import ConfigurationError, Destination
 from jmsclient.contrib.django.conf import project_settings
 from jmsclient.contrib.django.database import supported_connection
+from jmsclient.contrib.django.routing import check_outbox_transaction
 from jmsclient.outbox import MessageOptions, Outbox
 
 
@@ -33,6 +34,7 @@ def send(destination: str | Destination, body: object, *, key: object = None, **
     settings = project_settings()
     connection = supported_connection(settings.database)
     connection.validate_no_broken_transaction()
+    check_outbox_transaction(connection)
     outbox = Outbox(namespace=settings.namespace)
     # Opening a cursor connects, and runs Django's health, thread and event loop checks.
     with connection.cursor(), transaction.mark_for_rollback_on_error(settings.database), connection.wrap_database_errors:

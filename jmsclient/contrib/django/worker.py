@@ -11,11 +11,13 @@ from django.apps import apps
 from django.utils.module_loading import import_string, module_has_submodule
 
 from jmsclient import ConfigurationError, Middleware, Router, Worker
+from jmsclient.contrib.django.checks import check_settings
 from jmsclient.contrib.django.conf import history_alias, project_settings
 from jmsclient.contrib.django.connections import ConnectionMiddleware
 from jmsclient.contrib.django.database import VENDORS, DjangoDatabase, connection_for
 from jmsclient.contrib.django.history import DjangoHistory
 from jmsclient.contrib.django.testing import release_relay_leases, require_test_database
+from jmsclient.events import logger_of
 from jmsclient.history import DocumentHistory
 from jmsclient.outbox import Outbox
 
@@ -49,6 +51,9 @@ class DjangoWorker(Worker):
     @contextmanager
     def _database_resources(self) -> Iterator[None]:
         """Open the outbox for one run, and leave no connection open afterwards."""
+        for problem in check_settings():  # only manage.py runs the system checks
+            if not problem.is_silenced():
+                logger_of("django").warning("%s: %s. %s", problem.id, problem.msg, problem.hint or "")
         with self._connections.around_run(), ExitStack() as stack:
             if self._has_outbox and self._relays_outbox:
                 self.outbox = Outbox(stack.enter_context(DjangoHistory(self._project.database, namespace=self.name)))

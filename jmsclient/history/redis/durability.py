@@ -1,8 +1,10 @@
-"""Checks Redis for eviction, unconfirmed writes and data loss, and reports each change once (TR-51 to TR-53)."""
+"""Checks Redis for eviction, persistence, unconfirmed writes and data loss, and reports each change once (TR-51 to TR-53)."""
 
 from __future__ import annotations
 
 import logging
+import math
+import threading
 import time
 from typing import Any
 
@@ -11,14 +13,20 @@ import redis
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.events import emit
 from jmsclient.history.contract import OPERATION_TIMEOUT
+from jmsclient.history.failures import history_error
 from jmsclient.history.redis.servers import Connections, Question, information, receive, send
 from jmsclient.history.redis.url import Confirm
 
 CHECK_INTERVAL = 60.0
+EVICTING_CHECK_INTERVAL = 5.0
+QUIET_TIME = 600.0
+"""Seconds without an eviction after which the next one is reported."""
 CONFIRM_SHARE = 0.75
 """How much of the time limit of the whole question the server may wait for replicas or its disk."""
 FSYNC_SINCE = (7, 2)
 NEW, CHANGED = 1, 2
+TRUSTED = b"0"
+"""The time of loss in a mark after `history trust`."""
 REDIRECTIONS = (redis.exceptions.AskError, redis.exceptions.TryAgainError)
 """A cluster's replies for a slot that is moving or has moved."""
 
@@ -60,13 +68,16 @@ class Confirming:
 
 
 class Eviction:
-    """Reads `maxmemory-policy` at the start and every minute of use (TR-52): an evicted entry is a forgotten one."""
+    """Reads `maxmemory-policy` and the count of evicted keys at the start and every minute, or more often if the policy evicts
+    (TR-52): an evicted entry is a forgotten one."""
 
     def __init__(self, connections: Connections, shown: str) -> None:
         self._connections = connections
         self._shown = shown
         self._due = 0.0
         self._told: str | None = None
+        self._evicted: dict[Any, int] = {}  # by pool
+        self._evicted_at = -math.inf
         self.strict = False
 
     @property
@@ -78,7 +89,9 @@ class Eviction:
         self._due = time.monotonic() + CHECK_INTERVAL
         policies = {self._policy(pool) for pool in self._connections.servers.pools()}
         evicting = next((policy for policy in sorted(policies - {None, "noeviction"}, key=str)), None)
+        self._count_evictions(policies)
         if evicting is not None:
+            self._due = time.monotonic() + min(CHECK_INTERVAL, EVICTING_CHECK_INTERVAL)
             level = logging.ERROR if self.strict else logging.WARNING
             self._tell("history_evicts", evicting, self.text(evicting), level)
         elif None in policies:
@@ -99,39 +112,99 @@ class Eviction:
             self._told = policy
             emit("history", name, text, level=level, history=self._shown, policy=policy or None)
 
+    def _count_evictions(self, policies: set[str | None]) -> None:
+        """Report keys that were evicted since the last check. Evictions that go on are reported once."""
+        evicted = 0
+        for pool in self._connections.servers.pools():
+            with self._connections.on(pool) as connection:
+                count = int(information(connection, "stats").get("evicted_keys", 0))
+            before, self._evicted[pool] = self._evicted.get(pool, count), count
+            evicted += count - before if count >= before else count  # a restart resets the count
+        if not evicted:
+            return
+        before_at, self._evicted_at = self._evicted_at, time.monotonic()
+        if self._evicted_at - before_at > QUIET_TIME:
+            spared = all(str(policy).startswith("volatile") for policy in policies)
+            stored = "have no expiry, so this policy keeps them" if spared else "may be lost too"
+            text = (
+                f"history {self._shown}: the server evicted {evicted} keys, so processed messages may run again; "
+                f"parked and unsent outbox messages {stored}; set maxmemory-policy to noeviction"
+            )
+            emit("history", "history_evicted", text, level=logging.ERROR, history=self._shown, count=evicted)
+
     def _policy(self, pool: Any) -> str | None:
         with self._connections.on(pool) as connection:
             policy = information(connection, "memory").get("maxmemory_policy")
-            if policy is None:  # an older server, or one that lets this user read its settings only
-                send(connection, [("CONFIG", "GET", "maxmemory-policy")])
-                (answer,) = receive(connection, 1)
-                policy = answer[1].decode() if isinstance(answer, list) and len(answer) > 1 else None
-        return policy
+            return policy or _setting(connection, "maxmemory-policy")  # an older server, or a user who may only read settings
+
+
+class Persistence:
+    """Warns once if a server keeps nothing on disk."""
+
+    def __init__(self, connections: Connections, shown: str) -> None:
+        self._connections = connections
+        self._shown = shown
+        self._unchecked = threading.Semaphore()
+
+    def check(self) -> None:
+        """Check the servers, unless that has been done. Raises one of FAILURES."""
+        if not self._unchecked.acquire(blocking=False):
+            return
+        try:
+            volatile = any(map(self._is_volatile, self._connections.servers.pools()))
+        except BaseException:
+            self._unchecked.release()
+            raise
+        if volatile:
+            text = (
+                f"history {self._shown} has no persistence: a restart of the server deletes all entries, "
+                "parked messages and unsent outbox messages; set appendonly to yes"
+            )
+            emit("history", "history_not_persistent", text, level=logging.WARNING, history=self._shown)
+
+    def _is_volatile(self, pool: Any) -> bool:
+        """A server that hides its settings gets the benefit of the doubt."""
+        with self._connections.on(pool) as connection:
+            return information(connection, "persistence").get("aof_enabled") == "0" and _setting(connection, "save") == ""
 
 
 class Loss:
-    """Says that a store lost what it knew, or may have (TR-53)."""
+    """Reports that a store has lost data, or may have (TR-53). Thread-safe."""
 
     def __init__(self, shown: str) -> None:
         self._shown = shown
-        self._seen: set[str] = set()
+        self._lock = threading.Lock()  # guards _seen
+        self._seen: dict[str, set[object]] = {}
+        """The times of loss that each mark has had. Replies may arrive out of order, so the latest is not enough."""
 
-    def noticed(self, key: str, mark: int) -> None:
-        """`mark`: what the script said of the mark under this key."""
-        if mark in (NEW, CHANGED):
-            known = key in self._seen or mark == CHANGED
-            text = "restarted, failed over or was emptied, and may have lost entries" if known else "is new or was emptied"
-            trust = ". If this is a new installation or no entries were lost, run: jmsclient history trust URL"
+    def noticed(self, key: str, change: int, lost_at: object) -> None:
+        """Take what the script said of the mark under `key`. Only the first caller after a loss finds a `change`, and all other
+        processes find a new `lost_at`."""
+        if lost_at in self._seen.get(key, ()):
+            return
+        with self._lock:
+            seen = self._seen.setdefault(key, set())
+            is_new, known = lost_at not in seen and lost_at != TRUSTED, bool(seen) or change == CHANGED
+            seen.add(lost_at)
+        if is_new and (known or change == NEW):
+            text = "restarted, failed over or was emptied, and may have lost" if known else "is new or was emptied, which deletes"
             emit(
                 "history",
                 "history_lost",
-                f"history {self._shown} {text}: "
-                f"until history_ttl has passed, redelivered messages with no entry are In Doubt or go to the resolver{trust}",
+                f"history {self._shown} {text} entries, parked messages and unsent outbox messages. "
+                "Until history_ttl has passed, redelivered messages with no entry are In Doubt or go to the resolver. "
+                "If this is a new installation or nothing was lost, run: jmsclient history trust URL",
                 level=logging.WARNING if known else logging.INFO,
                 history=self._shown,
                 reason="changed" if known else "missing",
             )
-        self._seen.add(key)
+
+
+def _setting(connection: Any, name: str) -> str | None:
+    """Return a server setting, or None if this user may not read it."""
+    send(connection, [("CONFIG", "GET", name)])
+    (answer,) = receive(connection, 1)
+    return answer[1].decode() if isinstance(answer, list) and len(answer) > 1 else None
 
 
 def unavailable(shown: str, error: Exception) -> HistoryUnavailableError:
@@ -145,4 +218,4 @@ def unavailable(shown: str, error: Exception) -> HistoryUnavailableError:
         return HistoryUnavailableError(
             f"history {shown}: the cluster is resharding; the entries are unavailable until their slot has moved ({error})"
         )
-    return HistoryUnavailableError(f"history {shown}: {error}")
+    return history_error(f"history {shown}: {error}", error)

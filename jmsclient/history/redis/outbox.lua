@@ -2,6 +2,7 @@
 --
 -- KEYS[1] is the set of destinations with unsent messages. Each has the keys KEYS[1]:KIND:DESTINATION, without a time to live:
 --   waiting, refused, held   sorted sets of "KEY\nENVELOPE", scored by position (the microsecond of storing)
+--   index                    a sorted set of the held positions, scored by a hash of their key
 --   state                    a hash: the lease's `owner` and `until`, rPOSITION for a refusal's reason, kKEY for a blocked key
 -- ARGV: the operation, the destination, and the operation's arguments.
 
@@ -14,10 +15,27 @@ local function key_of(record) return string.match(record, '^[^\n]*') end
 local function name(kind, destination) return KEYS[1] .. ':' .. kind .. ':' .. (destination or ARGV[2]) end
 
 local waiting, refused, held, state = name('waiting'), name('refused'), name('held'), name('state')
+local held_index = name('index')
+
+local function record_at(set, position) return call('ZREVRANGEBYSCORE', set, position, position)[1] end
 
 local function move(from, to, position, record)
   call('ZADD', to, position, record)
   call('ZREM', from, record)
+end
+
+local function hash_of(record)
+  local key, hash = key_of(record), 0.0
+  for index = 1, #key do hash = (hash * 131 + string.byte(key, index)) % 35184372088777 end
+  return text(hash)
+end
+
+-- Older releases hold and release messages without the index. That changes their number, or else the newest one.
+local function index_is_complete()
+  if call('ZCARD', held_index) ~= call('ZCARD', held) then return false end
+  local newest = call('ZRANGE', held, -1, -1, 'WITHSCORES')
+  if not newest[1] then return true end
+  return call('ZADD', held_index, 'NX', hash_of(newest[1]), text(tonumber(newest[2]))) == 0  -- ZSCORE may be forbidden
 end
 
 local function drop_if_empty()
@@ -43,6 +61,7 @@ function operations.take()
   call('HDEL', state, 'owner')  -- a full server lets a script write only after a deletion, and the relay frees memory
   call('HSET', state, 'owner', ARGV[3], 'until', text(now + tonumber(ARGV[4])))
   local any_refused = call('EXISTS', refused) == 1
+  if not index_is_complete() then call('DEL', held_index) end
   local found, taken, messages, bytes = {}, 0, tonumber(ARGV[5]), tonumber(ARGV[6])
   repeat
     local page = call('ZRANGE', waiting, taken, taken + 31, 'WITHSCORES')
@@ -50,6 +69,7 @@ function operations.take()
       local record, position = page[index], page[index + 1]
       if any_refused and call('HGET', state, 'k' .. key_of(record)) then
         move(waiting, held, position, record)
+        call('ZADD', held_index, hash_of(record), text(tonumber(position)))
       else
         taken = taken + 1
         found[2 * taken - 1], found[2 * taken] = record, position
@@ -68,7 +88,7 @@ function operations.settle()
   for index = 5, ranges_end, 2 do call('ZREMRANGEBYSCORE', waiting, ARGV[index], ARGV[index + 1]) end
   for index = ranges_end + 1, #ARGV, 2 do
     local position = ARGV[index]
-    local record = call('ZREVRANGEBYSCORE', waiting, position, position)[1]
+    local record = record_at(waiting, position)
     if record then
       call('HSET', state, 'r' .. position, ARGV[index + 1])
       if key_of(record) ~= '' then call('HSET', state, 'k' .. key_of(record), position) end
@@ -88,15 +108,29 @@ function operations.refused()
   return found
 end
 
--- Arguments: position, 1 to retry. All held messages wait again; `take` holds those whose key is still blocked.
+-- Lets at least the held messages with the key of `record` wait again. `take` holds those whose key is still blocked.
+local function release(record)
+  if index_is_complete() and call('EXISTS', refused) == 1 then
+    for _, position in ipairs(call('ZREVRANGEBYSCORE', held_index, hash_of(record), hash_of(record))) do
+      local successor = record_at(held, position)
+      if successor then move(held, waiting, position, successor) end
+      call('ZREM', held_index, position)
+    end
+  else
+    local page = call('ZRANGE', held, 0, -1, 'WITHSCORES')
+    for index = 1, #page, 2 do move(held, waiting, page[index + 1], page[index]) end
+    call('DEL', held_index)
+  end
+end
+
+-- Arguments: position, 1 to retry.
 function operations.resolve()
-  local record = call('ZREVRANGEBYSCORE', refused, ARGV[3], ARGV[3])[1]
+  local record = record_at(refused, ARGV[3])
   if not record then return end
   call('HDEL', state, 'r' .. ARGV[3], 'k' .. key_of(record))
-  local page = call('ZRANGE', held, 0, -1, 'WITHSCORES')
-  for index = 1, #page, 2 do move(held, waiting, page[index + 1], page[index]) end
   if ARGV[4] == '1' then call('ZADD', waiting, ARGV[3], record) end
   call('ZREM', refused, record)
+  release(record)
   drop_if_empty()
 end
 

@@ -18,7 +18,7 @@ import redis
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError
 from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory, ParkedMessage, Sent, new_token
 from jmsclient.history.entries import Alike, Command, Entry, Release, Reply
-from jmsclient.history.redis.durability import REDIRECTIONS, Confirming, Eviction, Loss, unavailable
+from jmsclient.history.redis.durability import REDIRECTIONS, Confirming, Eviction, Loss, Persistence, unavailable
 from jmsclient.history.redis.encoding import (
     ALL_ENTRIES,
     COPY,
@@ -72,6 +72,7 @@ class RedisHistory(DocumentHistory):
         self._confirming = Confirming(confirm or Confirm(), shown, operation_timeout)
         self._scripts = Scripts(self._connections, self._confirming)
         self._eviction = Eviction(self._connections, shown)
+        self._persistence = Persistence(self._connections, shown)
         self._loss = Loss(shown)
         self._lost_at: dict[str, object] = {}  # by mark
         self._marked_at: dict[str, float] = {}
@@ -94,12 +95,13 @@ class RedisHistory(DocumentHistory):
         )
 
     def check(self, *, strict: bool = False) -> None:
-        """Eviction policy (TR-52), what `confirm` needs (TR-51), and whether anything was lost (TR-53). A server that does not
-        answer is looked at when it does."""
+        """Eviction policy (TR-52), persistence, what `confirm` needs (TR-51), and whether anything was lost (TR-53). A server that
+        does not answer is looked at when it does."""
         self._eviction.strict = self._eviction.strict or strict
         try:
             refusal = self._refusal()
             policy = self._eviction.look()
+            self._persistence.check()
         except FAILURES:
             return
         if refusal is not None:
@@ -151,10 +153,8 @@ class RedisHistory(DocumentHistory):
         return sorted(parked, key=lambda one: -one.age)
 
     def decided(self, trigger: str | None = None, *, limit: int = 100) -> list[ParkedMessage]:
-        if trigger is not None and self._confirming.replicas:  # a trigger polls this even while it is idle
-            mark = self._keys.mark(trigger)
-            if mark in self._marked_at and time.monotonic() - self._marked_at[mark] >= MARK_REFRESH_INTERVAL:
-                self._call(partial(self._refresh_mark, mark))
+        if trigger is not None:  # a trigger polls this even while it is idle
+            self._watch(self._keys.mark(trigger))
         parked: list[ParkedMessage] = []
         for index in self._indexes(trigger):
             (clock,) = self._ask(index, [("TIME",)])
@@ -192,6 +192,18 @@ class RedisHistory(DocumentHistory):
         if self._confirming.replicas:
             self._refresh_mark(key if isinstance(key, str) else key.decode())
 
+    def _watch(self, mark: str) -> None:
+        """Notice an eviction or a loss without waiting for a message."""
+        self._call(self._persistence.check)
+        if self._eviction.due:
+            self._call(self._eviction.look)
+        if mark not in self._marked_at or time.monotonic() - self._marked_at[mark] < MARK_REFRESH_INTERVAL:
+            return
+        self._marked_at[mark] = time.monotonic()
+        # Without replicas, read first: a needless write would count as unconfirmed for the workers that do confirm.
+        if self._confirming.replicas or self._ask(mark, [("HGET", mark, "l")]) != [self._lost_at[mark]]:
+            self._call(partial(self._refresh_mark, mark))
+
     def _refresh_mark(self, key: str) -> None:
         """Run the script without commands. A promoted replica is trusted only if the mark was written since it started."""
         with self._connections.on(self._servers.pool(key)) as connection:
@@ -203,7 +215,7 @@ class RedisHistory(DocumentHistory):
     def _record_mark(self, key: str, change: int, lost_at: object) -> None:
         self._lost_at[key] = lost_at
         self._marked_at[key] = time.monotonic()
-        self._loss.noticed(key, change)
+        self._loss.noticed(key, change, lost_at)
 
     def namespaces(self) -> dict[str, set[str]]:
         return namespaces_of(self._scan(ALL_ENTRIES))

@@ -5,12 +5,13 @@ from __future__ import annotations
 
 import time
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from itertools import accumulate
 from typing import Any
 from urllib.parse import quote, unquote
 
-from jmsclient.errors import ConfigurationError
+from jmsclient.errors import ConfigurationError, JmsClientError
 from jmsclient.history.commands import Outgoing
 from jmsclient.history.outbox import BATCH_BYTES, BATCH_MESSAGES, OutboxBacklog, OutboxQueue, OutboxStore, RefusedMessage, Row
 from jmsclient.history.sql import tables
@@ -24,6 +25,12 @@ INSERT = f"INSERT INTO jmsclient_outbox ({', '.join(COLUMNS)}) VALUES "
 ROW = "(?, ?, ?, ?, ?, ?)"
 EXACT_COUNT = 10_000
 _ROWS_PER_INSERT = 150  # old SQLite versions allow 999 parameters
+_KEYS_PER_QUERY = 500
+_KEY_INDEX = "jmsclient_outbox_keys"
+"""Finds refused and held messages by key. Tables from older releases may lack it, which is only slower."""
+# One expression instead of columns: PostgreSQL then cannot prefer the primary key, and a hash of it fits any index row.
+_LABEL = "namespace || ' ' || trigger_id || ' ' || destination || ' ' || state || ' ' || order_key"
+_INDEXED = {"sqlite": "({})", "postgresql": "hashtextextended({}, 0)"}
 
 _QUEUE = "namespace = ? AND trigger_id = ? AND destination = ?"
 _WAITING = f"{_QUEUE} AND state = 'waiting'"
@@ -36,6 +43,9 @@ _DISTINCT = """WITH RECURSIVE found (name) AS (
     SELECT (SELECT {0} FROM jmsclient_outbox WHERE {1} ORDER BY {0} LIMIT 1) UNION ALL
     SELECT (SELECT {0} FROM jmsclient_outbox WHERE {1} AND {0} > name ORDER BY {0} LIMIT 1) FROM found WHERE name IS NOT NULL)
     SELECT name FROM found WHERE name IS NOT NULL"""
+_TRIGGERS = _DISTINCT.format("trigger_id", "namespace = ?")
+_HAS_WAITING = """(SELECT id FROM jmsclient_outbox WHERE namespace = ? AND trigger_id = name AND state = 'waiting'
+    ORDER BY destination, id LIMIT 1) IS NOT NULL"""
 _HEAD_AND_TAIL = f"""SELECT count(*), min(stored_at), min(id), max(id),
     (SELECT id FROM jmsclient_outbox WHERE {_QUEUE} AND state = ? ORDER BY id DESC LIMIT 1)
     FROM (SELECT id, stored_at FROM jmsclient_outbox WHERE {_QUEUE} AND state = ? ORDER BY id LIMIT ?) AS head"""
@@ -69,12 +79,14 @@ def schema(dialect: str) -> list[str]:
             f"{create} (id INTEGER PRIMARY KEY AUTOINCREMENT, {columns}, envelope BLOB NOT NULL)",
             f"CREATE INDEX IF NOT EXISTS jmsclient_outbox_order ON jmsclient_outbox {order}",
             leases,
+            _key_index(dialect),
         ]
     # Deleted rows slow down reads of a queue's head until they are vacuumed, so that must not depend on the table's size.
     vacuum = "WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 10000)"
     return [
         f"{create} (id BIGINT GENERATED ALWAYS AS IDENTITY, {columns}, envelope BYTEA NOT NULL, PRIMARY KEY {order}) {vacuum}",
         leases,
+        _key_index(dialect),
     ]
 
 
@@ -94,7 +106,7 @@ class SqlOutbox(OutboxStore):
         self._reading = reading
         self._now = now
         self._may_create = create
-        self._seen_tables = False
+        self._seen_tables = self._seen_key_index = False
 
     def add(self, connection: Any, trigger: str, messages: Sequence[Outgoing]) -> None:
         """Append messages in the connection's transaction."""
@@ -106,12 +118,14 @@ class SqlOutbox(OutboxStore):
             run(connection, INSERT + ", ".join([ROW] * len(part)), values)
 
     def prepare(self) -> None:
-        if self._exists():
-            return
-        if not self._may_create:
-            raise ConfigurationError(MISSING)
-        with self._writing() as connection:
-            _create(connection)
+        if not self._exists():
+            if not self._may_create:
+                raise ConfigurationError(MISSING)
+            with self._writing() as connection:
+                _create(connection)
+        elif self._may_create:
+            with suppress(JmsClientError):  # the table may be busy, or belong to another user
+                self._add_key_index()
 
     def other_namespaces(self) -> list[str]:
         return self._distinct("namespace", "namespace <> ?", self._key())
@@ -121,6 +135,10 @@ class SqlOutbox(OutboxStore):
 
     def destinations(self, trigger: str) -> list[str]:
         return self._destinations(trigger, "waiting")
+
+    def waiting(self, triggers: Collection[str]) -> list[str]:
+        unsent = self._query(f"SELECT name FROM ({_TRIGGERS}) AS unsent WHERE {_HAS_WAITING}", self._key() * 3)
+        return [trigger for (name,) in unsent if (trigger := _unescape(name)) in triggers]
 
     def take(self, queue: OutboxQueue, owner: str, lease: float) -> list[Row] | None:
         key = self._key(*queue)
@@ -136,23 +154,22 @@ class SqlOutbox(OutboxStore):
             limit = 1 + bisect_left(list(accumulate(size for _, size in head)), BATCH_BYTES)
             batch = _among([position for position, _ in head[:limit]])  # a second scan of the head would reread its deleted rows
             rows = _seek(connection, f"SELECT id, order_key, envelope {waiting} AND {batch} ORDER BY id", key).rows
-            blocked = set()
-            if any(row[1] for row in rows):
-                refused = _seek(connection, f"SELECT order_key FROM jmsclient_outbox WHERE {_REFUSED} AND order_key <> ''", key)
-                blocked = {order_key for (order_key,) in refused.rows}
+            blocked = self._blocked(connection, key, list({row[1] for row in rows if row[1]}))
             if held := [row[0] for row in rows if row[1] in blocked]:
                 _seek(connection, f"UPDATE jmsclient_outbox SET state = 'held' WHERE {_WAITING} AND {_among(held)}", key)
         return [(position, order_key, bytes(envelope)) for position, order_key, envelope in rows if order_key not in blocked]
 
     def settle(self, queue: OutboxQueue, owner: str, sent: Sequence[int], refused: Mapping[int, str]) -> None:
         key = self._key(*queue)
+        by_reason: dict[str, list[int]] = {}
+        for position, reason in refused.items():
+            by_reason.setdefault(_ascii(reason), []).append(position)
         with self._writing() as connection:
             _lock(connection, key)
             if sent:
                 _seek(connection, f"DELETE FROM jmsclient_outbox WHERE {_WAITING} AND {_among(sent)}", key)
-            for reason in set(refused.values()):
-                which = _among([position for position in refused if refused[position] == reason])
-                update = f"UPDATE jmsclient_outbox SET state = 'refused', reason = ? WHERE {_WAITING} AND {which}"
+            for reason, positions in by_reason.items():
+                update = f"UPDATE jmsclient_outbox SET state = 'refused', reason = ? WHERE {_WAITING} AND {_among(positions)}"
                 _seek(connection, update, (reason, *key))
             run(connection, f"DELETE FROM jmsclient_outbox_leases WHERE {_QUEUE} AND owner = ?", (*key, owner))
 
@@ -177,7 +194,37 @@ class SqlOutbox(OutboxStore):
         with self._writing() as connection:
             _lock(connection, key)
             _seek(connection, f"{action} WHERE {_REFUSED} AND id = ?", (*key, message.position))
-            _seek(connection, f"{requeue} WHERE {_QUEUE} AND state = 'held' AND order_key = ?", (*key, message.key))
+            if message.key:
+                self._by_key(connection, requeue, key, "held", [message.key])
+
+    def _blocked(self, connection: Any, queue: Sequence[str], keys: Sequence[str]) -> set[str]:
+        """Return those of `keys` that a refused message has."""
+        any_refused = f"SELECT id FROM jmsclient_outbox WHERE {_REFUSED} ORDER BY id LIMIT 1"
+        if not keys or not _seek(connection, any_refused, queue).rows:
+            return set()
+        parts = (keys[start : start + _KEYS_PER_QUERY] for start in range(0, len(keys), _KEYS_PER_QUERY))
+        select = "SELECT order_key FROM jmsclient_outbox"
+        return {key for part in parts for (key,) in self._by_key(connection, select, queue, "refused", part).rows}
+
+    def _by_key(self, connection: Any, statement: str, queue: Sequence[str], state: str, keys: Sequence[str]) -> Result:
+        """Run a statement on the refused or held messages with these keys."""
+        if not self._has_key_index(connection):
+            condition = f"{_QUEUE} AND state = ? AND order_key IN ({', '.join('?' * len(keys))})"
+            return _seek(connection, f"{statement} WHERE {condition}", (*queue, state, *keys))
+        indexed = _INDEXED[_dialect(connection)].format
+        condition = f"state <> 'waiting' AND {indexed(_LABEL)} IN ({', '.join([indexed('?')] * len(keys))})"
+        return _seek(connection, f"{statement} WHERE {condition}", [" ".join((*queue, state, key)) for key in keys], _KEY_INDEX)
+
+    def _has_key_index(self, connection: Any) -> bool:
+        self._seen_key_index = self._seen_key_index or not tables.missing(connection, [_KEY_INDEX])
+        return self._seen_key_index
+
+    def _add_key_index(self) -> None:
+        with self._reading() as connection:
+            if self._has_key_index(connection):
+                return
+        with self._writing() as connection:
+            tables.create(connection, [_key_index(_dialect(connection))])
 
     def _key(self, *parts: str) -> tuple[str, ...]:
         return tuple(map(_escape, (self._namespace, *parts)))
@@ -210,16 +257,26 @@ class SqlOutbox(OutboxStore):
             return _seek(connection, statement, values).rows
 
 
-def _seek(connection: Any, statement: str, values: Sequence[Any]) -> Result:
-    """Run a statement through the queue index. After ANALYZE, SQLite would scan the table, because most rows share one state."""
+def _seek(connection: Any, statement: str, values: Sequence[Any], index: str = "jmsclient_outbox_order") -> Result:
+    """Run a statement through an index. After ANALYZE, SQLite would scan the table, because most rows share one state."""
     if driver_of(connection) == "sqlite3":
-        statement = statement.replace("jmsclient_outbox ", "jmsclient_outbox INDEXED BY jmsclient_outbox_order ")
+        statement = statement.replace("jmsclient_outbox ", f"jmsclient_outbox INDEXED BY {index} ")
     return run(connection, statement, values)
 
 
 def _create(connection: Any) -> None:
     if tables.missing(connection, TABLES):
-        tables.create(connection, schema("sqlite" if driver_of(connection) == "sqlite3" else "postgresql"))
+        tables.create(connection, schema(_dialect(connection)))
+
+
+def _dialect(connection: Any) -> str:
+    return "sqlite" if driver_of(connection) == "sqlite3" else "postgresql"
+
+
+def _key_index(dialect: str) -> str:
+    return (
+        f"CREATE INDEX IF NOT EXISTS {_KEY_INDEX} ON jmsclient_outbox ({_INDEXED[dialect].format(_LABEL)}) WHERE state <> 'waiting'"
+    )
 
 
 def _lock(connection: Any, key: Iterable[str]) -> None:
@@ -233,6 +290,11 @@ def _among(positions: Sequence[int]) -> str:
     low, high = min(positions), max(positions)
     gapless = high - low + 1 == len(positions)
     return f"id BETWEEN {low} AND {high}" + ("" if gapless else f" AND id + 0 IN ({','.join(map(str, positions))})")
+
+
+def _ascii(text: str) -> str:
+    """Escape what a database may refuse in any encoding."""
+    return text.encode("ascii", "backslashreplace").decode().replace("\0", "\\x00")
 
 
 def _escape(name: str) -> str:

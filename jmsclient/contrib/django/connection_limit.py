@@ -1,0 +1,89 @@
+"""Makes async handlers wait for database connections. Each call has its own, so a burst could exhaust the server."""
+
+from __future__ import annotations
+
+import logging
+import random
+import re
+import threading
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from django import db
+
+from jmsclient.events import emit
+
+MAX_CONNECTED_CALLS = 20
+"""The async calls of one worker that may hold connections at once. Connections from Django's pool have its limit instead."""
+RETRY_INTERVAL = 0.5
+QUIET_TIME = 60.0
+"""Seconds without a refused connection after which the next one is logged."""
+# A refused login has no SQLSTATE in psycopg. The last text is that of a timeout in Django's pool.
+_EXHAUSTED = re.compile(
+    "too many (clients|connections)|connection slots are reserved|no more connections allowed|couldn't get a connection",
+    re.IGNORECASE,
+)
+
+
+class ConnectionLimit:
+    """The connections of one worker's async calls. Thread-safe."""
+
+    def __init__(self) -> None:
+        self.slots = threading.Semaphore(MAX_CONNECTED_CALLS)
+        self._lock = threading.Lock()  # guards _quiet_at
+        self._quiet_at = 0.0
+
+    def report_exhausted(self, alias: str, error: Exception) -> None:
+        """Log that a database has no free connection, once per shortage."""
+        with self._lock:
+            now = time.monotonic()
+            first, self._quiet_at = now >= self._quiet_at, now + QUIET_TIME
+        if first:
+            text = f"database {alias!r} has no free connection, so async handlers wait: {error}"
+            emit("django", "connections_exhausted", text, level=logging.WARNING, database=alias)
+
+
+class CallConnections:
+    """The connections of one async call. One slot covers all of its databases, so that two calls never wait for each other."""
+
+    def __init__(self, limit: ConnectionLimit) -> None:
+        self._limit = limit
+        self._has_slot = False
+        self._ended = threading.Event()
+
+    def install(self) -> None:
+        """Make this thread's connections wait instead of fail. Call it on the call's ORM thread."""
+        for connection in db.connections.all():
+            connection.get_new_connection = partial(self._connect, connection, connection.get_new_connection)
+
+    def end(self) -> None:
+        """Make a waiting query fail, because the call has returned or was cancelled. Thread-safe."""
+        self._ended.set()
+
+    def close(self) -> None:
+        """Close the connections and free the slot. Call it on the call's ORM thread."""
+        try:
+            db.connections.close_all()
+        finally:
+            for connection in db.connections.all():
+                vars(connection).pop("get_new_connection", None)
+            if self._has_slot:
+                self._has_slot = False
+                self._limit.slots.release()
+
+    def _connect(self, connection: Any, connect: Callable[[Any], Any], parameters: Any) -> Any:
+        pooled = connection.settings_dict["OPTIONS"].get("pool")
+        while not self._ended.is_set():
+            if not (pooled or self._has_slot):
+                self._has_slot = self._limit.slots.acquire(timeout=RETRY_INTERVAL)
+                continue
+            try:
+                return connect(parameters)
+            except connection.Database.OperationalError as error:
+                if not _EXHAUSTED.search(str(error)):
+                    raise
+                self._limit.report_exhausted(connection.alias, error)
+            self._ended.wait(RETRY_INTERVAL * random.random())  # noqa: S311  spreads the attempts
+        raise db.OperationalError(f"database {connection.alias!r}: the handler call ended before it got a connection")

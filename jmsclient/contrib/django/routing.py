@@ -1,0 +1,59 @@
+"""Warns about writes that miss the transaction of a handler or an outbox message, because they go to another database.
+
+System checks cannot see `using()`, raw SQL, or routers that decide by instance. Such writes may be intended, so they still run.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import cache, partial
+from typing import Any
+
+from django.db import connections
+
+from jmsclient.events import emit
+
+_WRITE = re.compile(
+    r"(?:\s|--[^\n]*\n|/\*(?>.*?\*/))*+(?:WITH\b.*?\b(?<!FOR )(?<!KEY ))?(?:INSERT|UPDATE|DELETE|MERGE|REPLACE\s+INTO|TRUNCATE)\b",
+    re.IGNORECASE | re.DOTALL,
+)
+
+
+@contextmanager
+def watching_other_databases(alias: str) -> Iterator[None]:
+    """Warn if this thread writes to another database than `alias`, which holds the handler's transaction."""
+    with ExitStack() as wrappers:
+        for other in connections:
+            if other != alias:
+                wrappers.enter_context(connections[other].execute_wrapper(partial(_execute, alias, other)))
+        yield
+
+
+def check_outbox_transaction(outbox: Any) -> None:
+    """Warn if a message is about to commit at once on the connection `outbox`, while another database is in `atomic()`."""
+    if not outbox.in_atomic_block:
+        for other in connections.all(initialized_only=True):
+            if other.in_atomic_block:
+                _warn(
+                    f"outbox.send() was called in a transaction on database {other.alias!r}, but the outbox is in "
+                    f"{outbox.alias!r}, so the message is sent even after a rollback; set JMSCLIENT['DATABASE'] = {other.alias!r}",
+                    other.alias,
+                )
+
+
+def _execute(alias: str, other: str, execute: Callable[..., Any], sql: Any, *arguments: Any) -> Any:
+    if _WRITE.match(str(sql)):
+        _warn(
+            f"a handler wrote to database {other!r}, but its HistoryTransaction covers only {alias!r}, so a retry or a crash "
+            f"repeats the write; check DATABASE_ROUTERS and using(), or set JMSCLIENT['DATABASE'] = {other!r}",
+            other,
+        )
+    return execute(sql, *arguments)
+
+
+@cache  # once per process
+def _warn(text: str, database: str) -> None:
+    emit("django", "outside_transaction", text, level=logging.WARNING, database=database)

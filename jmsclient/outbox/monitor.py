@@ -1,0 +1,136 @@
+"""The thread that watches one outbox for all relays of a worker, so that idle relays use no database connection."""
+
+from __future__ import annotations
+
+import logging
+import math
+import threading
+from typing import Protocol
+
+from jmsclient.clock import Clock
+from jmsclient.concurrency.standstill import Standstill
+from jmsclient.errors import ConfigurationError, HistoryUnavailableError
+from jmsclient.events import emit
+from jmsclient.history.outbox import OutboxBacklog, OutboxStore
+
+COUNT_INTERVAL = 1.0
+
+
+class WatchedRelay(Protocol):
+    """A relay, as its monitor sees it."""
+
+    trigger: str | None
+    backlog: list[OutboxBacklog]
+    triggers: list[str]
+
+    def wake(self) -> None: ...
+
+    def fail(self, error: BaseException) -> None: ...
+
+
+class OutboxMonitor:
+    """Wakes the relays that have messages, and counts their backlogs even while they are stuck. Thread-safe.
+
+    It runs from the first `add` to the last `remove`, and cannot be restarted.
+    """
+
+    def __init__(self, store: OutboxStore, clock: Clock, poll_interval: float, retry_interval: float) -> None:
+        self.busy = False
+        """Whether a query is in progress."""
+        self.counted: tuple[WatchedRelay, ...] = ()
+        """The relays whose backlogs are up to date."""
+        self.outages: dict[object, Standstill] = {}
+        """Since when the store fails, for the monitor and for each relay. They differ if it reads but cannot write."""
+        self._store = store
+        self._clock = clock
+        self._poll_interval = poll_interval
+        self._retry_interval = retry_interval
+        self._lock = threading.Lock()  # guards changes to outages and _relays
+        self._relays: tuple[WatchedRelay, ...] = ()
+        self._prepared = False
+        self._count_at = -math.inf
+        self._stopped, self._ended = clock.bell(), clock.bell()
+        self._thread = threading.Thread(target=self._run, name="jmsclient-monitor-of-relay", daemon=True)
+
+    def add(self, relay: WatchedRelay) -> None:
+        """Watch a relay's messages. Raises ConfigurationError if the store is not set up."""
+        first = not self._relays
+        if first:
+            try:
+                self._prepare()
+            except ConfigurationError:
+                raise
+            except HistoryUnavailableError:
+                pass  # the thread reports it
+        with self._lock:
+            self._relays += (relay,)
+        if first:
+            self._thread.start()
+
+    def remove(self, relay: WatchedRelay, timeout: float) -> None:
+        """Stop watching a relay. After the last one, wait up to `timeout` seconds for the query in progress."""
+        with self._lock:
+            last = self._relays == (relay,)
+            self._relays = tuple(one for one in self._relays if one is not relay)
+        if last:
+            self._stopped.ring()
+            if self._ended.wait(timeout):
+                self._thread.join()
+
+    def failed(self, user: object, trigger: str | None, error: HistoryUnavailableError) -> None:
+        """Record that the store failed for the monitor or a relay. An outage is logged once for all of them."""
+        with self._lock:
+            first = not self.outages
+            self.outages.setdefault(user, Standstill(self._clock, "")).cause = str(error)
+        if first:
+            text = f"the outbox is unavailable, and the relay keeps trying: {error}"
+            emit("outbox", "outbox_unavailable", text, level=logging.WARNING, trigger=trigger)
+
+    def recovered(self, user: object) -> None:
+        """Record that the store works for the monitor or a relay."""
+        with self._lock:
+            self.outages.pop(user, None)
+
+    def _run(self) -> None:
+        try:
+            while relays := self._relays:
+                self.busy = True
+                available = self._poll(relays)
+                self.busy = False
+                self._stopped.wait(self._poll_interval if available else self._retry_interval)
+        except BaseException as error:  # noqa: BLE001  the relays report it
+            self.busy, self.counted = False, ()
+            for relay in self._relays:
+                relay.fail(error)
+        self._ended.ring()
+
+    def _poll(self, relays: tuple[WatchedRelay, ...]) -> bool:
+        """Return whether the store answered."""
+        try:
+            self._prepare()
+            waiting = set(self._store.waiting(dict.fromkeys(trigger for relay in relays for trigger in relay.triggers)))
+            for relay in relays:
+                if not waiting.isdisjoint(relay.triggers):
+                    relay.wake()
+            self._count(relays)
+        except HistoryUnavailableError as error:
+            self.counted = ()
+            if self._relays:
+                self.failed(self, relays[0].trigger, error)
+            return False
+        self.recovered(self)
+        return True
+
+    def _prepare(self) -> None:
+        if not self._prepared:
+            self._store.prepare()
+            self._prepared = True
+
+    def _count(self, relays: tuple[WatchedRelay, ...]) -> None:
+        """Refresh the backlogs. With many destinations that is slow, so it gets at most 5 % of the time."""
+        started = self._clock.monotonic()
+        if started >= self._count_at or relays != self.counted:
+            for relay in relays:
+                relay.backlog = [one for trigger in relay.triggers for one in self._store.backlog(trigger)]
+            self.counted = relays
+            self._count_at = started + max(COUNT_INTERVAL, 20 * (self._clock.monotonic() - started))

@@ -1,0 +1,29 @@
+"""Starts and stops the outbox relays of a worker."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from jmsclient.clock import Clock
+from jmsclient.history.outbox import OutboxStore
+from jmsclient.outbox.relay import Relay
+from jmsclient.transport.contract import Transport
+
+
+class Relays(dict[str, Relay]):
+    """The running relays by trigger name. Those of one store share a monitor."""
+
+    def start(self, store: OutboxStore, trigger: str, transport: Transport, clock: Clock, on_failed: Callable[[], None]) -> Relay:
+        """Start a trigger's relay. Raises ConfigurationError if the store is not set up."""
+        monitor = next((one.monitor for one in self.values() if one.store is store), None)
+        relay = self[trigger] = Relay(store, transport, trigger, clock=clock, on_failed=on_failed, monitor=monitor)
+        relay.start()
+        return relay
+
+    def stop(self, timeout: float, clock: Clock) -> tuple[BaseException, ...]:
+        """Let the relays send for `timeout` seconds in total, and return the errors of those that have failed."""
+        deadline, relays = clock.monotonic() + timeout, list(self.values())
+        for relay in relays:
+            relay.stop(max(0.0, deadline - clock.monotonic()))
+        self.clear()
+        return tuple(relay.error for relay in relays if relay.error is not None)
