@@ -23,6 +23,7 @@ from jmsclient.prefetch.buffer import NOW
 from jmsclient.transport.contract import Transport
 from jmsclient.trigger.declaration.rates import parse_rate
 from jmsclient.trigger.declaration.spec import GROUP_ID, Declaration
+from jmsclient.trigger.execution.destination_checks import check_destinations
 from jmsclient.trigger.execution.publisher import Publisher
 from jmsclient.trigger.execution.watchdog import InlineWatchdog
 from jmsclient.trigger.lane import Lane
@@ -112,7 +113,7 @@ class RunningTrigger:
                 f"trigger {declaration.name!r}: {asking} is 'dead_letter', but this broker has no error destination of its own; "
                 "set error_destination="
             )
-        publisher = Publisher(transport, clock, declaration.name, declaration.destination_settings)
+        publisher = Publisher(transport, clock, declaration.name, declaration.destination_settings, declaration.ordered)
 
         lanes = lanes_of(declaration)
 
@@ -134,6 +135,7 @@ class RunningTrigger:
         running = cls(declaration, publisher, open_lane, on_failed=on_failed, on_recovered=on_recovered, state=state)
         if declaration.order_key is not None:
             _tell_where_order_ends(declaration.name, declaration.order_key)
+        check_destinations(declaration, transport, clock)
         return running
 
     # -- what it is ---------------------------------------------------------------------------------------------------

@@ -24,6 +24,7 @@ from jmsclient.history.entries import Complete, Status
 from jmsclient.instrumentation import instruments
 from jmsclient.jms.session import Session
 from jmsclient.system.fork import awaited, contained, end_child, forks
+from jmsclient.transport.capabilities import ReplyRule
 from jmsclient.transport.contract import Peer
 from jmsclient.trigger.declaration.binding import Call, CallWithMessage, is_async, refuse_what_did_not_run, wraps_async
 from jmsclient.trigger.declaration.spec import Declaration
@@ -65,6 +66,7 @@ class HandlerExecutor:
         may_be_inline: bool = False,
         go_on: Callable[[], bool] | None = None,
         timeout: HandlerTimeout | None = None,
+        reply_rule: ReplyRule = "jms",
     ) -> None:
         """`may_be_inline`: handlers may run on the thread that starts them; `go_on` is what a handler thread does that takes
         the place of that one (`HandlerThreads`)."""
@@ -78,6 +80,7 @@ class HandlerExecutor:
         self._send = send
         self._bell = bell
         self._peer = peer
+        self._reply_rule = reply_rule
         self._handler_is_async = is_async(declaration.function)
         self._wraps_async = wraps_async(declaration.function)
         self._timeout = timeout
@@ -387,6 +390,7 @@ class HandlerExecutor:
             attempt=work.attempt,
             history_entry=work.entry,
             fencing_token=work.fencing_token,
+            reply_rule=self._reply_rule,
         )
         delivery.lent_session = session
         return delivery

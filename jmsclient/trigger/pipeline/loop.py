@@ -171,7 +171,17 @@ class Pipeline:
         if declaration.timeout is not None:
             timeout = HandlerTimeout(declaration.name, declaration.timeout, clock, context.stuck_calls, transaction)
         self._executor = HandlerExecutor(
-            declaration, call, prepare, send, bell, transaction, peer=peer, may_be_inline=inline, go_on=self._go_on, timeout=timeout
+            declaration,
+            call,
+            prepare,
+            send,
+            bell,
+            transaction,
+            peer=peer,
+            may_be_inline=inline,
+            go_on=self._go_on,
+            timeout=timeout,
+            reply_rule=capabilities().reply_rule,
         )
         if transaction is not None:
             in_flight.lent = lambda: self._executor.busy > 0
