@@ -14,7 +14,6 @@ from types import TracebackType
 from typing import Any, Unpack
 
 from jmsclient.aio.calls import ProviderCalls, resolve
-from jmsclient.aio.coroutines import coroutine_function
 from jmsclient.aio.default_producer import DefaultProducer, copy_now
 from jmsclient.aio.driver import call_on
 from jmsclient.aio.opening import opens
@@ -22,6 +21,7 @@ from jmsclient.aio.session import Session
 from jmsclient.aio.session_state import SessionState, link_ready
 from jmsclient.aio.shared import SharedSession
 from jmsclient.aio.shutdown import OrderlyClose
+from jmsclient.concurrency.coroutines import coroutine_function
 from jmsclient.concurrency.thread_pool import ThreadPool
 from jmsclient.destination import Destination, parse_destination
 from jmsclient.jms import connection

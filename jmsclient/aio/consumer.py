@@ -12,7 +12,6 @@ from functools import partial
 from types import TracebackType
 from typing import Any
 
-from jmsclient.aio.coroutines import coroutine_function
 from jmsclient.aio.driver import call_on
 from jmsclient.aio.message import Message
 from jmsclient.aio.polled import InHand, PolledConsumer
@@ -20,6 +19,7 @@ from jmsclient.aio.receiving_tasks import ReceivingTasks
 from jmsclient.aio.session_state import SessionState
 from jmsclient.aio.waiters import Waiters
 from jmsclient.clock import SYSTEM_CLOCK, checked_timeout
+from jmsclient.concurrency.coroutines import coroutine_function
 from jmsclient.errors import MessageFormatError
 from jmsclient.jms.consumer import B
 from jmsclient.jms.guard import PER_CALL, CloseLimit, Timeout

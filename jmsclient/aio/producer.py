@@ -13,11 +13,11 @@ from types import TracebackType
 from typing import Any
 
 from jmsclient.aio.batches import Batches
-from jmsclient.aio.coroutines import coroutine_function
 from jmsclient.aio.sending import SendFate, Sending, answer_batch, send_batch
 from jmsclient.aio.session_state import SessionState
 from jmsclient.aio.shared import SharedProducer
 from jmsclient.aio.shutdown import OrderlyClose
+from jmsclient.concurrency.coroutines import coroutine_function
 from jmsclient.concurrency.waits import WaitSteps
 from jmsclient.destination import Destination
 from jmsclient.instrumentation import MessageTracer, SendSpan, instruments

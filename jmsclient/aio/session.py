@@ -16,7 +16,6 @@ from typing import Any, cast
 
 from jmsclient.aio.browser import QueueBrowser
 from jmsclient.aio.consumer import MessageConsumer, Receiving
-from jmsclient.aio.coroutines import coroutine_function
 from jmsclient.aio.opening import opens
 from jmsclient.aio.producer import MessageProducer
 from jmsclient.aio.sending import SendFate, Sending
@@ -24,6 +23,7 @@ from jmsclient.aio.session_state import SessionState
 from jmsclient.aio.shared import SharedProducer
 from jmsclient.aio.shutdown import OrderlyClose
 from jmsclient.aio.temporary import TemporaryQueue, TemporaryTopic
+from jmsclient.concurrency.coroutines import coroutine_function
 from jmsclient.concurrency.waits import WaitSteps, later
 from jmsclient.destination import Destination, Queue, Topic
 from jmsclient.errors import TransactionRolledBackError

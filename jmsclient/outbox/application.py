@@ -147,7 +147,7 @@ class Outbox:
         Raises:
             ConfigurationError: The connection has no URL, so it fell back to a broker in memory.
         """
-        if getattr(connection, "is_fallback", False):
+        if connection.is_fallback:
             raise ConfigurationError(NO_BROKER)
         return Relay(self.store, connection.transport, APPLICATION)
 

@@ -18,6 +18,7 @@ TREES = {
 }
 SHARED = {
     "Command": "a history command; the name that Django requires for a management command",
+    "Migration": "the name that Django requires in each migration",
     "Session": "a session of Jakarta Messaging, as applications have it; a session of AMQP, as the protocol's engine has it",
 }
 """Class names that two things may have, each with the reason."""

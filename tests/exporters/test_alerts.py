@@ -18,6 +18,8 @@ from jmsclient.history.registry import open_history
 from jmsclient.instrumentation import instruments
 from jmsclient.testing import Jms, TestBroker
 
+from ..history.redis_program import until
+
 RULES = Path(__file__).parents[2] / "examples/containers/alerts.yml"
 
 
@@ -35,8 +37,9 @@ def test_in_doubt_gauges(tmp_path, monkeypatch):
         for trigger in ("book", "other"):
             history.park(trigger, "1", token=history.claim(trigger, "1").token, envelope=b"", reason="timeout")
         worker = Worker(broker.url, history=history)
-        worker.trigger("orders", name="book")(lambda: None)
+        worker.trigger("orders", name="book", outbox=True)(lambda: None)
         with worker:
+            until(lambda: worker.relays["book"].counted)
             found = scrape(worker)
             assert (found["in_doubt_messages"], found["handler_longest_seconds"]) == (1, 0)
             assert found["in_doubt_oldest_seconds"] > 0

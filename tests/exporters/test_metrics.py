@@ -145,7 +145,13 @@ def test_tr65_ra26_opentelemetry_has_every_counter_of_a_trigger_whatever_is_rese
         worker.triggers["book"].reset_counters()
         found = points(reader)
         exporter.stop()
-        of_triggers = ("jmsclient.trigger.", "jmsclient.buffer.", "jmsclient.in_doubt.", "jmsclient.handler.")
+        of_triggers = (
+            "jmsclient.trigger.",
+            "jmsclient.buffer.",
+            "jmsclient.in_doubt.",
+            "jmsclient.handler.",
+            "jmsclient.standstill",
+        )
         assert points(reader).keys() == {name for name in found if not name.startswith(of_triggers)}
         provider.shutdown()
         assert {name for name in found if name.startswith("jmsclient.trigger.")} == {f"jmsclient.trigger.{one}" for one in COUNTERS}

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from contextlib import AbstractContextManager
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
@@ -10,6 +11,7 @@ from django.core.exceptions import ImproperlyConfigured
 from jmsclient import ConfigurationError
 from jmsclient.contrib.django.conf import history_alias
 from jmsclient.contrib.django.database import DjangoDatabase
+from jmsclient.contrib.django.routing import watching_other_databases
 from jmsclient.history import Complete, HistoryTransaction, SqlHistory
 
 
@@ -25,11 +27,15 @@ class DjangoHistory(SqlHistory):
     """
 
     def __init__(self, using: str = "default", **options: Any) -> None:
+        self._using = using
         self._django = DjangoDatabase(using)
         super().__init__(self._django, create=False, **options)
 
-    def transaction(self, completion: Complete | None) -> AbstractContextManager[HistoryTransaction]:  # type: ignore[override]
-        return self._django.transaction(self, completion)
+    @contextmanager
+    def transaction(self, completion: Complete | None) -> Iterator[HistoryTransaction]:  # type: ignore[override]
+        # The inner block ends before the commit, because `on_commit` callbacks may write anywhere.
+        with self._django.transaction(self, completion) as transaction, watching_other_databases(self._using):
+            yield transaction
 
 
 def from_url(url: str, **options: Any) -> DjangoHistory:

@@ -138,7 +138,7 @@ class Eviction:
             return policy or _setting(connection, "maxmemory-policy")  # an older server, or a user who may only read settings
 
 
-class Persistence:
+class PersistenceCheck:
     """Warns once if a server keeps nothing on disk."""
 
     def __init__(self, connections: Connections, shown: str) -> None:

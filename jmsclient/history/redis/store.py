@@ -18,7 +18,7 @@ import redis
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError
 from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory, ParkedMessage, Sent, new_token
 from jmsclient.history.entries import Alike, Command, Entry, Release, Reply
-from jmsclient.history.redis.durability import REDIRECTIONS, Confirming, Eviction, Loss, Persistence, unavailable
+from jmsclient.history.redis.durability import REDIRECTIONS, Confirming, Eviction, Loss, PersistenceCheck, unavailable
 from jmsclient.history.redis.encoding import (
     ALL_ENTRIES,
     COPY,
@@ -72,7 +72,7 @@ class RedisHistory(DocumentHistory):
         self._confirming = Confirming(confirm or Confirm(), shown, operation_timeout)
         self._scripts = Scripts(self._connections, self._confirming)
         self._eviction = Eviction(self._connections, shown)
-        self._persistence = Persistence(self._connections, shown)
+        self._persistence = PersistenceCheck(self._connections, shown)
         self._loss = Loss(shown)
         self._lost_at: dict[str, object] = {}  # by mark
         self._marked_at: dict[str, float] = {}
