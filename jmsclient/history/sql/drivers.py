@@ -164,9 +164,10 @@ def checking_mark(connection: Any) -> Iterator[None]:
 @contextmanager
 def history_errors(connection: Any) -> Iterator[None]:
     """Turn the driver's errors in the block into the history's."""
+    errors: tuple[type[BaseException], ...] = (*errors_of(connection), UnicodeEncodeError)
     try:
         yield
-    except (*errors_of(connection), UnicodeEncodeError) as error:
+    except errors as error:
         raw = driver_error(error)
         gone = "jmsclient_" in str(raw) and (sqlstate(raw) == NO_TABLE or "no such table" in str(raw))
         raise history_error(f"the history's database: {type(error).__name__}: {error}{GONE if gone else ''}", error) from error

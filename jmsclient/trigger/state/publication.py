@@ -35,7 +35,7 @@ class OutgoingMessage:
     content: PlainContent
     confirmed: bool = False
     row: OutboxRow | None = None
-    """Its stored form, with `outbox=True`."""
+    """The stored form, with `outbox=True`."""
 
 
 class PublicationPart:
