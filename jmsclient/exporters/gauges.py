@@ -55,7 +55,7 @@ def gauges(worker: HasTriggers) -> dict[str, dict[str, float]]:
     queries = {name: _query(trigger) for name, trigger in triggers.items()}
     found = {}
     for name, query in queries.items():
-        longest = max((seconds for _, seconds, _ in triggers[name].long_runs(0)), default=0.0)
+        longest = max((seconds for _, seconds in triggers[name].running_for(0)), default=0.0)
         found[name] = {"handler.longest": longest, **(query.values() if query else {})}
     return found
 

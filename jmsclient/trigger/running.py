@@ -24,6 +24,7 @@ from jmsclient.transport.contract import Transport
 from jmsclient.trigger.declaration.rates import parse_rate
 from jmsclient.trigger.declaration.spec import GROUP_ID, Declaration
 from jmsclient.trigger.execution.destination_checks import check_destinations
+from jmsclient.trigger.execution.long_runs import source_lines
 from jmsclient.trigger.execution.publisher import Publisher
 from jmsclient.trigger.execution.watchdog import InlineWatchdog
 from jmsclient.trigger.lane import Lane
@@ -205,9 +206,14 @@ class RunningTrigger:
             found.update(asdict(lane.buffer))
         return dict(found)
 
+    def running_for(self, least: float) -> list[tuple[WorkItem, float]]:
+        """See `Pipeline.running_for` (not for applications)."""
+        return [run for lane in self._all() for run in lane.pipeline.running_for(least)]
+
     def long_runs(self, least: float) -> list[tuple[WorkItem, float, str]]:
-        """See `Pipeline.long_runs` (not for applications)."""
-        return [run for lane in self._all() for run in lane.pipeline.long_runs(least)]
+        """Return `running_for` with each handler's source line, which takes longer (not for applications)."""
+        runs = self.running_for(least)
+        return [(*run, line) for run, line in zip(runs, source_lines([work.call for work, _ in runs]), strict=True)]
 
     @property
     def standstills(self) -> dict[str, Standstill | None]:
@@ -332,7 +338,7 @@ class RunningTrigger:
     def free(self, tokens: Collection[str], actor: str) -> None:
         """For the console (not for applications): give up the runs with these tokens, whose handlers hang. Their leases are not
         renewed any more, their messages go back, and the trigger goes on with new handlers (OP-11). Raises as `enable` does."""
-        hanging = [work for work, _, _ in self.long_runs(0.0) if work.token in tokens]
+        hanging = [work for work, _ in self.running_for(0.0) if work.token in tokens]
         for work in hanging:
             work.freed = True
         if hanging and not self._disabled:

@@ -163,11 +163,6 @@ class HandlerExecutor:
         return self._threads.inside or (self._loop is not None and self._loop.inside)
 
     @property
-    def tasks(self) -> list[asyncio.Task[None]]:
-        """The tasks of the async handlers; from any thread."""
-        return [] if self._loop is None else self._loop.tasks
-
-    @property
     def cancellable(self) -> int:
         """How many async handlers run, and could be cancelled."""
         return self._loop.active if self._loop is not None else 0
@@ -231,7 +226,7 @@ class HandlerExecutor:
         """`_execute` for a handler that takes nothing but the message or its body. Hot path: it looks itself for a child that
         the handler forked."""
         call, before = work.call, forks.number
-        call.runner = get_ident()
+        call.thread = get_ident()
         try:
             call.advance(RUNNING)
             returned = self._function(work.message)
@@ -251,7 +246,7 @@ class HandlerExecutor:
             self._resolve(item)
             return
         call = item.call
-        call.runner = get_ident()
+        call.thread = get_ident()
         try:
             arguments = self._begin(item)
             if arguments is None:
@@ -292,7 +287,7 @@ class HandlerExecutor:
             await self._resolve_async(item)
             return
         call, transaction = item.call, self._transaction
-        call.runner = asyncio.current_task()
+        call.thread, call.task = get_ident(), asyncio.current_task()
         try:
             arguments = self._begin(item)
             if arguments is None:

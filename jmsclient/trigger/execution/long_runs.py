@@ -1,28 +1,29 @@
-"""Finds the current source line of long-running handlers from the stacks of their threads and tasks.
-
-Any thread can take this snapshot. Handler calls record nothing for it.
+"""Finds the current source line of running handlers, without touching another thread's live frames.
 
 Rules: OP-9.
 """
 
 from __future__ import annotations
 
+import asyncio
 import faulthandler
 import os
 import re
 import sys
 import sysconfig
 import tempfile
-import traceback
-from asyncio import Task
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from concurrent.futures import Future, wait
+from contextlib import suppress
 from traceback import FrameSummary
-from types import FrameType
-from typing import Any
+from typing import IO, Any
 
 from jmsclient.system.fork import awaited
-from jmsclient.trigger.execution.batch import WorkBatch
-from jmsclient.trigger.state.work_item import WorkItem
+from jmsclient.trigger.state.call_record import CallRecord
+
+LOOP_TIMEOUT = 0.25
+"""Seconds after which an event loop that has not answered counts as blocked."""
+UNKNOWN = "an unknown line"
 
 _HANDLERS = os.path.join(os.path.dirname(__file__), "executor.py")
 _LIBRARY = os.path.join(os.path.dirname(os.path.dirname(os.path.dirname(__file__))), "")
@@ -32,27 +33,21 @@ _FRAME = re.compile(r'^  File "(.*)", line (\d+) in (.*?)\r?$', re.MULTILINE)
 _ESCAPE = re.compile(r"\\(?:x[0-9a-f]{2}|u[0-9a-f]{4}|U000[0-9a-f]{5})")
 
 
-def places_of_handlers(tasks: Iterable[Task[None]]) -> dict[WorkItem, str]:
-    """For each message that a handler has now, on any thread or in one of these tasks: the function, file and line it is in."""
-    threads = [[frame for frame, _ in traceback.walk_stack(top)][::-1] for top in sys._current_frames().values()]
-    places = {}
-    for stack in (*(list(_awaiting(task.get_coro())) for task in tasks), *threads):  # a thread knows more of a task that blocks
-        for depth, frame in enumerate(stack):
-            if frame.f_code.co_filename == _HANDLERS:
-                called = frame.f_locals.get("work")
-                for work in called.works if isinstance(called, WorkBatch) else [called] if isinstance(called, WorkItem) else []:
-                    places[work] = _place(stack[depth:])
-    return places
+def source_lines(calls: Sequence[CallRecord]) -> list[str]:
+    """Return the function, file and line of each call. A task on a blocked event loop gets the line that blocks the loop."""
+    tasks = _task_stacks({call.task for call in calls if call.task is not None})
+    threads = thread_stacks() if any(call.task not in tasks for call in calls) else {}
+    return [_describe(tasks[call.task] if call.task in tasks else threads.get(call.thread, [])) for call in calls]
 
 
 def thread_stacks() -> dict[int, list[FrameSummary]]:
-    """Return the stacks of the 100 newest threads by their ids, outermost frame first; none without a temporary directory.
+    """Return the stacks of the 100 newest threads by their ids, outermost frame first.
 
-    `faulthandler` writes them without running Python code. A walk over `sys._current_frames()` can start the garbage collector,
-    whose finalizers let the observed thread run and free the frame that is being read.
+    `faulthandler` writes them while it holds the GIL and runs no Python code. A walk over `sys._current_frames()` can start the
+    garbage collector, whose finalizers let the observed thread run and free the frame that is being read.
     """
     try:
-        with tempfile.TemporaryFile() as file:
+        with _scratch_file() as file:
             faulthandler.dump_traceback(file, all_threads=True)
             file.seek(0)
             dump = _ESCAPE.sub(lambda escape: chr(int(escape[0][2:], 16)), file.read().decode("ascii", "replace"))
@@ -65,15 +60,45 @@ def thread_stacks() -> dict[int, list[FrameSummary]]:
     }
 
 
-def _awaiting(coroutine: Any) -> Iterator[FrameType]:
+def _scratch_file() -> IO[bytes]:
+    if sys.platform == "linux" and hasattr(os, "memfd_create"):  # a container may have no writable directory
+        return open(os.memfd_create("stacks"), "w+b")
+    return tempfile.TemporaryFile()
+
+
+def _task_stacks(tasks: Iterable[asyncio.Task[Any]]) -> dict[asyncio.Task[Any], list[FrameSummary]]:
+    """Have each task's own loop read its stack. Leave out the tasks whose loop is blocked or closed."""
+
+    def read(task: asyncio.Task[Any], answer: Future[list[FrameSummary]]) -> None:
+        answer.set_result(list(_awaiting(task.get_coro())))
+
+    try:
+        here = asyncio.get_running_loop()
+    except RuntimeError:
+        here = None
+    answers = {task: Future[list[FrameSummary]]() for task in tasks}
+    for task, answer in answers.items():
+        if task.get_loop() is here:
+            read(task, answer)
+        else:
+            with suppress(RuntimeError):  # the loop is closed
+                task.get_loop().call_soon_threadsafe(read, task, answer)
+    wait(answers.values(), LOOP_TIMEOUT)
+    return {task: answer.result() for task, answer in answers.items() if answer.done()}
+
+
+def _awaiting(coroutine: Any) -> Iterator[FrameSummary]:
     while (frame := getattr(coroutine, "cr_frame", None) or getattr(coroutine, "gi_frame", None)) is not None:
-        yield frame
+        yield FrameSummary(frame.f_code.co_filename, frame.f_lineno, frame.f_code.co_name, lookup_line=False)
         driven_by_hand = frame.f_code is awaited.__code__
         coroutine = frame.f_locals.get("called") if driven_by_hand else getattr(coroutine, "cr_await", None)
 
 
-def _place(stack: list[FrameType]) -> str:
-    """The innermost frame of the application's own code; where all code is installed, the handler's."""
-    own = [frame for frame in stack if not frame.f_code.co_filename.startswith(_INSTALLED)]
-    frame = own[-1] if own else next((one for one in stack if not one.f_code.co_filename.startswith(_LIBRARY)), stack[-1])
-    return f"{frame.f_code.co_name}() at {os.path.basename(frame.f_code.co_filename)}:{frame.f_lineno}"
+def _describe(stack: list[FrameSummary]) -> str:
+    """Name the innermost frame of the application's own code, or the handler's if all its code is installed."""
+    if not stack:
+        return UNKNOWN
+    stack = stack[max((depth for depth, frame in enumerate(stack) if frame.filename == _HANDLERS), default=0) :]
+    own = [frame for frame in stack if not frame.filename.startswith(_INSTALLED)]
+    frame = own[-1] if own else next((one for one in stack if not one.filename.startswith(_LIBRARY)), stack[-1])
+    return f"{frame.name}() at {os.path.basename(frame.filename)}:{frame.lineno}"

@@ -53,10 +53,6 @@ class HandlerLoop:
         return self._started - self._ended
 
     @property
-    def tasks(self) -> list[asyncio.Task[None]]:
-        return list(self._tasks.copy())
-
-    @property
     def inside(self) -> bool:
         """True on the loop's thread."""
         return threading.current_thread() is self._loop.thread

@@ -30,7 +30,6 @@ from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.execution.batch import HandlerItem, Item, WorkBatch
 from jmsclient.trigger.execution.dead_letters import DeadLetters, SendCopy
 from jmsclient.trigger.execution.executor import HandlerExecutor, Send
-from jmsclient.trigger.execution.long_runs import places_of_handlers
 from jmsclient.trigger.execution.middleware_chain import Prepare
 from jmsclient.trigger.execution.send_queue import SendQueue
 from jmsclient.trigger.execution.timeouts import HandlerTimeout
@@ -51,7 +50,7 @@ from jmsclient.trigger.pipeline.suspension import REASON as RETRY_FAILURE
 from jmsclient.trigger.pipeline.throttle import Throttle
 from jmsclient.trigger.pipeline.wind_down import WindDown
 from jmsclient.trigger.policies.duplicates import DuplicatePolicy
-from jmsclient.trigger.state.call_record import CANCELLED, CLAIMED, RECORDED, SUCCEEDED
+from jmsclient.trigger.state.call_record import CANCELLED, CLAIMED, RECORDED, RUNNING, SUCCEEDED
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.counters import Counters
 from jmsclient.trigger.state.in_flight import QUIET, InFlight
@@ -235,12 +234,11 @@ class Pipeline:
         """True on a thread of the pipeline's own: in one of its handlers, or on their event loop."""
         return threading.current_thread() is self._thread or self._executor.inside
 
-    def long_runs(self, least: float) -> list[tuple[WorkItem, float, str]]:
-        """The messages that a handler has had for `least` seconds or more, each with its seconds and where the handler stands."""
-        now = self._clock.monotonic()
-        old = [work for work in self._in_flight.running.copy().values() if 0 < work.started <= now - least and not work.freed]
-        places = places_of_handlers(self._executor.tasks) if old else {}
-        return [(work, now - work.started, places[work]) for work in old if work in places]
+    def running_for(self, least: float) -> list[tuple[WorkItem, float]]:
+        """Return the messages whose handler has been running for `least` seconds or more, each with its seconds."""
+        now, works = self._clock.monotonic(), self._in_flight.running.copy().values()
+        running = (work for work in works if work.call.state is RUNNING and not work.freed)
+        return [(work, now - work.started) for work in running if work.started <= now - least]
 
     def suspend(self, actor: str) -> None:
         """Fetch nothing from now on; what is buffered is still run (TR-59)."""

@@ -95,8 +95,9 @@ class CallRecord:
     """What the call sends, in order. A failure empties it."""
     publication: Publication | None = None
     """The send queue's position in `outgoing`, unless an outbox or a broker transaction takes the messages."""
-    runner: int | Task[Any] | None = None
-    """The id of the thread, or the task, that runs the handler."""
+    thread: int = 0
+    """The id of the thread that runs the handler, or its event loop."""
+    task: Task[Any] | None = None
 
     def advance(self, state: CallState) -> None:
         """Move to the next state. Raises IllegalStateError if `TRANSITIONS` forbids it, as it does after a timeout."""
