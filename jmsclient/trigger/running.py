@@ -219,7 +219,7 @@ class RunningTrigger:
     def standstills(self) -> dict[str, Standstill | None]:
         """The longest current wait for the history and for a send's confirmation (not for applications)."""
         outages = {} if self._disabled else self._lane_group.history_standstills.copy()
-        return {"history": longest(outages.values())}
+        return {"history": longest(outages.values()), "send": self._publisher.watch.standstill}
 
     def stuck_handlers(self, now: float) -> str | None:
         """Return why timed-out handlers call for a restart, or None (not for applications)."""
