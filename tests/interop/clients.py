@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+import time
 from datetime import UTC, datetime
 from pathlib import Path
 from queue import Queue
@@ -50,8 +51,11 @@ class Pika(Client):
         self.channel.basic_publish("amq.topic", name, form.data, properties)
 
     def receive(self, name):
-        _, properties, body = next(self.channel.consume(name, auto_ack=True, inactivity_timeout=TIMEOUT))
-        self.channel.cancel()
+        deadline = time.monotonic() + TIMEOUT
+        while (found := self.channel.basic_get(name, auto_ack=True))[0] is None:  # a consumer would take the next message too
+            assert time.monotonic() < deadline, f"no message on {name}"
+            time.sleep(0.005)
+        _, properties, body = found
         fields = dict(vars(properties))
         return {**(fields.pop("headers") or {}), **fields, "body": body}
 

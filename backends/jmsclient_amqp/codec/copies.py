@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Container, Mapping
+from contextlib import suppress
 from itertools import chain
 from typing import Final
 
+from jmsclient.errors import MessageFormatError
 from jmsclient.message import PropertyValue
 from jmsclient.message.copy_rules import kept_by_copy
 from jmsclient.message.wire import ORIGINAL_EXCHANGE, ORIGINAL_ROUTING_KEY
 from jmsclient_amqp.codec.content import BASIC_TYPE, DESTINATION, ENCODED_TEXT, KIND, REPLY_TO
 from jmsclient_amqp.codec.sections import ANNOTATIONS, APPLICATION, DATA, HEADER, PROPERTIES, body_start, scan
 from jmsclient_amqp.codec.values import as_property, read_each, split_list, split_map
-from jmsclient_amqp.primitives import NULL, described, listed, mapped, simple, symbol, text
+from jmsclient_amqp.primitives import NULL, described, listed, mapped, read, simple, symbol, text
 
 ORIGINAL_USER: Final = "JMS_jmsclient_user_id"
 IN_FIELDS: Final = ("JMSXGroupID", "JMSXGroupSeq", "JMSXUserID", "JMSXDeliveryCount")
@@ -20,6 +22,7 @@ IN_FIELDS: Final = ("JMSXGroupID", "JMSXGroupSeq", "JMSXUserID", "JMSXDeliveryCo
 _OF_THE_BODY: Final = (KIND, ENCODED_TEXT)
 _OF_THE_HEADERS: Final = (DESTINATION, REPLY_TO, BASIC_TYPE, "x-basic-delivery-mode", "x-basic-priority")
 """Annotations that describe the body, and those that repeat or qualify a header."""
+_STRINGS: Final = (0xA1, 0xB1)
 _ID, _USER, _TO, _REPLY_TO, _CONTENT_TYPE, _EXPIRY, _REPLY_TO_GROUP, _FIELD_COUNT = 0, 1, 2, 4, 6, 8, 12, 13
 
 
@@ -31,9 +34,12 @@ class MessageCopy:
         self._header = split_list(raw, sections.header)[:3]  # durable, priority, time to live
         self._received = split_map(raw, sections.annotations)
         self._annotations = kept_by_copy(self._received)
-        self._fields = split_list(raw, sections.properties)
+        self._fields = [*map(_in_standard_utf8, split_list(raw, sections.properties))]
         self._fields += [NULL] * (_FIELD_COUNT - len(self._fields))
-        self._properties = kept_by_copy(split_map(raw, sections.application))
+        self._properties = {
+            name: (_in_standard_utf8(key), _in_standard_utf8(value))
+            for name, (key, value) in kept_by_copy(split_map(raw, sections.application)).items()
+        }
         self.has_data_body = sections.body_kind == DATA
         self.is_from_jms = KIND in self._received
         self.body = raw[body_start(raw) :]
@@ -124,6 +130,14 @@ class MessageCopy:
                 self.body,
             )
         )
+
+
+def _in_standard_utf8(encoded: bytes) -> bytes:
+    """Re-encode a string in Java's modified UTF-8. ActiveMQ Classic sends such strings, but cannot read them."""
+    if encoded[0] in _STRINGS and (b"\xed" in encoded or b"\xc0\x80" in encoded):
+        with suppress(MessageFormatError):
+            return text(read(encoded, 0)[0])
+    return encoded
 
 
 def _map_section(code: int, entries: dict[str, tuple[bytes, bytes]]) -> bytes:

@@ -53,6 +53,9 @@ async function main() {
       receiver.add_credit(1);
       const [{ message }] = await once(receiver, "message", limit);
       print(message);
+      await new Promise(setImmediate); // rhea sends the acknowledgement first
+      receiver.close();
+      await once(receiver, "receiver_close", limit);
     }
     console.log("done");
   }
