@@ -56,7 +56,7 @@ class DeadLetterQueue:
         self._bell = self._clock.bell()
         self._ids = MessageIds()
         self._looked_at: list[Arrival] = []
-        self._intake = Intake(window=WINDOW, clock=self._clock, on_arrival=self._bell.ring)
+        self._intake = self._new_intake(WINDOW)
         self._session = transport.open_session(transacted=self._transacted, deadline=self._deadline())
         self._senders = SenderCache(self._session, self._clock)
         if self._by_id:
@@ -134,6 +134,11 @@ class DeadLetterQueue:
         self._intake.close(self._deadline())
         self._session.close(self._deadline())
 
+    def _new_intake(self, window: int) -> Intake:
+        intake = Intake(window=window, clock=self._clock, on_arrival=self._bell.ring)
+        intake.on_batch = _ignore_expiry
+        return intake
+
     def _next(self, number: int) -> list[Arrival]:
         """What comes next; nothing: there is no more."""
         arrivals = self._intake.take(number)
@@ -149,7 +154,7 @@ class DeadLetterQueue:
         ids = (str(one.message_id).replace("'", "''") for one in messages)
         spec = ReceiverSpec(destination=self._queue, selector=" OR ".join(f"JMSMessageID = '{one}'" for one in ids))
         self._intake.close(self._deadline())
-        self._intake = Intake(window=0, clock=self._clock, on_arrival=self._bell.ring)
+        self._intake = self._new_intake(0)
         receiver = self._session.open_receiver(spec, self._intake, self._deadline())
         self._intake.attach(receiver)
         receiver.request(len(messages))
@@ -214,6 +219,12 @@ class DeadLetterQueue:
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         self.close()
+
+
+def _ignore_expiry(arrivals: Sequence[Arrival]) -> None:
+    """Leave expiry to the broker. A message that it moved here may still carry its old time to live, and must not be deleted."""
+    for arrival in arrivals:
+        arrival.expires_at = None
 
 
 def _confirmed(messages: Sequence[Message], copies: Sequence[PlainContent], error: SendError) -> list[Message]:
