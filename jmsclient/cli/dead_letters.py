@@ -26,7 +26,14 @@ from jmsclient.errors import ConfigurationError, MessageFormatError
 from jmsclient.jms.destination_settings import DestinationSettings
 from jmsclient.operations.browse import fields_of, is_unknown, properties_of, unparsed_body
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue
-from jmsclient.operations.dead_letters import LOOKS_AT, DeadLetterFilter, Retry, give_to_its_trigger, look_at, shown_origin
+from jmsclient.operations.dead_letters import (
+    LOOKS_AT,
+    DeadLetterFilter,
+    DeadLetterRetry,
+    give_to_its_trigger,
+    look_at,
+    shown_origin,
+)
 from jmsclient.trigger.execution.dead_letters import TRIGGER
 
 if TYPE_CHECKING:
@@ -210,7 +217,7 @@ def retry(
     ):
         ready = [one for one in found if not edit or _mend(one)]
         stay = len(found) - len(ready)
-        for result in Retry(letters=letters, to_trigger=triggers.give, target=target, delay=delay).run(ready):
+        for result in DeadLetterRetry(letters=letters, to_trigger=triggers.give, target=target, delay=delay).run(ready):
             id_ = result.message.message_id
             if result.problem is not None:
                 stay += 1

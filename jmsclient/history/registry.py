@@ -10,9 +10,12 @@ from typing import Any
 from jmsclient.errors import ConfigurationError
 from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory
 from jmsclient.options import key_part
+from jmsclient.transport.credentials import check_text
 from jmsclient.transport.redaction import HOST_NAME, has_misplaced_parameter, redact
 
 _GROUP = "jmsclient.histories"
+_ESCAPED_BYTE = re.compile("[\udc80-\udcff]")
+"""How Python spells the bytes of a file name that is not UTF-8."""
 KINDS = (
     "memory:, sqlite:PATH, redis://HOST:PORT/DB, rediss://HOST:PORT/DB, redis+sentinel://HOST:PORT/SERVICE, "
     "redis+cluster://HOST:PORT, postgresql://HOST/DATABASE"
@@ -40,6 +43,7 @@ def open_history(url: str, *, namespace: str = "default", operation_timeout: flo
     if not namespace:
         raise ConfigurationError("namespace='': expected a name; it keeps the entries of unrelated workers apart")
     scheme, colon, rest = url.partition(":")
+    check_text("the history URL", _ESCAPED_BYTE.sub("", url) if scheme.lower() == "sqlite" else url)
     match scheme.lower() if colon else "":
         case "memory":
             return _memory(rest, namespace)

@@ -121,7 +121,7 @@ class RetryResult:
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class Retry:
+class DeadLetterRetry:
     """Requeues dead letters, each on its origin unless `target` is given.
 
     `to_trigger` parks a message from a topic for its trigger, and returns None or why it did not.

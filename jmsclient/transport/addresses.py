@@ -9,7 +9,7 @@ import re
 from functools import lru_cache
 from typing import Final
 
-from jmsclient.destination import Destination, parse_destination
+from jmsclient.destination import Destination, Topic, parse_destination
 from jmsclient.errors import InvalidDestinationError
 
 _REPLY_PROPERTIES: Final = ("targetClient", "CCSID", "encoding")
@@ -62,12 +62,10 @@ def _problem(destination: Destination, *, for_reply: bool) -> str | None:
     name = destination.name
     if prefix := _KIND_PREFIX.match(name):
         name = name[prefix.end() :]
-    if for_reply:
-        has_options = str(destination) != destination.route or any(
-            key not in _REPLY_PROPERTIES for key, _ in destination.properties
-        )
-    else:
-        has_options = str(destination) != destination.address
+    allowed = _REPLY_PROPERTIES if for_reply else ()
+    has_options = str(destination) != destination.route or any(key not in allowed for key, _ in destination.properties)
+    if destination.queue_manager and not for_reply and not isinstance(destination, Topic):  # for a topic, it is the first level
+        return "names a queue manager"
     if has_options or _LIST_OR_OPTIONS.search(name):
         return "has options or lists several destinations"
     if _URL.search(name) or (destination.jndi and _FOREIGN_JNDI_NAME.search(destination.name.removeprefix("java:"))):

@@ -20,6 +20,7 @@ from jmsclient.message.copy_rules import FULL_SIZE, LARGE_COMPRESSED, LARGE_SIZE
 from jmsclient.message.json_text import json_type
 from jmsclient.message.text_codec import BOM, decode_text
 from jmsclient.message.wire import WireDetails
+from jmsclient.transport.addresses import usable_reply_address
 from jmsclient_amqp.codec.header import Header
 from jmsclient_amqp.codec.sections import DATA, SEQUENCE, VALUE, Sections
 from jmsclient_amqp.codec.values import as_annotation, as_element, as_property, read_each, split_list, split_map
@@ -184,7 +185,7 @@ class AmqpContent(Content):
             case "destination":
                 return self._uri(self._field(_TO), DESTINATION)
             case "reply_to":
-                return self._uri(self._field(_REPLY_TO), REPLY_TO)
+                return usable_reply_address(self._uri(self._field(_REPLY_TO), REPLY_TO))
         raise KeyError(name)
 
     def _type(self) -> str | None:

@@ -15,6 +15,7 @@ from jmsclient.message import DEFAULT_PRIORITY, MessageKind, PlainContent
 from jmsclient.message.conversion import Byte, Float, Int, Short
 from jmsclient.message.json_text import json_type
 from jmsclient.message.wire import WireDetails
+from jmsclient.transport.addresses import usable_reply_address
 from jmsclient_jvm.codec.content import (
     CONTENT_ENCODING,
     CONTENT_TYPE,
@@ -143,7 +144,7 @@ class MessageDecoder:
 
     def _reply_to(self, index: int) -> str | None:
         try:
-            return from_java(self._context, self._reader.messages[index].getJMSReplyTo()).route
+            return usable_reply_address(from_java(self._context, self._reader.messages[index].getJMSReplyTo()).route)
         except (jpype.JException, InvalidDestinationError, AttributeError, UnicodeError):  # not a usable queue or topic
             return None
 

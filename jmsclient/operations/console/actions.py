@@ -27,7 +27,7 @@ from jmsclient.operations.console.keys import MessageKey
 from jmsclient.operations.console.processes import WorkerProcesses
 from jmsclient.operations.console.text import Json, as_text, many, short
 from jmsclient.operations.dead_letter_queue import TOGETHER, DeadLetterQueue
-from jmsclient.operations.dead_letters import Retry, give_to_its_trigger
+from jmsclient.operations.dead_letters import DeadLetterRetry, give_to_its_trigger
 from jmsclient.operations.trace import TraceStep
 from jmsclient.trigger.execution.dead_letters import TRIGGER, dead_letter_id
 from jmsclient.trigger.state.parked_sends import SEND_AGAIN, send_again
@@ -73,7 +73,7 @@ def settle_dead_letters(
                     found |= {identify(queue, one)[0]: None for one in group}
             else:
                 to_trigger, advice = partial(_to_its_trigger, deployment, retry_by), "use jmsclient dead-letters retry --to"
-                for result in Retry(letters=letters, to_trigger=to_trigger, advice=advice).run(messages):
+                for result in DeadLetterRetry(letters=letters, to_trigger=to_trigger, advice=advice).run(messages):
                     found[identify(queue, result.message)[0]] = result.problem
     except JmsClientError as error:
         why_not = str(error)

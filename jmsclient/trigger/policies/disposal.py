@@ -11,7 +11,7 @@ from collections.abc import Callable, Generator
 from dataclasses import replace
 from typing import Any
 
-from jmsclient.destination import Destination, Queue
+from jmsclient.destination import Destination, Queue, Topic
 from jmsclient.errors import (
     ConfigurationError,
     ConnectionLostError,
@@ -29,7 +29,7 @@ from jmsclient.message import Content, PropertyValue
 from jmsclient.message.envelope import decode
 from jmsclient.message.unreadable import envelope_of, readable
 from jmsclient.transport.contract import RELEASE, RETRY, NotAQueueError, Outcome, Verb
-from jmsclient.trigger.declaration.joins import SetContent
+from jmsclient.trigger.declaration.joins import SetContent, with_source
 from jmsclient.trigger.execution.dead_letters import ERROR_TEXT, ERROR_TYPE, KEY, LONGEST_TEXT, REASON, TRIGGER, failure_properties
 from jmsclient.trigger.policies import in_doubt_text
 from jmsclient.trigger.policies.dead_letter_loops import DeadLetterLoop
@@ -247,7 +247,7 @@ class Disposal:
             work.id, work.source = f"none:{new_token()}", "made-up"
         elif reason in OTHER_KEY:
             work.id, work.source = _parked_id(work, reason), reason
-        envelope = work.parked.envelope if work.parked is not None else _envelope(work.arrival.content, why)
+        envelope = work.parked.envelope if work.parked is not None else self._envelope_to_park(work.arrival.content, why)
         if outgoing is not None:
             envelope = with_outgoing(envelope, work.source, outgoing)
         reply: Reply = yield QueryHistory(self._context.commands.park(work, reason, envelope))
@@ -258,6 +258,12 @@ class Disposal:
         if work.parked is not None:
             return Redeliver(RELEASE)
         return (yield from self._entry_changed(work, reply))
+
+    def _envelope_to_park(self, content: Content, added: dict[str, PropertyValue] | None) -> bytes:
+        envelope, join = _envelope(content, added), self._declaration.join
+        if join is None or isinstance(content, SetContent):
+            return envelope
+        return with_source(envelope, self._declaration.destination, join)
 
     # -- back to the provider (TR-46) ----------------------------------------------------------------------------------
 
@@ -352,6 +358,8 @@ def _envelope(content: Content, added: dict[str, PropertyValue] | None) -> bytes
 
 def _origin(work: WorkItem, source: Destination) -> str:
     """Return the address to requeue to. For a composite (`a,b`) it is the message's own queue, or every member would get a copy."""
+    if isinstance(source, Topic) and source.queue_manager:  # on IBM MQ, that part of a URI is the topic's first level
+        return Topic(source.name, queue_manager=source.queue_manager).route
     if "," not in source.name:
         return source.address
     members = [Queue(name).address for one in source.name.split(",") if (name := one.strip().removeprefix("queue://").strip())]

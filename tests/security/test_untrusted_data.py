@@ -1,0 +1,178 @@
+"""Names, ids and text that a sender controls, without a server."""
+
+import shlex
+import subprocess
+import sys
+
+import pytest
+
+from jmsclient import (
+    ConfigurationError,
+    Delivery,
+    InvalidDestinationError,
+    Message,
+    MessageKind,
+    Queue,
+    Worker,
+    connect,
+)
+from jmsclient.destination import parse_destination
+from jmsclient.history import open_history
+from jmsclient.history.commands import Claim, Park
+from jmsclient.history.memory import MemoryHistory
+from jmsclient.message import PlainContent
+from jmsclient.message.wire import WireDetails
+from jmsclient.operations.dead_letter_queue import DeadLetterQueue
+from jmsclient.operations.dead_letters import DeadLetterFilter, DeadLetterRetry, give_to_its_trigger
+from jmsclient.settings import read_file
+from jmsclient.system.shell import quote_argument
+from jmsclient.transport.addresses import plain_destination
+from jmsclient.transport.origin import FAILED_AT, ORIGINAL_DESTINATION, TRIGGER, origin_of
+
+BY_WORKER = {ORIGINAL_DESTINATION: "queue:///pay", FAILED_AT: 1.0}
+
+
+def letter(properties, annotations=None, to="queue:///DLQ", **headers):
+    wire = WireDetails(annotations=annotations or {})
+    return PlainContent(kind=MessageKind.TEXT, body="x", properties=properties, destination=to, wire=wire, **headers)
+
+
+def artemis(queue, address=None, routing_type=1):
+    return {"x-opt-ORIG-QUEUE": queue, "x-opt-ORIG-ADDRESS": address or queue, "x-opt-ORIG-ROUTING-TYPE": routing_type}
+
+
+@pytest.mark.parametrize("for_reply", [False, True])
+@pytest.mark.parametrize(
+    "uri",
+    [
+        "activemq.management", "activemq.management::q", "dynamicQueues/activemq.management?jndi=true", "host/$management",
+        "topic:///ActiveMQ.Scheduler.Management", "queue:////management", "SYSTEM.ADMIN.COMMAND.QUEUE", "a,b",
+        "a?vendor.physicalName=b", "a?alternateUserId=mqm", "a?bind=x", "a?persistence=NON", "a%3Fconsumer.exclusive=true",
+        "queue:///ldap://127.0.0.1/a", "queue:///corbaname::127.0.0.1", "queue:///other:a?jndi=true", "../a?jndi=true",
+        "queue:///java:rmi:a?jndi=true",
+    ],
+)  # fmt: skip
+def test_a_name_that_is_not_plain_is_refused(uri, for_reply):
+    with pytest.raises(InvalidDestinationError, match="comes from a message"):
+        plain_destination(uri, for_reply=for_reply)
+
+
+@pytest.mark.parametrize(
+    "uri", ["orders:eu", "a::b", "topic:///a.#", "/exchanges/a/b", "java:/jms/a?jndi=true", "queue:///temp-queue://ID:a-1:1"]
+)
+def test_an_ordinary_name_is_accepted(uri):
+    assert plain_destination(uri) == parse_destination(uri)
+
+
+def test_only_a_reply_keeps_its_queue_manager():
+    delivery = Delivery.of("x", reply_to="queue://QM2/A?targetClient=1")
+    delivery.reply("y")
+    assert delivery.sent[0].destination.route == "queue://QM2/A?targetClient=1"
+    with pytest.raises(InvalidDestinationError):
+        plain_destination("queue://QM2/A")
+    with pytest.raises(InvalidDestinationError, match="management"):
+        Delivery.of("x", reply_to="activemq.management").reply("y")
+
+
+@pytest.mark.parametrize(
+    ("content", "expected"),
+    [
+        (letter(BY_WORKER), ("pay", True)),
+        (letter(BY_WORKER, artemis("DLQ")), ("pay", True)),
+        (letter(BY_WORKER, artemis("pay")), ("pay", False)),
+        (letter({ORIGINAL_DESTINATION: "queue:///pay"}, artemis("inbox")), ("inbox", False)),
+        (letter({}, artemis("q", "a")), ("a::q", False)),
+        (letter({}, {"x-last-death-queue": "inbox"}), ("inbox", False)),
+        (letter(BY_WORKER, artemis("inbox")), None),
+        (letter({}, artemis("subscription", "prices", 0)), None),
+        (letter({"x-last-death-queue": "pay"}, artemis("inbox")), None),
+        (letter(BY_WORKER | {"dlqDeliveryFailureCause": "expired"}), None),
+        (letter(BY_WORKER, to="queue:///inbox"), None),
+        (letter(BY_WORKER, expiration=1.0), None),
+    ],
+)
+def test_an_origin_is_trusted_if_all_records_agree(content, expected):
+    if expected is None:
+        with pytest.raises(InvalidDestinationError):
+            origin_of(content, Queue("DLQ"), hidden_moves=True)
+    else:
+        origin = origin_of(content, Queue("DLQ"), hidden_moves=True)
+        assert (origin.destination.name, origin.by_worker) == expected
+
+
+def test_a_malformed_dead_letter_does_not_stop_the_others():
+    with connect("embedded:") as connection:
+        for origin in ("queue:///a?x=1", "queue:///a?persistence=NON", 7, "queue:///rmi:a?jndi=true", "queue:///a"):
+            connection.send("DLQ", str(origin), properties={ORIGINAL_DESTINATION: origin})
+        with DeadLetterQueue(connection, Queue("DLQ")) as letters:
+            results = list(DeadLetterRetry(letters=letters, to_trigger=str).run(letters.find(lambda _: True, None)))
+        assert [one.message.body for one in results if one.problem is None] == ["queue:///a"]
+        assert len(list(connection.create_session().create_browser("DLQ"))) == 4
+
+
+def test_a_retry_does_not_decide_a_parked_message_with_the_same_id():
+    history, key = MemoryHistory(), {"trigger": "pay", "id": "17", "source": "uuid", "token": "t"}
+    history.exchange([Claim(**key), Park(**key, envelope=b"payment", reason="abandoned")])
+    message = Message.received(letter(BY_WORKER | {TRIGGER: "pay", "uuid": "17"}), 1)
+    assert "another run" in give_to_its_trigger(history, message, "operator")
+    entry = history.lookup("pay", "17", source="uuid")
+    assert (entry.decision, entry.copies) == (None, 0)
+
+
+def test_a_join_member_returns_to_the_queue_that_it_was_consumed_from(jms, monkeypatch, tmp_path):
+    header = PlainContent.header
+    monkeypatch.setattr(PlainContent, "header", lambda self, name: "queue:///pay" if name == "destination" else header(self, name))
+    worker = Worker(history=f"sqlite:{tmp_path / 'history.db'}")
+
+    @worker.join(["a", "b"], activation="order", kind="and")
+    def ship(messages: list[Message]) -> None:
+        raise KeyError("price")
+
+    jms.run(worker)
+    for queue in "ab":
+        jms.send(queue, "x", properties={"order": "1"})
+    assert sorted(one.properties[ORIGINAL_DESTINATION] for one in jms.dead_letters) == ["queue:///a", "queue:///b"]
+
+
+def test_a_dead_letter_is_found_by_the_id_that_its_sender_got():
+    assert DeadLetterFilter(ids=("ID:1",))(Message.received(letter({"JMS_jmsclient_original_id": "ID:1"}, message_id="ID:2"), 1))
+
+
+@pytest.mark.parametrize("text", ["a b", "'; echo x; '", 'a" & echo x & "', "%PATH%", "a\\", 'a\\"b', "a^b|c>d", "é", ""])
+def test_a_quoted_argument_reaches_the_program_unchanged(text):
+    assert shlex.split(quote_argument(text, "ID", windows=False)) == [text]
+    program = f'{quote_argument(sys.executable, "python")} -S -c "import sys; print(ascii(sys.argv[1:]))"'
+    assert subprocess.check_output(f"{program} {quote_argument(text, 'ID')}", shell=True, text=True).strip() == ascii([text])
+
+
+@pytest.mark.parametrize(
+    ("text", "quoted"),
+    [("a&b", '"a&b"'), ('"&', '"""&"'), ("%A%", '^%"A"^%'), ("a \\", '"a \\\\"'), ("$(a)", "ID"), ("`a`", "ID"), ("a\nb", "ID")],
+)
+def test_quoting_for_windows(text, quoted):
+    assert quote_argument(text, "ID", windows=True) == quoted
+
+
+@pytest.mark.parametrize("uri", ["\ud800", "a?vendor.\ud800=1", "a?targetClient=\ud800"])
+def test_a_surrogate_in_a_destination_is_refused(uri):
+    with pytest.raises(InvalidDestinationError):
+        parse_destination(uri)
+
+
+@pytest.mark.parametrize("arguments", [{"url": "amqp://127.0.0.1/\ud800"}, {"url": "embedded:", "password": "\ud800"}])
+def test_a_surrogate_in_a_url_is_refused(arguments):
+    with pytest.raises(ConfigurationError, match="surrogate"):
+        connect(**arguments)
+
+
+@pytest.mark.parametrize("start", ["sqlite:", "redis://127.0.0.1/", "postgresql://127.0.0.1/"])
+def test_a_surrogate_in_a_history_url_is_refused(start):
+    with pytest.raises(ConfigurationError, match="surrogate"):
+        open_history(start + "\ud800")
+
+
+@pytest.mark.parametrize("number", ["9" * 5000, "0x" + "f" * 5000], ids=["decimal", "hexadecimal"])
+def test_a_huge_number_in_the_settings_file_is_refused(number, tmp_path):
+    (path := tmp_path / "jmsclient.toml").write_text(f"workers = {number}")
+    with pytest.raises(ConfigurationError, match="too long"):
+        read_file(path)
