@@ -48,6 +48,7 @@ _JOURNEY: Final = {
     "IBM MQ": (  # the report options that request no report, Pass_Msg_ID and Pass_Correl_ID, are the producer's
         *(f"JMS_IBM_Report_{one}" for one in ("COA", "COD", "Exception", "Expiration", "PAN", "NAN", "Discard_Msg")),
         "JMS_IBM_MQMD_Report", "JMS_IBM_MQMD_Expiry", "JMS_IBM_MQMD_BackoutCount", "JMS_IBM_Retain",
+        "JMS_IBM_MQMD_Format", "JMS_IBM_MQMD_CodedCharSetId", "JMS_IBM_MQMD_Encoding",  # they would hide a copy's MQRFH2 header
     ),
     "WebLogic": ("JMS_BEA_DeliveryTime", "JMS_BEA_RedeliveryLimit", "JMS_BEA_DeliveryFailureReason"),
     "OpenMQ": ("JMS_SUN_DMQ_*", "JMS_SUN_COMPRESS*", "JMS_SUN_UNCOMPRESSED_SIZE"),
