@@ -12,6 +12,8 @@ from typing import Final
 from jmsclient.destination import Destination, Topic, parse_destination
 from jmsclient.errors import InvalidDestinationError
 
+_LONGEST_NAME: Final = 1024
+"""Characters. A broker ends the connection over a name that does not fit into a frame."""
 _REPLY_PROPERTIES: Final = ("targetClient", "CCSID", "encoding")
 """How an IBM MQ requester needs its reply to be encoded."""
 _MANAGEMENT: Final = re.compile(
@@ -60,6 +62,8 @@ def usable_reply_address(uri: str | None) -> str | None:
 
 def _problem(destination: Destination, *, for_reply: bool) -> str | None:
     name = destination.name
+    if len(name) > _LONGEST_NAME:
+        return f"is longer than {_LONGEST_NAME} characters"
     if prefix := _KIND_PREFIX.match(name):
         name = name[prefix.end() :]
     allowed = _REPLY_PROPERTIES if for_reply else ()

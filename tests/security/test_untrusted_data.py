@@ -49,7 +49,7 @@ def artemis(queue, address=None, routing_type=1):
         "topic:///ActiveMQ.Scheduler.Management", "queue:////management", "SYSTEM.ADMIN.COMMAND.QUEUE", "a,b",
         "a?vendor.physicalName=b", "a?alternateUserId=mqm", "a?bind=x", "a?persistence=NON", "a%3Fconsumer.exclusive=true",
         "queue:///ldap://127.0.0.1/a", "queue:///corbaname::127.0.0.1", "queue:///other:a?jndi=true", "../a?jndi=true",
-        "queue:///java:rmi:a?jndi=true",
+        "queue:///java:rmi:a?jndi=true", pytest.param("a" * 70_000, id="long"),
     ],
 )  # fmt: skip
 def test_a_name_that_is_not_plain_is_refused(uri, for_reply):
