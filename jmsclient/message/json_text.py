@@ -19,6 +19,7 @@ from typing import Any, Final
 from uuid import UUID
 
 from jmsclient.errors import MessageFormatError
+from jmsclient.message.limits import MessageLimitError
 from jmsclient.message.text_codec import BOM
 
 JSON: Final = "application/json"
@@ -74,7 +75,7 @@ def check_json_size(body: str | bytes) -> None:
         return
     text = body if isinstance(body, str) else body.decode(json.detect_encoding(body), "ignore")
     if _excess([text]) and (excess := _excess(_outside_strings(text))):  # the first count is quick, but includes strings
-        raise MessageFormatError(f"the JSON body has more than {excess}; send it in smaller parts, or take it as text or bytes")
+        raise MessageLimitError(f"the JSON body has more than {excess}; send it in smaller parts, or take it as text or bytes")
 
 
 def _excess(parts: Iterable[str]) -> str | None:

@@ -16,6 +16,7 @@ from typing import Final
 
 from jmsclient.errors import MessageFormatError, printable
 from jmsclient.message import xml_text
+from jmsclient.message.limits import MessageLimitError
 
 MAX_DECOMPRESSED_BYTES: Final = 64 << 20
 MAX_INNER_LAYER_BYTES: Final = 4 << 20
@@ -136,7 +137,8 @@ def _parse(content_type: str | None, content_encoding: str | None, charset: str 
             compressions.append(name)
         else:
             shown = printable(content_encoding or "", 60)
-            raise MessageFormatError(f"content encoding {shown} is not supported for text; use gzip or deflate, or send bytes")
+            error = MessageLimitError if name in _SUPPORTED else MessageFormatError
+            raise error(f"content encoding {shown} is not supported for text; use gzip or deflate, or send bytes")
     for name, value in _PARAMETER.findall(content_type[:_LONGEST_HEADER]) if content_type else ():
         if name.strip().lower() == "charset":
             return _codec(value.strip().strip("\"'")), compressions
@@ -169,7 +171,7 @@ def _decompress(data: bytes, compressions: list[str]) -> bytes:
                 parts.append(part)
                 if (size := size + len(part)) > limit:
                     advice = "compress it only once" if layer else "send it as bytes or in smaller parts"
-                    raise MessageFormatError(f"the {compression} body expands to more than {limit >> 20} MiB; {advice}")
+                    raise MessageLimitError(f"the {compression} body expands to more than {limit >> 20} MiB; {advice}")
         except (EOFError, zlib.error) as error:
             raise MessageFormatError(f"the body is not valid {compression} data; check the sender's content encoding") from error
         data = b"".join(parts)

@@ -102,6 +102,7 @@ class Arrival:
         "content",
         "count_derived",
         "delivery_count",
+        "exceeded_limit",
         "expires_at",
         "handed_over",
         "locked_until",
@@ -114,6 +115,8 @@ class Arrival:
     )
     order_key: str | None
     """Unset until a trigger caches the result of its `order_by` function here."""
+    exceeded_limit: str
+    """Unset unless that function met a limit, which this describes."""
 
     def __init__(
         self,

@@ -17,6 +17,7 @@ from jmsclient.errors import ConfigurationError, MessageFormatError
 from jmsclient.history.contract import stored_id
 from jmsclient.message import Message, PropertyValue
 from jmsclient.message.json_text import parse_json
+from jmsclient.message.limits import MessageLimitError
 from jmsclient.system.fork import contained
 from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.declaration.binding import bind_key_function
@@ -80,9 +81,13 @@ def _computed_key(function: KeyFunction, max_deliveries: int, arrival: Arrival) 
     if not hasattr(arrival, "order_key"):
         arrival.order_key = None
         if may_compute_key(arrival, max_deliveries):
-            with suppress(Exception):  # the event `no_order_key` reports it
+            try:
                 key = function(Message.received(arrival.content, arrival.delivery_count))
                 arrival.order_key = key if len(key) <= _LONGEST_ORDER_KEY else stored_id(key)
+            except MessageLimitError as error:
+                arrival.exceeded_limit = str(error)  # the traceback would keep the parsed body alive
+            except Exception:  # noqa: BLE001  the event `no_order_key` reports it
+                return None
     return arrival.order_key
 
 
@@ -112,12 +117,12 @@ def _as_text(value: object, described: str, depth: int = 0) -> str:
 def _list_as_text(values: Sequence[object], described: str, depth: int) -> str:
     """Convert a composite key to text. Each level escapes the one inside it again, which can double the length."""
     if depth > MAX_KEY_DEPTH:
-        raise MessageFormatError(f"{described}: the key is a list that is nested more than {MAX_KEY_DEPTH} levels deep")
+        raise MessageLimitError(f"{described}: the key is a list that is nested more than {MAX_KEY_DEPTH} levels deep")
     parts, length = [], 0
     for value in values:
         parts.append(part := _as_text(value, described, depth))
         if (length := length + len(part) + 3) > MAX_LIST_KEY_LENGTH:
-            raise MessageFormatError(f"{described}: the key is a list of more than {MAX_LIST_KEY_LENGTH:,} characters")
+            raise MessageLimitError(f"{described}: the key is a list of more than {MAX_LIST_KEY_LENGTH:,} characters")
     return json.dumps(parts, ensure_ascii=False, separators=(",", ":"))
 
 
@@ -154,7 +159,8 @@ def _compile(setting: str, expression: str) -> KeyFunction:
             try:
                 return search(values | {"body": body})
             except MessageFormatError as error:
-                raise MessageFormatError(f"{error} ({not_json})") from None
+                kind = MessageLimitError if MessageLimitError in (type(error), type(not_json)) else MessageFormatError
+                raise kind(f"{error} ({not_json})") from None
         return search(values | {"body": body})
 
     return extract

@@ -16,6 +16,7 @@ from jmsclient.events import emit
 from jmsclient.history.contract import ParkedMessage, stored_id
 from jmsclient.history.entries import KNOWN, Command, Reply
 from jmsclient.message import Message
+from jmsclient.message.limits import MessageLimitError
 from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.declaration.keys import key_function, may_compute_key
 from jmsclient.trigger.execution.dead_letters import FAILED_AT
@@ -65,6 +66,8 @@ class ClaimBatcher:
         often."""
         self._id_from = None if declaration.id_from is None else key_function("id_from", declaration.id_from)
         self._body_check = declaration.options.body_check
+        self._reads_identity = self._id_from is not None or (callable(self._body_check) and context.history is not None)
+        self._computes_keys = self._reads_identity or declaration.order_key is not None
         self._says_run = declaration.in_doubt == "run"
         self._takes_over = duplicate_policy.join_spec is not None or declaration.runs_abandoned or self._says_run
         """An abandoned run is no hindrance; to join twice is to join once."""
@@ -79,9 +82,7 @@ class ClaimBatcher:
         for arrival in arrivals:
             content, delivery_count = arrival.content, arrival.delivery_count
             message = received(content, delivery_count, _refuse_acknowledge, arrival)
-            if self._id_from is not None and not may_compute_key(arrival, self._duplicate_policy.most):
-                work = WorkItem(arrival, message, None, None, new_token())
-                self._policy_runner.begin(work, self._duplicate_policy.failure_policy.key_not_computed(work))
+            if self._computes_keys and self._set_aside(arrival, message):
                 continue
             try:
                 key = history_id(content) if self._id_from is None else self._business_key(arrival)
@@ -106,6 +107,16 @@ class ClaimBatcher:
             alike.append(work)
         if alike:
             self._claim_alike(alike)
+
+    def _set_aside(self, arrival: Arrival, message: Message) -> bool:
+        """Dead-letter a message whose keys are unsafe to compute, and return whether it is one."""
+        exceeded = getattr(arrival, "exceeded_limit", None)
+        if exceeded is None and (not self._reads_identity or may_compute_key(arrival, self._duplicate_policy.most)):
+            return False
+        work, policy = WorkItem(arrival, message, None, None, self._new_token()), self._duplicate_policy.failure_policy
+        steps = policy.key_not_computed(work) if exceeded is None else policy.no_key(work, MessageLimitError(exceeded))
+        self._policy_runner.begin(work, steps)
+        return True
 
     def _business_key(self, arrival: Arrival) -> tuple[str, str]:
         """Return the history id that `id_from` gives a message, and its source. Raises MessageFormatError if there is none."""

@@ -101,7 +101,7 @@ class FailurePolicy:
 
     def key_not_computed(self, work: WorkItem) -> PolicySteps:
         """Dead-letter a message that is far past `max_deliveries`. It may be In Doubt, so `on_max_deliveries` does not apply."""
-        text = f"was delivered {work.arrival.delivery_count} times, which exceeds the delivery limit: id_from is not evaluated"
+        text = f"was delivered {work.arrival.delivery_count} times, which exceeds the delivery limit: its keys are not computed"
         self._tell("delivery_limit", work, logging.ERROR, text)
         return (yield from self._disposal.dead_letter(work, "delivery_limit"))
 

@@ -8,7 +8,7 @@ import zlib
 
 import pytest
 
-from jmsclient import AcknowledgeMode, Message, MessageFormatError, Worker, connect
+from jmsclient import AcknowledgeMode, Message, MessageFormatError, TriggerOptions, Worker, connect
 from jmsclient.message import json_text
 from jmsclient.message.text_codec import decode_text
 from jmsclient.trigger.declaration.keys import key_function
@@ -30,9 +30,10 @@ def book(message: Message) -> None: ...
     ],
     ids=["depth", "length", "objects", "values", "members"],
 )
-def test_a_message_beyond_a_limit_is_dead_lettered_with_the_reason(jms, body, encoding, reason):
+@pytest.mark.parametrize("setting", ["id_from", "order_by"])
+def test_a_message_beyond_a_limit_is_dead_lettered_with_the_reason(jms, setting, body, encoding, reason):
     worker = Worker(history="memory:")
-    worker.trigger("orders", id_from="body.id")(book)
+    worker.trigger("orders", **{setting: "body.id"})(book)
     jms.run(worker)
     jms.send("orders", body, content_encoding=encoding)
     (letter,) = jms.dead_letters
@@ -63,7 +64,8 @@ def test_gzip_members_padding_and_layers_are_read():
             decode_text(broken, None, "gzip")
 
 
-def test_key_functions_are_not_called_again_for_a_message_that_kills_workers(jms):
+@pytest.mark.parametrize("setting", ["id_from", "order_by", "body_check"])
+def test_key_functions_are_not_called_again_for_a_message_that_kills_workers(jms, setting):
     jms.send("orders", "poison")
     for _ in range(4):
         with connect() as connection:
@@ -73,7 +75,8 @@ def test_key_functions_are_not_called_again_for_a_message_that_kills_workers(jms
     def key(message: Message):
         called.append(message.body)
 
-    worker.trigger("orders", id_from=key, order_by=key, max_deliveries=2)(book)
+    settings = {"options": TriggerOptions(body_check=key)} if setting == "body_check" else {setting: key}
+    worker.trigger("orders", max_deliveries=2, **settings)(book)
     jms.run(worker)
     assert [letter.properties["JMS_jmsclient_reason"] for letter in jms.dead_letters] == ["delivery_limit"]
     assert called == []

@@ -1,0 +1,48 @@
+"""Finding running handlers and their source lines."""
+
+import asyncio
+import faulthandler
+import sys
+import threading
+
+import pytest
+
+from jmsclient import Worker
+from jmsclient.exporters.gauges import gauges
+
+
+@pytest.fixture
+def release():
+    event = threading.Event()
+    yield event
+    event.set()
+
+
+@pytest.mark.parametrize(
+    ("form", "settings"),
+    [("plain", {}), ("plain", {"timeout": 600}), ("plain", {"transacted": True}), ("awaits", {"timeout": 600}), ("blocks", {})],
+)
+def test_a_running_handler_is_located_without_reading_live_frames(jms, until, release, monkeypatch, form, settings):
+    def plain(body: str):
+        release.wait(30)
+
+    async def awaits(body: str):
+        while not release.is_set():
+            await asyncio.sleep(0.01)
+
+    async def blocks(body: str):
+        release.wait(30)
+
+    worker = Worker(history="memory:")
+    worker.trigger("orders", name="book", **settings)({"plain": plain, "awaits": awaits, "blocks": blocks}[form])
+    monkeypatch.delattr(sys, "_current_frames")
+    jms.send("orders", "one")
+    with worker:
+        trigger = worker.triggers["book"]
+        until(lambda: [line.partition(":")[0] for _, _, line in trigger.long_runs(0)] == [f"{form}() at test_long_runs.py"])
+        assert trigger.long_runs(600) == []
+        with monkeypatch.context() as patch:
+            patch.delattr(faulthandler, "dump_traceback")
+            until(lambda: gauges(worker)["book"]["handler.longest"] > 0)
+        release.set()
+        until(lambda: not trigger.long_runs(0))
