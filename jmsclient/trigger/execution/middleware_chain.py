@@ -10,6 +10,7 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 from jmsclient.errors import in_words
@@ -60,6 +61,7 @@ class MiddlewareChain:
                 call = self._describe(item, is_async=False)
                 for hook in self._hooks:
                     stack.enter_context(hook(call))
+                    stack.push(partial(_fail_on_error, record))
                 self._execute(item)
                 if record.error is not None:
                     raise record.error
@@ -80,6 +82,7 @@ class MiddlewareChain:
                         await stack.enter_async_context(manager)
                     else:
                         stack.enter_context(manager)
+                    stack.push(partial(_fail_on_error, record))
                 await self._execute_async(item)
                 if record.error is not None:
                     raise record.error
@@ -108,6 +111,12 @@ class MiddlewareChain:
             emit("trigger", "middleware_failed", text, level=logging.ERROR, exception=result, trigger=name, error_type=kind)
         else:
             record.fail(result)
+
+
+def _fail_on_error(record: CallRecord, kind: object, error: BaseException | None, traceback: object) -> None:
+    """Fail the call with an inner middleware's error before an outer one can suppress it, so that its sends are dropped."""
+    if error is not None:
+        record.fail(error)
 
 
 def with_send_middleware(prepare: Prepare, middleware: Sequence[Middleware]) -> Prepare:

@@ -73,6 +73,20 @@ def test_a_suppressed_error_of_send_middleware_sends_nothing(jms, kind, settings
     assert (jms.dead_letters, jms.messages("out")) == ([], [])
 
 
+@contextmanager
+def fails_at_exit():  # as a database transaction does when its commit fails
+    yield
+    raise ValueError("afterwards")
+
+
+@each_kind
+@pytest.mark.parametrize("inner", [fails_at_exit, lambda: int("before")], ids=["after", "before"])
+@pytest.mark.parametrize("settings", [{}, {"outbox": True}], ids=str)
+def test_a_suppressed_error_of_inner_middleware_sends_nothing(jms, kind, inner, settings):
+    run(jms, worker_of(kind, echo, middleware=[Using(lambda: suppress(ValueError)), Using(inner)], **settings), "a")
+    assert (jms.dead_letters, jms.messages("in"), jms.messages("out")) == ([], [], [])
+
+
 def test_an_error_of_send_middleware_comes_before_the_sends_of_a_history_transaction(backend, database, until):
     worker = Worker(backend.url, history=database, middleware=[FailsAfterSend()])
 
