@@ -118,7 +118,7 @@ def _postgresql(url: str, namespace: str, operation_timeout: float) -> DocumentH
             f"history {without_secrets(url)!r}: the package psycopg is not installed; run: pip install 'psycopg[binary]'"
         ) from error
     try:
-        settings: dict[str, Any] = {"connect_timeout": 2, **conninfo.conninfo_to_dict(url)}
+        settings: dict[str, Any] = {"connect_timeout": 2, "client_encoding": "UTF8", **conninfo.conninfo_to_dict(url)}
         _check_postgresql(url, settings)
     except (psycopg.Error, ValueError):  # its text may hold a piece of the password
         raise ConfigurationError(

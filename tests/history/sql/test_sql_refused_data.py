@@ -1,0 +1,52 @@
+"""A message whose data PostgreSQL refuses fails alone, and a SQL_ASCII database works."""
+
+import secrets
+from uuid import uuid4
+
+import psycopg
+import pytest
+
+from jmsclient import Delivery, Worker, connect
+
+pytestmark = pytest.mark.real
+
+
+@pytest.fixture
+def database(postgresql_url, encoding):
+    name = f"t{uuid4().hex}"
+    with psycopg.connect(postgresql_url, autocommit=True) as admin:
+        admin.execute(f"CREATE DATABASE {name} ENCODING '{encoding}' LOCALE 'C' TEMPLATE template0")
+        yield f"{postgresql_url.rpartition('/')[0]}/{name}"
+        admin.execute(f"DROP DATABASE {name} WITH (FORCE)")
+
+
+@pytest.mark.parametrize(
+    ("encoding", "key", "reply_to", "is_refused"),
+    [
+        pytest.param("LATIN1", "5 €", "replies", True, id="key outside the encoding"),
+        pytest.param("UTF8", "odd", secrets.token_hex(3000), True, id="destination too long for the index"),
+        pytest.param("SQL_ASCII", "5 €", "replies", False, id="SQL_ASCII"),
+    ],
+)
+def test_other_messages_are_answered(database, key, reply_to, is_refused):
+    url = f"embedded:{uuid4().hex}"
+    worker = Worker(url, history=database)
+
+    @worker.trigger("requests", concurrency=4, outbox=True, id_from="body.key")
+    def answer(request: dict, delivery: Delivery):
+        delivery.reply(request["key"])
+
+    ordinary = [f"order-{number}" for number in range(10)]
+    with connect(url) as connection:
+        connection.send("requests", {"key": key}, reply_to=reply_to)
+        for other in ordinary:
+            connection.send("requests", {"key": other}, reply_to="replies")
+        session = connection.create_session()
+        replies, dead_letters = session.create_consumer("replies"), session.create_consumer("DLQ")
+        expected = ordinary if is_refused else [*ordinary, key]
+        with worker:
+            assert sorted(replies.receive(30).body for _ in expected) == sorted(expected)
+            if is_refused:
+                dead_letter = dead_letters.receive(30)
+                assert (dead_letter.body, dead_letter.properties["JMS_jmsclient_reason"]) == ({"key": key}, "history_refused")
+        assert (replies.receive(0), dead_letters.receive(0)) == (None, None)
