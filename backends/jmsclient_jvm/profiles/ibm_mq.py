@@ -14,6 +14,7 @@ import jpype
 from jmsclient.destination import Destination, Queue, ReadAheadAllowed, Topic
 from jmsclient.errors import ConfigurationError, InvalidDestinationError, JmsClientError, MessageFormatError
 from jmsclient.message.conversion import Byte, Int
+from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Endpoint
 from jmsclient_jvm.profiles.base import Profile
 from jmsclient_jvm.profiles.ibm_mq_inquiry import DEFAULT_PORT, backout_threshold
@@ -91,6 +92,9 @@ class IbmMqProfile(Profile):
     def connected(self, connection: Any) -> None:
         self._is_direct = str(connection.getClass().getName()).startswith("com.ibm.")
 
+    def capabilities(self, detected: Capabilities) -> Capabilities:
+        return replace(detected, reply_rule="ibm_mq")
+
     def delivery_limit(self, source: Any, endpoint: Endpoint) -> int | None:
         if not self._is_direct:  # a wrapper may not connect as the factory's settings say
             return None
@@ -127,7 +131,8 @@ class IbmMqProfile(Profile):
         )
 
     def address(self, destination: Destination) -> str:
-        return replace(destination, name=_full_name(destination)).address
+        name = _full_name(destination)
+        return destination.address if name == destination.name else replace(destination, name=name).address
 
     def python_destination(self, destination: Any, *, is_queue: bool) -> Destination:
         properties = {"targetClient": 1} if destination.getTargetClient() else {}

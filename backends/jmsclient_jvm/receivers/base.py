@@ -191,7 +191,7 @@ class PollingReceiver(Receiver):
         self.resume()
 
     def _resolve(self, session: Any) -> None:
-        self._decoder = MessageDecoder(self._context, self.spec.destination.address)
+        self._decoder = MessageDecoder(self._context, self._context.profile.address(self.spec.destination))
         self._source = to_java(self._context, session, self.spec.destination, takes=self._takes)
         self._selector = encode_selector(session, self.spec.selector)
 
