@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from queue import Empty, SimpleQueue
 from typing import Any
 
@@ -13,6 +13,9 @@ from jmsclient.errors import ConfigurationError, JmsClientError, RequestTimeoutE
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.transport.contract import ACCEPT, RETRY, Arrival, Endpoint, Outcome, ReceiverSpec, SubscriptionKind, Transport
 from jmsclient.transport.probe import Finding, ProbeReport, ProbeRequest
+from jmsclient_jvm.codec.destinations import to_java
+from jmsclient_jvm.profiles.generic import prefetch_advice
+from jmsclient_jvm.slot import ConsumerSlot
 from jmsclient_jvm.transport import JvmTransport
 
 MARK = "jmsclient_probe"
@@ -45,8 +48,10 @@ class _Experiment:
 
     def __init__(self, transport: JvmTransport, queue: Destination) -> None:
         self.transport: Transport = transport
+        self.context = transport.context
         self.clock = transport.context.clock
         self.token = secrets.token_hex(8)
+        self.selector = f"{MARK} = '{self.token}'"
         self._queue = queue
         self.session = transport.open_session(transacted=False, deadline=self.deadline)
 
@@ -66,7 +71,7 @@ class _Experiment:
 
     def receive(self, count: int, timeout: float = RECEIVE_TIMEOUT, kind: SubscriptionKind = "queue") -> list[Arrival]:
         inbox = _Inbox()
-        spec = ReceiverSpec(destination=self._queue, selector=f"{MARK} = '{self.token}'", kind=kind)
+        spec = ReceiverSpec(destination=self._queue, selector=self.selector, kind=kind)
         receiver = self.session.open_receiver(spec, inbox, self.deadline)
         receiver.request(count)
         arrivals: list[Arrival] = []
@@ -82,6 +87,23 @@ class _Experiment:
         for arrival in self.receive(1):
             return arrival
         raise RequestTimeoutError(f"no message arrived within {RECEIVE_TIMEOUT:g} s")
+
+    @contextmanager
+    def busy_consumer(self) -> Iterator[None]:
+        """Keep a Java consumer open that has received one message."""
+        context = self.context
+        slot = ConsumerSlot(context, context.receive_mode)
+
+        def receive() -> None:
+            source = to_java(context, slot.session, self._queue)
+            slot.consumer = context.profile.open_consumer(slot.session, source, self._queue, self.selector)
+            slot.work.has_releases = slot.consumer.receive(round(1000 * RECEIVE_TIMEOUT)) is not None
+
+        try:
+            slot.executor.submit(receive).wait(self.deadline, "receiving a message")
+            yield
+        finally:
+            slot.executor.submit(slot.close).wait(self.deadline, "closing a consumer")
 
     def settle(self, arrivals: list[Arrival], outcome: Outcome) -> None:
         for arrival in arrivals:
@@ -112,6 +134,14 @@ def _independent_settlement(experiment: _Experiment) -> Result:
     experiment.settle([arrival for arrival in arrivals if arrival.content.body() == "b"], ACCEPT)
     left = experiment.consume_rest()
     return left == ["a", "c"], f"accepting b of a, b, c left {', '.join(left) or 'nothing'}"
+
+
+def _no_prefetch(experiment: _Experiment) -> Result:
+    experiment.send("a", "b", "c")
+    with experiment.busy_consumer():
+        held = 2 - len(experiment.receive(2))
+    seen = f"a busy consumer held {held} of 2 further messages"
+    return not held, f"{seen}; {prefetch_advice(experiment.context.factory)}" if held else seen
 
 
 def _delivery_count(experiment: _Experiment) -> Result:
@@ -149,6 +179,7 @@ def _delayed_delivery(experiment: _Experiment) -> Result:
 _CHECKS: tuple[tuple[str, str, Callable[[_Experiment], Result]], ...] = (
     ("round_trip", "Messages arrive as sent", _round_trip),
     ("independent_settlement", "Messages are settled independently", _independent_settlement),
+    ("no_prefetch", "The client's prefetch is off", _no_prefetch),
     ("delivery_count", "A redelivery is counted once", _delivery_count),
     ("transactions", "Transactions work", _transactions),
     ("browse", "Queues can be browsed", _browse),
@@ -172,20 +203,24 @@ def probe(endpoint: Endpoint, request: ProbeRequest) -> ProbeReport:
             try:
                 experiment.consume_rest()
             except JmsClientError:
-                left.append(f"any messages on {queue.address} with {MARK} = '{experiment.token}'")
+                left.append(f"any messages on {queue.address} with {experiment.selector}")
             experiment.session.close(experiment.deadline)
-            assumed = bool(getattr(transport.capabilities, name, True))
+            assumed = _assumption(transport, name)
             findings.append(Finding(name=name, question=question, measured=measured, assumed=assumed, seen=seen))
     finally:
         transport.close(endpoint.clock.deadline(REQUEST_TIMEOUT))
     return ProbeReport(peer=transport.peer, findings=tuple(findings), left=tuple(left))
 
 
+def _assumption(transport: JvmTransport, name: str) -> bool:
+    return not transport.context.prefetches if name == "no_prefetch" else bool(getattr(transport.capabilities, name, True))
+
+
 def _choose_queue(transport: Transport, name: str | None, deadline: float | None) -> Destination:
     session = transport.open_session(transacted=False, deadline=deadline)
     try:
         queue = parse_destination(name) if name else session.create_temporary("queue", deadline)
-        session.open_receiver(ReceiverSpec(destination=queue, selector=f"{MARK} = ''"), _Inbox(), deadline)
+        session.open_receiver(ReceiverSpec(destination=queue, selector=f"{MARK} = 'none'"), _Inbox(), deadline)
     except JmsClientError as error:
         raise ConfigurationError(f"the probe needs a queue that supports selectors; name one with --queue: {error}") from error
     finally:

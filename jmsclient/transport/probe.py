@@ -17,6 +17,7 @@ _CAREFUL: Mapping[str, Value] = {
     "count_after_loss": "unspecified",
     "order_of_mixed_persistence": False,
     "forgets_what_it_sent": True,
+    "no_prefetch": False,
 }
 """The answers that rely on nothing."""
 

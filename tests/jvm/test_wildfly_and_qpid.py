@@ -28,3 +28,7 @@ def test_a_worker_drops_duplicates_and_retries_a_dead_letter(kind, queue, tmp_pa
         shop.wait_for(lambda: "bad" in shop.done())
         shop.stop(worker, signal.SIGTERM)
         assert sorted(shop.done()) == sorted([*orders, "bad"])
+        if kind is QpidJms:
+            assert "held 0 of 2" in shop.cli("probe", "--queue", "probed")
+            shop.environment["JMSCLIENT_URL"] += "&set.prefetchPolicy.queuePrefetch=100"
+            assert "add set.prefetchPolicy.queuePrefetch=0" in " ".join(shop.cli("probe", "--queue", "probed").split())
