@@ -1,0 +1,162 @@
+"""IBM MQ's conventions for destinations, properties and dead letters, as IBM's own classes apply them."""
+
+from types import SimpleNamespace
+
+import jpype
+import pytest
+
+from jmsclient import Message, MessageFormatError, Worker, events
+from jmsclient_jvm.profiles import ibm_mq_inquiry
+from jmsclient_jvm.profiles.ibm_mq import IbmMqProfile
+
+from .fixtures import URL, put, wait_until
+
+COA, COD, PASS_CORREL_ID = 256, 2048, 64
+
+
+def failing_worker(queue="ORDERS", **options):
+    worker = Worker(URL)
+
+    @worker.trigger(queue, **options)
+    def book(order: str):
+        raise KeyError("price")
+
+    return worker
+
+
+def startup_warnings(name, **options):
+    heard = []
+    unsubscribe = events.subscribe(heard.append)
+    with failing_worker(**options):
+        unsubscribe()
+        return [event.text for event in heard if event.name == name]
+
+
+@pytest.mark.parametrize(
+    ("uri", "topic"),
+    [
+        ("topic://prices/tea", "prices/tea"),
+        ("topic://a/b/#", "a/b/#"),
+        ("topic://tea", "tea"),
+        ("topic:///prices/tea", "prices/tea"),
+    ],
+)
+def test_all_of_a_topic_uri_is_the_topic_string(manager, session, uri, topic):
+    session.create_consumer(uri)
+    assert manager.lastSource.getBaseTopicName() == topic
+
+
+def test_topics_that_differ_in_their_first_level_stay_apart(session):
+    prices, stock = (session.create_consumer(f"topic://{level}/tea") for level in ("prices", "stock"))
+    producer = session.create_producer()
+    for level in ("prices", "stock"):
+        producer.send(level, destination=f"topic://{level}/tea")
+    received = [consumer.receive(30) for consumer in (prices, stock)]
+    assert [(one.body, one.destination.name) for one in received] == [("prices", "prices/tea"), ("stock", "stock/tea")]
+
+
+@pytest.mark.parametrize(
+    "uri",
+    [
+        "queue:///Q?priority=3&expiry=500&failIfQuiesce=0&alternateUserId=u",
+        "queue:///Q?mdReadEnabled=true&mdWriteEnabled=true&mdMessageContext=1&messageBody=1",
+        "queue://QM2/Q?receiveConversion=2&receiveCCSID=500&CCSID=37&encoding=546&targetClient=1",
+        "topic://a/b?wildcardFormat=1&brokerVersion=1&brokerDurSubQueue=SYSTEM.JMS.D.A&brokerCCDurSubQueue=SYSTEM.JMS.D.CC.A",
+    ],
+)
+def test_a_uri_means_what_it_means_to_ibms_client(manager, session, uri):
+    session.create_consumer(uri)
+    expected = jpype.JClass(f"com.ibm.mq.jms.MQ{uri[:5].title()}")(uri)
+    expected.setPutAsyncAllowed(0)
+    expected.setReadAheadAllowed(0)
+    assert manager.lastSource == expected
+
+
+def test_a_sent_message_shows_the_expiry_and_priority_of_its_destination(session):
+    session.create_producer("Q?expiry=60000&priority=7").send(sent := Message("x"))
+    received = session.create_consumer("Q").receive(30)
+    assert (sent.timestamp, sent.expiration, sent.priority) == (received.timestamp, received.expiration, 7)
+    assert sent.expiration == pytest.approx(sent.timestamp + 60, abs=0.001)
+
+
+def test_integers_reach_the_mqmd(manager, session):
+    properties = {"JMS_IBM_MsgType": 2, "JMS_IBM_Feedback": 65536, "JMS_IBM_Report_COA": COA, "JMS_IBM_Character_Set": 500}
+    session.create_producer("Q?targetClient=1").send("x", properties=properties, reply_to="ANSWERS")
+    sent = manager.get("Q").md()
+    assert (sent.getMsgType(), sent.getFeedback(), sent.getReport(), sent.getCodedCharSetId()) == (2, 65536, COA, 500)
+
+
+@pytest.mark.parametrize("text", ["0102" + "00" * 22, "0102", "ID:0102"])
+def test_a_byte_field_is_hexadecimal_text_in_both_directions(session, text):
+    session.create_producer("Q?mdWriteEnabled=true").send(
+        "x", properties={"JMS_IBM_MQMD_CorrelId": text, "JMS_IBM_MQMD_Feedback": 7}
+    )
+    properties = session.create_consumer("Q?mdReadEnabled=true").receive(30).properties
+    assert (properties["JMS_IBM_MQMD_CorrelId"], properties["JMS_IBM_MQMD_Feedback"]) == ("0102" + "00" * 22, 7)
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("JMS_IBM_MsgType", 1.5),
+        ("JMS_IBM_MsgType", "reply"),
+        ("JMS_IBM_Feedback", 2**31),
+        ("JMS_IBM_Feedbak", 1),
+        ("JMS_IBM_MQMD_MsgId", "order-1"),
+        ("JMS_IBM_MQMD_MsgId", "01" * 25),
+        ("JMS_IBM_MQMD_GroupId", 1),
+    ],
+)
+def test_a_refused_property_is_an_error(manager, session, name, value):
+    with pytest.raises(MessageFormatError, match=name):
+        session.create_producer("Q").send("x", properties={name: value})
+    assert manager.depth("Q") == 0
+
+
+def test_a_refused_property_does_not_keep_a_message_from_the_dead_letter_queue(manager, session):
+    session.create_producer("ORDERS").send("x", properties={"jmsclient_escaped_JMS_5f_IBM_5f_Nonsense": 1})
+    with failing_worker():
+        wait_until(lambda: manager.depth("DLQ"))
+    assert session.create_consumer("DLQ").receive(30).properties["JMS_IBM_Nonsense"] == 1
+
+
+@pytest.mark.parametrize("flags", ["", "?mdReadEnabled=true&mdWriteEnabled=true"])
+def test_a_dead_letter_is_found_by_its_reason_and_requests_no_reports(manager, session, flags):
+    put("ORDERS", "17", Report=COA | COD | PASS_CORREL_ID, ReplyToQ="ANSWERS")
+    with failing_worker(f"ORDERS{flags}", error_destination=f"DLQ{flags}"):
+        wait_until(lambda: manager.depth("DLQ"))
+    assert not list(session.create_browser("DLQ", selector="JMS_jmsclient_error_type = 'JMS_jmsclient_error_type'"))
+    assert len(list(session.create_browser("DLQ", selector="JMS_jmsclient_error_type = 'KeyError' AND JMSPriority = 4"))) == 1
+    assert manager.get("DLQ").md().getReport() == PASS_CORREL_ID
+
+
+def test_a_consumers_selector_leaves_string_literals_alone(session):
+    session.create_producer("Q").send("x", properties={"JMS_jmsclient_key": "it's JMS_jmsclient_key"})
+    assert session.create_consumer("Q", selector="JMS_jmsclient_key='it''s JMS_jmsclient_key'").receive(30).body == "x"
+
+
+@pytest.mark.parametrize(("switch", "reason"), [("missing", "2085"), ("forbidden", "2035")])
+def test_an_unusable_error_destination_is_reported_at_startup(manager, switch, reason):
+    assert startup_warnings("error_destination_refused") == []
+    getattr(manager, switch).add("DLQ")
+    (text,) = startup_warnings("error_destination_refused")
+    assert "queue:///DLQ" in text
+    assert reason in text
+    assert startup_warnings("error_destination_refused", error_destination="FAILED") == []
+
+
+@pytest.mark.parametrize(("threshold", "warns"), [(0, False), (3, True), (5, True), (6, False)])
+def test_a_low_backout_threshold_is_reported_at_startup(manager, monkeypatch, threshold, warns):
+    calls = []
+
+    def inquire(selectors, integers, _characters):
+        integers[0] = threshold if list(selectors) == [22] else 0
+
+    queue_manager = SimpleNamespace(
+        accessQueue=lambda name, _options: calls.append(name) or SimpleNamespace(inquire=inquire),
+        disconnect=lambda: calls.append("disconnect"),
+    )
+    monkeypatch.setattr(ibm_mq_inquiry, "_connect", lambda *_: queue_manager)
+    monkeypatch.setattr(IbmMqProfile, "connected", lambda self, _: setattr(self, "_is_direct", True))
+    assert len(startup_warnings("delivery_limit_low", max_deliveries=5)) == warns
+    assert calls == ["ORDERS", "disconnect"]
