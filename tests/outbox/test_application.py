@@ -106,3 +106,18 @@ def test_missing_tables_are_explained_and_a_migration_creates_them(database, tmp
         with database:
             Outbox().send("orders", "x", connection=database)
         assert outbox.backlog()[0].waiting == 1
+
+
+@pytest.mark.real
+def test_an_async_send_copies_its_body_at_the_call(postgresql_url, broker, receive):
+    async def write():
+        async with await psycopg.AsyncConnection.connect(postgresql_url) as connection:
+            row, sends = {}, []
+            for row["id"] in (1, 2):
+                sends.append(outbox.send_async("orders", row, connection=connection))
+            for send in sends:
+                await send
+
+    with Outbox(postgresql_url, namespace=uuid4().hex) as outbox, outbox.relay(broker):
+        asyncio.run(write())
+    assert [one.body for one in receive("orders", 2)] == [{"id": 1}, {"id": 2}]
