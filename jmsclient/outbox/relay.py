@@ -15,8 +15,8 @@ from jmsclient.events import emit
 from jmsclient.history.contract import new_token
 from jmsclient.history.outbox import APPLICATION, OutboxBacklog, OutboxQueue, OutboxStore
 from jmsclient.outbox.monitor import OutboxMonitor
-from jmsclient.outbox.records import plain_address
 from jmsclient.outbox.sender import BatchResult, BatchSender
+from jmsclient.outbox.spellings import Spellings
 from jmsclient.transport.contract import Transport
 
 LEASE = 4.0
@@ -66,6 +66,7 @@ class Relay:
         self._clock = clock
         self._on_failed = on_failed
         self._sender = BatchSender(transport, clock)
+        self._spellings = Spellings(store)
         self._owner = new_token()
         self._unsettled: tuple[OutboxQueue, BatchResult] | None = None
         self._retry_at: dict[OutboxQueue, float] = {}
@@ -200,19 +201,10 @@ class Relay:
         for emptied in self._delayed.difference(queues):
             self._delayed.remove(emptied)
             self._unblock(emptied)
-        behind = self._behind_other_spellings(queues)
-        return [queue for queue in queues if queue not in behind]
+        return self._spellings.ready(queues)
 
     def _waiting(self) -> list[OutboxQueue]:
         return [OutboxQueue(trigger, name) for trigger in self.triggers for name in self.store.destinations(trigger)]
-
-    def _behind_other_spellings(self, queues: list[OutboxQueue]) -> set[OutboxQueue]:
-        """Return the queues whose destination has older messages under another spelling, as older releases stored them."""
-        plain = {queue: OutboxQueue(queue.trigger, plain_address(queue.destination)) for queue in queues}
-        pairs = [(spelled, queue) for spelled, queue in plain.items() if spelled != queue and queue in plain]
-        triggers = sorted({queue.trigger for _, queue in pairs})
-        ages = {OutboxQueue(one.trigger, one.destination): one.age for trigger in triggers for one in self.store.backlog(trigger)}
-        return {queue for spelled, queue in pairs if ages.get(spelled, 0.0) > ages.get(queue, 0.0)}
 
     def _connected(self) -> bool:
         """A disconnected relay takes no lease, because another relay may be connected."""
@@ -230,8 +222,10 @@ class Relay:
             return False
         if rows is None:
             return False
+        rows, set_aside = self._spellings.split(queue, rows)
         self._standstills.setdefault(queue, Standstill(self._clock, f"the broker has not confirmed a send to {queue.destination}"))
         result = self._sender.send(queue.destination, rows)
+        result.refused |= set_aside
         self.sent += len(result.sent)
         progressed = result.error is None or bool(result.sent or result.refused)
         if progressed:

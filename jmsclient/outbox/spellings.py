@@ -1,0 +1,56 @@
+"""Keeps a key's order across an upgrade. Older releases queued a message under its destination as the sender spelled it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from jmsclient.history.contract import MANY
+from jmsclient.history.outbox import OutboxQueue, OutboxStore, Row
+from jmsclient.outbox.records import plain_address
+
+
+class Spellings:
+    """Makes the queue of a plain address yield to older messages under its other spellings. Use it from one thread."""
+
+    def __init__(self, store: OutboxStore) -> None:
+        self._store = store
+        self._inherited: dict[str, set[OutboxQueue]] = {}
+        """By trigger, the spelled queues that had messages at first sight and may still have some with a key."""
+
+    def ready(self, queues: list[OutboxQueue]) -> list[OutboxQueue]:
+        """Leave out the queues whose destination has older waiting messages under another spelling."""
+        plain = {queue: _plain(queue) for queue in queues}
+        pairs = [(spelled, queue) for spelled, queue in plain.items() if spelled != queue and queue in plain]
+        ages = {queue: age for trigger in sorted({queue.trigger for _, queue in pairs}) for queue, age in self._ages(trigger)}
+        behind = {queue for spelled, queue in pairs if ages.get(spelled, 0.0) > ages.get(queue, 0.0)}
+        return [queue for queue in queues if queue not in behind]
+
+    def split(self, queue: OutboxQueue, rows: Sequence[Row]) -> tuple[list[Row], dict[int, str]]:
+        """Return the rows to send, and the reasons to set others aside.
+
+        Of a key that is refused under another spelling, the first row is set aside, so that the store holds the rest.
+        """
+        blocked = self._refused_keys(queue) if any(key for _, key, _ in rows) else {}
+        first = {key: position for position, key, _ in reversed(rows) if key in blocked}
+        reason = "an earlier message with its key is set aside under {}; retry or drop that one, then retry this one"
+        return [row for row in rows if row[1] not in blocked], {first[key]: reason.format(blocked[key]) for key in first}
+
+    def _refused_keys(self, queue: OutboxQueue) -> dict[str, str]:
+        """Return the keys that are refused under other spellings, each with that spelling."""
+        if queue.trigger not in self._inherited:
+            self._inherited[queue.trigger] = {one for one, _ in self._ages(queue.trigger) if one != _plain(one)}
+        inherited = self._inherited[queue.trigger]
+        found: dict[str, str] = {}
+        for spelled in sorted(one for one in inherited if _plain(one) == queue):
+            keys = {message.key: spelled.destination for message in self._store.refused(spelled, MANY) if message.key}
+            if not keys and spelled.destination not in self._store.destinations(queue.trigger):
+                inherited.remove(spelled)
+            found |= keys
+        return found
+
+    def _ages(self, trigger: str) -> list[tuple[OutboxQueue, float]]:
+        return [(OutboxQueue(trigger, one.destination), one.age) for one in self._store.backlog(trigger)]
+
+
+def _plain(queue: OutboxQueue) -> OutboxQueue:
+    return OutboxQueue(queue.trigger, plain_address(queue.destination))

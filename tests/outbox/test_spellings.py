@@ -1,0 +1,50 @@
+"""Messages with a key keep their order however their destination is spelled, also after those of an older release."""
+
+import pytest
+
+from jmsclient.destination import parse_destination
+from jmsclient.history.outbox import OutboxQueue
+from jmsclient.outbox.records import destination_of, from_record, new_content, to_record
+
+OLD = OutboxQueue("", "queue:///orders?persistence=PERS")
+
+
+@pytest.mark.parametrize(
+    "spelling", ["orders", "orders?persistence=PERS", "queue://QM1/orders", "queue:///orders?targetClient=1", "/queues/orders"]
+)
+def test_all_spellings_share_a_queue_and_keep_their_route(spelling):
+    destination = parse_destination(spelling)
+    record = to_record(destination, new_content(destination, "tea", {"correlation_id": "c"}), 7)
+    assert record.destination == "queue:///orders"
+    assert destination_of(record.destination, (1, record.key, record.envelope)) == destination.route
+    assert from_record(record.envelope, 0).correlation_id == "c"
+
+
+@pytest.fixture
+def upgraded(outbox, database):
+    """a1 and a2 as an older release stored them, followed by a3, b1 and a4."""
+    with database:
+        for body in ("a1", "a2"):
+            outbox.send(OLD.destination, body, connection=database, key="a")
+        database.execute("UPDATE jmsclient_outbox SET stored_at = stored_at - 60")
+        database.execute("UPDATE jmsclient_outbox SET destination = 'queue:///orders%3Fpersistence%3DPERS'")
+        for body in ("a3", "b1", "a4"):
+            outbox.send(OLD.destination, body, connection=database, key=body[0])
+    return outbox
+
+
+def test_waiting_messages_of_an_older_release_go_first(upgraded, broker, receive):
+    with upgraded.relay(broker):
+        assert [one.body for one in receive("orders", 5)] == ["a1", "a2", "a3", "b1", "a4"]
+
+
+def test_a_message_that_an_older_release_set_aside_still_blocks_its_key(upgraded, broker, receive, until):
+    store = upgraded.store
+    store.settle(OLD, "old", [], {store.take(OLD, "old", 60)[0][0]: "too large"})
+    with upgraded.relay(broker):
+        until(lambda: [(one.waiting, one.refused, one.held) for one in upgraded.backlog()] == [(0, 1, 1)] * 2)
+    assert receive("orders", 1)[0].body == "b1"
+    for queue in (OutboxQueue("", "queue:///orders"), OLD):
+        store.resolve(store.refused(queue, 1)[0], retry=True)
+    with upgraded.relay(broker):
+        assert [one.body for one in receive("orders", 4)] == ["a1", "a2", "a3", "a4"]
