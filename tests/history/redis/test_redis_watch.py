@@ -63,7 +63,7 @@ def print_body(body: str) -> None:
 
 
 def test_tr52_noeviction_is_fine_and_strict_takes_it(start_redis: Start, events: list[Event]) -> None:
-    with open_history(start_redis().url) as history:
+    with open_history(start_redis("--appendonly", "yes").url) as history:
         history.check(strict=True)
         history.claim(T, "1")
     assert [event.name for event in events if event.name.startswith("history_") and event.name != "history_lost"] == []
@@ -167,7 +167,8 @@ def test_tr53_a_server_that_lost_something_makes_the_history_cautious(how: str, 
         assert not claim(other, "4", 2).done
         with open_history(server.url) as third:
             assert not claim(third, "4", 2).done
-    assert [event.level for event in named(events, "history_lost") if event.fields["reason"] == "changed"] == [logging.WARNING]
+    reported = [event.level for event in named(events, "history_lost") if event.fields["reason"] == "changed"]
+    assert reported == [logging.WARNING] * 2  # by each history that knew the server before
 
 
 def test_tr53_a_restart_counts_as_a_loss_whatever_was_kept(start_redis: Start) -> None:
