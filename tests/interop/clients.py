@@ -68,7 +68,7 @@ class Stomp(Pika):
         import stomp
 
         super().__init__(broker)
-        self.frames = Queue()
+        self.frames, self.subscriptions = Queue(), set()
         listener = stomp.ConnectionListener()
         listener.on_message = self.frames.put
         self.connection = stomp.Connection12([("127.0.0.1", broker.stomp_port)], vhost="/", auto_decode=False)
@@ -82,9 +82,10 @@ class Stomp(Pika):
         self.connection.send(f"/topic/{name}", form.data, form.content_type, headers)
 
     def receive(self, name):
-        self.connection.subscribe(f"/amq/queue/{name}", name)
+        if name not in self.subscriptions:  # they stay open, because unsubscribing can lose the next message
+            self.subscriptions.add(name)
+            self.connection.subscribe(f"/amq/queue/{name}", name)
         frame = self.frames.get(timeout=TIMEOUT)
-        self.connection.unsubscribe(name)
         return {**{key.replace("-", "_"): value for key, value in frame.headers.items()}, "body": frame.body}
 
     def close(self):
