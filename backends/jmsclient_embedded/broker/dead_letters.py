@@ -13,6 +13,7 @@ from typing import Any
 from jmsclient.clock import Clock
 from jmsclient.message import Body, Content, PropertyValue
 from jmsclient.message.content import properties_size
+from jmsclient.message.copy_rules import kept_by_copy
 from jmsclient.message.wire import WireDetails
 from jmsclient_embedded.broker.deferred_actions import DeferredActions
 from jmsclient_embedded.broker.store_writer import StoreWriter
@@ -39,7 +40,7 @@ class DeadLetterContent(Content):
     def __init__(self, content: Content, properties: Mapping[str, PropertyValue], expiration: float | None) -> None:
         self._content = content._content if isinstance(content, DeadLetterContent) else content
         self._expiration = expiration
-        kept = {name: value for name, value in content.properties().items() if name not in _WORKER_PROPERTIES}
+        kept = {name: value for name, value in kept_by_copy(content.properties()).items() if name not in _WORKER_PROPERTIES}
         self._properties = {**kept, **properties}
         self.kind = content.kind
         self.message_id = content.message_id
