@@ -449,6 +449,8 @@ class Pipeline:
     def _free(self) -> int:
         """Handlers that could take one more message."""
         declaration = self.declaration
+        if self._in_flight.replacing:
+            return 0
         if declaration.serial:
             for work in self._in_flight.running.values():
                 if work.call.error is not None or work.copying:

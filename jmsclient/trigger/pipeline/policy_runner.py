@@ -176,6 +176,8 @@ class PolicyRunner:
                 self._start(work)
             case Ending.ACCEPT:
                 in_flight.accept(work)
+            case Ending.REPLACED:
+                in_flight.accept_now(work)
             case Ending.GONE:
                 in_flight.forget(work)
             case Ending.LEASE_LOST:

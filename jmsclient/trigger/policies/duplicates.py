@@ -147,15 +147,20 @@ class DuplicatePolicy:
                 return (yield from self._resolve(work, decision))
 
     def _may_be_first_delivery(self, work: WorkItem) -> bool:
-        return self.disposal.loop_of(work).may_be_first_delivery
+        """Return False while the history is unavailable, because an earlier delivery may have run under a claim."""
+        return not work.unrecorded and self.disposal.loop_of(work).may_be_first_delivery
 
     def _renew(self, work: WorkItem, decision: InDoubt | AskResolver) -> PolicySteps:
         """Replace a message whose redelivered flag says nothing with a copy on the same queue, whose flag is reliable.
 
         Its first delivery and a redelivery are identical, so no handler gets either. Therefore it cannot have run."""
-        refused = yield SendCopy(Queue(self._declaration.destination.name), self.disposal.loop_of(work).renewal_properties())
+        self._in_flight.replacing += 1
+        try:
+            refused = yield SendCopy(Queue(self._declaration.destination.name), self.disposal.loop_of(work).renewal_properties())
+        finally:
+            self._in_flight.replacing -= 1
         if refused is None:
-            return Ending.ACCEPT
+            return Ending.REPLACED  # or a handler that crashes on the copy would bring the original back
         if is_outage(refused) or is_backpressure(refused):
             return Redeliver(RELEASE, COPY_AGAIN)
         if isinstance(decision, AskResolver):

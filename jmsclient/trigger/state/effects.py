@@ -66,6 +66,8 @@ class Ending(Enum):
     """A handler has the message next. Where that raises, `handler_failed` begins."""
     ACCEPT = "accept"
     """The provider may forget the message."""
+    REPLACED = "replaced"
+    """A copy is on the same queue. The provider must forget the message before another handler starts."""
     GONE = "gone"
     """The provider has the message back, or has forgotten it: its handler's transaction decided that."""
     LEASE_LOST = "lease_lost"

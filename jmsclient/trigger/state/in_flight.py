@@ -94,6 +94,8 @@ class InFlight:
         self.detached = False
         """The receiver is closed and the provider has everything back; what still runs is only recorded (TR-61)."""
         self.flush = flush
+        self.replacing = 0
+        """Messages that are being replaced by a copy on their own queue. The copy can arrive before its confirmation."""
         self.lent: Callable[[], bool] = lambda: False
         """True while a handler has the lane's session: what is accepted then is settled when it has ended, or the commit would take
         a part of the handler's transaction along (TR-37)."""
@@ -238,6 +240,13 @@ class InFlight:
                     self.intake.settle([arrival], outcome)
         if self._afterwards:
             self._tell_afterwards()
+
+    def accept_now(self, work: WorkItem) -> None:
+        """Acknowledge the message, and wait until the provider has processed that."""
+        self.accept(work)
+        self.settle()
+        with suppress(JmsClientError):
+            self.flush(self._context.clock.monotonic() + FLUSH_TIMEOUT)
 
     def _trace(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
         if (tracer := instruments.tracer) is not None:

@@ -1,0 +1,152 @@
+"""Delay queues, retry loops and oversized dead letters on RabbitMQ 4.2 (TR-45, TR-58)."""
+
+import secrets
+from contextlib import closing
+
+import pytest
+
+from jmsclient import Delivery, Worker
+from jmsclient.errors import HistoryUnavailableError
+from jmsclient.history import open_history
+from jmsclient.history.memory import MemoryHistory
+from jmsclient.message import envelope
+
+from .test_rabbitmq_topology import channel_to, depth, publish, reconnect, texts
+from .test_safe_copies import count, failing_worker, wait_until
+
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300), pytest.mark.filterwarnings("ignore:BlockingConnection is deprecated")]
+kinds = pytest.mark.parametrize("kind", ["classic", "quorum"])
+histories = pytest.mark.parametrize("history", [None, "memory:"])
+MAX_MESSAGE_SIZE = 16 << 20
+
+
+@pytest.fixture
+def url(rabbitmq42_url):
+    return rabbitmq42_url
+
+
+@pytest.fixture
+def channel(url):
+    with channel_to(url) as channel:
+        yield channel
+
+
+def declare_loop(channel, kind):
+    """Declare a queue whose dead letters return through NAME.wait, and a queue NAME.failed. Return the name."""
+    name = "loop" + secrets.token_hex(4)
+    for queue, to, more in ((name, f"{name}.wait", {"x-queue-type": kind}), (f"{name}.wait", name, {"x-message-ttl": 20})):
+        channel.queue_declare(
+            queue, durable=True, arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": to, **more}
+        )
+    channel.queue_declare(f"{name}.failed", durable=True)
+    return name
+
+
+def take(channel, queue, message_id):
+    """Remove a message from a queue that other tests may share, and return its headers."""
+    found = []
+
+    def arrived():
+        method, properties, _ = channel.basic_get(queue)
+        if method and properties.message_id == message_id:
+            channel.basic_ack(method.delivery_tag)
+            found.append(properties.headers)
+        return found
+
+    wait_until(arrived)
+    return found[0]
+
+
+@kinds
+@histories
+def test_a_delayed_message_runs_once(url, channel, kind, history):
+    name, runs = declare_loop(channel, kind), []
+    worker = Worker(url, history=history)
+
+    @worker.trigger(name, error_destination=f"{name}.failed", max_deliveries=1)
+    def remind(body: str) -> None:
+        runs.append(body)
+
+    publish(channel, "", f"{name}.wait", "first", "second")
+    with worker:
+        wait_until(lambda: len(runs) >= 2)
+    assert (runs, depth(channel, name), depth(channel, f"{name}.failed")) == (["first", "second"], 0, 0)
+
+
+@kinds
+@pytest.mark.parametrize("concurrency", [1, 4])
+def test_a_delayed_message_that_was_running_is_in_doubt(url, channel, kind, concurrency):
+    name, runs = declare_loop(channel, kind), []
+    worker = Worker(url)
+
+    @worker.trigger(name, error_destination=f"{name}.failed", concurrency=concurrency)
+    def remind(delivery: Delivery) -> None:
+        runs.append(delivery.message.body)
+        reconnect(worker)
+
+    publish(channel, "", f"{name}.wait", "first")
+    with worker:
+        assert take(channel, f"{name}.failed", "first")["JMS_jmsclient_reason"] == "in_doubt: redelivered"
+    assert runs == ["first"]
+
+
+class Unavailable(MemoryHistory):
+    def exchange(self, commands):
+        raise HistoryUnavailableError("the test has turned it off")
+
+
+def test_a_delayed_message_is_in_doubt_while_its_history_is_unavailable(url, channel):
+    name = declare_loop(channel, "classic")
+    publish(channel, "", f"{name}.wait", "first")
+    settings = {"history_unavailable": "run", "in_doubt": "dead_letter", "error_destination": f"{name}.failed"}
+    with failing_worker(url, name, Unavailable(), **settings):
+        assert take(channel, f"{name}.failed", "first")["JMS_jmsclient_reason"] == "in_doubt: redelivered"
+
+
+@kinds
+@histories
+def test_max_deliveries_ends_a_retry_loop(url, channel, kind, history):
+    name, rounds = declare_loop(channel, kind), []
+    worker = Worker(url, history=history)
+
+    @worker.trigger(name, error_destination=f"/dlx/{name}", name="book", max_deliveries=3)
+    def book(delivery: Delivery) -> None:
+        rounds.append(delivery.message.properties.get("JMS_jmsclient_rounds"))
+        raise KeyError("price")
+
+    publish(channel, "", name, name)
+    with worker:
+        wait_until(lambda: count(worker, "dead_lettered") == 3)
+        assert take(channel, "DLQ", name)["JMS_jmsclient_reason"] == "delivery_limit"
+    assert rounds == [None, 1, 2]
+
+
+def publish_largest(channel, name):
+    """Publish a message that the broker accepts, but not with the properties of a dead letter. Then publish a small one."""
+    import pika
+
+    channel.basic_publish("", name, b"a" * (MAX_MESSAGE_SIZE - 200), pika.BasicProperties("text/plain", message_id="large"))
+    publish(channel, "", name, "small")
+
+
+def test_a_copy_that_is_too_large_is_parked_with_the_reason(url, channel, tmp_path):
+    name, history = declare_loop(channel, "classic"), f"sqlite:{tmp_path}/history.db"
+    publish_largest(channel, name)
+    with failing_worker(url, name, history, error_destination=f"{name}.failed") as worker:
+        take(channel, f"{name}.failed", "small")
+        wait_until(lambda: count(worker, "parked"))
+    with closing(open_history(history)) as opened:
+        (parked,) = opened.in_doubt("book")
+    content = envelope.decode(parked.envelope)
+    assert (len(content.body()), depth(channel, name)) == (MAX_MESSAGE_SIZE - 200, 0)
+    assert content.properties()["JMS_jmsclient_error_type"] == "KeyError"
+    assert str(MAX_MESSAGE_SIZE) in content.properties()["JMS_jmsclient_copy_refused"]
+
+
+def test_without_a_durable_history_it_is_held_and_reported(url, channel, heard):
+    name = declare_loop(channel, "classic")
+    publish_largest(channel, name)
+    with failing_worker(url, name, error_destination=f"{name}.failed"):
+        wait_until(lambda: texts(heard, "dead_letter_failed"))
+    assert "durable history" in texts(heard, "error_destination_refused")[-1]
+    take(channel, name, "large")
