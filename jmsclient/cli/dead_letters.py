@@ -34,7 +34,7 @@ from jmsclient.operations.dead_letters import (
     look_at,
     shown_origin,
 )
-from jmsclient.trigger.execution.dead_letters import TRIGGER
+from jmsclient.trigger.execution.dead_letters import LONGEST_TEXT, TRIGGER
 
 if TYPE_CHECKING:
     from jmsclient.destination import Destination
@@ -359,4 +359,4 @@ def _summary(message: Message) -> dict[str, Any]:
 
 
 def _cell(value: Any) -> str:
-    return "-" if value is None else str(value)
+    return "-" if value is None else str(value)[:LONGEST_TEXT]

@@ -25,7 +25,7 @@ from jmsclient.message import Message, PlainContent
 from jmsclient.message.copies import faithful_copy, keep_identity
 from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import ACCEPT, RELEASE, ReceiverSpec
-from jmsclient.transport.origin import Origin, origin_of, unproven_properties
+from jmsclient.transport.origin import ORIGINAL_DESTINATION, Origin, origin_of, unproven_properties
 
 if TYPE_CHECKING:
     from jmsclient.jms.connection import Connection
@@ -36,6 +36,8 @@ TOGETHER = 100
 """Messages of one transaction."""
 SELECTION_TIMEOUT = 5.0
 """Seconds to wait for the next message that was selected by its id."""
+BROWSE_LIMIT = 400
+"""The most messages that ActiveMQ Classic shows a browser by default."""
 SILENCE = 1.0
 """Seconds without a message after which no more are expected, of a provider that does not say so."""
 
@@ -56,6 +58,7 @@ class DeadLetterQueue:
         self._bell = self._clock.bell()
         self._ids = MessageIds()
         self._looked_at: list[Arrival] = []
+        self._marked: list[str | None] | None = None
         self._intake = self._new_intake(WINDOW)
         self._session = transport.open_session(transacted=self._transacted, deadline=self._deadline())
         self._senders = SenderCache(self._session, self._clock)
@@ -92,11 +95,12 @@ class DeadLetterQueue:
             self._looked_at += arrivals
             messages = [Message.received(one.content, one.delivery_count, None, one) for one in arrivals]
             found += [one for one in messages if wanted(one)]
+        self._marked = None
         return found[:limit]
 
     def origin_of(self, message: Message) -> Origin:
         """Return where a message came from. Raises JmsClientError if that is unknown or cannot be trusted."""
-        return origin_of(message.content, self._queue, hidden_moves=self._capabilities.hidden_moves)
+        return origin_of(message.content, self._queue, **self._evidence(message))
 
     def has_left(self, message: Message) -> bool:
         """Return whether a message has left the queue although its group failed, as it can without transactions."""
@@ -209,7 +213,20 @@ class DeadLetterQueue:
         return copies
 
     def _unproven(self, message: Message) -> dict[str, None]:
-        return dict.fromkeys(unproven_properties(message.content, self._queue, hidden_moves=self._capabilities.hidden_moves))
+        return dict.fromkeys(unproven_properties(message.content, self._queue, **self._evidence(message)))
+
+    def _evidence(self, message: Message) -> dict[str, bool]:
+        return {"hidden_moves": self._capabilities.hidden_moves, "marked": self._is_marked(message)}
+
+    def _is_marked(self, message: Message) -> bool:
+        """Return whether a message that names an origin may have been moved here, according to the broker's hidden marker."""
+        if (marker := self._capabilities.move_marker) is None:
+            return False
+        if self._marked is None:
+            selector = f"{marker} IS NOT NULL AND {ORIGINAL_DESTINATION} IS NOT NULL"
+            with self._connection.create_session() as session:
+                self._marked = [one.message_id for one in session.create_browser(self._queue.route, selector)]
+        return len(self._marked) >= BROWSE_LIMIT or message.message_id in self._marked
 
     def _deadline(self) -> float | None:
         return self._clock.deadline(self._connection.request_timeout)

@@ -68,6 +68,8 @@ class Capabilities:
     """The backend applies `Destination.jndi`, `queue_manager` and `properties`."""
     hidden_moves: bool = False
     """The broker may move a message to a dead letter queue without marking it."""
+    move_marker: str | None = None
+    """A property that the broker sets on a message that it moves, and that only selectors can see."""
     reply_rule: ReplyRule = "jms"
     """How the provider's requesters recognise their replies; the default `rule` of `Delivery.reply`."""
     refusal_ends_send: bool = True

@@ -27,7 +27,7 @@ _ARTEMIS_RECORDS: Final = (
 )
 _MULTICAST, _ANYCAST = 0, 1
 _RABBITMQ_RECORD: Final = "x-last-death-queue"
-_NAMELESS_RECORDS: Final = ("dlqDeliveryFailureCause", "JMS_SUN_DMQ_", "JMS_BEA_DeliveryFailureReason")
+_NAMELESS_RECORDS: Final = ("dlqDeliveryFailureCause", "originalExpiration", "JMS_SUN_DMQ_", "JMS_BEA_DeliveryFailureReason")
 """How ActiveMQ Classic, OpenMQ and WebLogic mark a message that they moved, without naming its queue."""
 _SUBQUEUE: Final = "/$deadletterqueue"
 """Service Bus keeps the dead letters of each queue under this suffix."""
@@ -55,13 +55,14 @@ class _Move:
     aliases: tuple[str, ...] = ()
 
 
-def origin_of(content: Content, queue: Destination | None = None, *, hidden_moves: bool = False) -> Origin:
+def origin_of(content: Content, queue: Destination | None = None, *, hidden_moves: bool = False, marked: bool = False) -> Origin:
     """Return the origin of a dead letter.
 
     Args:
         content: The dead letter.
         queue: The queue that holds it, if known.
         hidden_moves: As in `Capabilities`.
+        marked: The message has the broker's `Capabilities.move_marker`.
 
     Raises:
         InvalidDestinationError: The origin is unknown, cannot be trusted, or is not a plain destination.
@@ -74,7 +75,7 @@ def origin_of(content: Content, queue: Destination | None = None, *, hidden_move
     moves = {*_moves(content)}
     if queue is not None:
         moves = {one for one in moves if queue.name not in one.aliases}  # an earlier move out of this queue
-        if hidden_moves and not _was_sent_to(content, queue):
+        if marked or (hidden_moves and not _was_sent_to(content, queue)):
             moves.add(_Move())
     if not moves:
         if not isinstance(stated, str):
@@ -92,10 +93,10 @@ def origin_of(content: Content, queue: Destination | None = None, *, hidden_move
     return Origin(destination, by_worker=False)
 
 
-def unproven_properties(content: Content, queue: Destination | None = None, *, hidden_moves: bool = False) -> tuple[str, ...]:
+def unproven_properties(content: Content, queue: Destination | None = None, **evidence: bool) -> tuple[str, ...]:
     """Return the properties to remove when a dead letter is moved, or its copy would pass for a worker's."""
     try:
-        by_worker = origin_of(content, queue, hidden_moves=hidden_moves).by_worker
+        by_worker = origin_of(content, queue, **evidence).by_worker
     except JmsClientError:
         by_worker = False
     return () if by_worker else (ORIGINAL_DESTINATION, TRIGGER)

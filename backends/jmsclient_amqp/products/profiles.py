@@ -138,6 +138,7 @@ CLASSIC: Final = Product(
         release_without_count=False,
         delivery_count="none",  # it counts what was released, and forgets what failed when its link is closed
         reject="dead_letter",
+        move_marker="originalExpiration",
         drain="may_miss",
         order_of_mixed_persistence=False,
         transactions=True,
