@@ -327,7 +327,8 @@ def parse_destination(value: str | Destination) -> Destination:
     if isinstance(value, Destination):
         return value
     if not isinstance(value, str):
-        raise InvalidDestinationError(f"destination {value!r}: expected a string, a Queue or a Topic")
+        hint = "; a message's reply_to is None if it is missing or is not a plain queue or topic" if value is None else ""
+        raise InvalidDestinationError(f"destination {value!r}: expected a string, a Queue or a Topic{hint}")
     return _parse_uri(value)
 
 
