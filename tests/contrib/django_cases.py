@@ -1,5 +1,6 @@
 """Tests that need a configured Django. `test_django.py` runs them in a separate pytest process, with the example's settings."""
 
+import asyncio
 import io
 import json
 import os
@@ -212,3 +213,40 @@ def test_the_fixture_refuses_a_real_database_and_an_open_transaction(jms, monkey
 def test_config_shows_the_history_alias(capsys):
     call_command("jmsclient", "config")
     assert "django:default" in capsys.readouterr().out
+
+
+class ArchiveRouter:
+    def db_for_write(self, model, **hints):
+        return "archive" if model is Invoice else None
+
+
+def test_the_system_check_finds_a_router_to_another_database(settings):
+    settings.DATABASE_ROUTERS = [ArchiveRouter()]
+    (problem,) = checks.run_checks()
+    assert problem.id == "jmsclient.W002"
+    assert "shop.Invoice go to database 'archive'" in problem.msg
+
+
+def test_the_system_check_finds_deferred_sqlite_transactions(monkeypatch):
+    monkeypatch.setitem(connection.settings_dict, "OPTIONS", {})
+    assert [one.id for one in checks.run_checks()] == (["jmsclient.W003"] if connection.vendor == "sqlite" else [])
+
+
+def test_a_burst_of_async_handlers_waits_for_connections(jms, monkeypatch):
+    monkeypatch.setattr("jmsclient.contrib.django.connection_limit.MAX_CONNECTED_CALLS", 2)
+    worker, started, connected, counts = DjangoWorker(discover=False), asyncio.Barrier(6), set(), []
+
+    @worker.trigger("in", concurrency=6)
+    async def handle(cents: str):
+        await started.wait()
+        await Order.objects.acreate(cents=cents)
+        connected.add(cents)
+        await asyncio.sleep(0.05)
+        counts.append(len(connected))
+        connected.remove(cents)
+
+    for number in "123456":
+        jms.send("in", number)
+    jms.run(worker)
+    assert (jms.dead_letters, Order.objects.count()) == ([], 6)
+    assert max(counts) <= 2

@@ -105,6 +105,11 @@ def test_manage_py_migrates_and_runs_worker_processes():
         assert database.execute("SELECT name FROM sqlite_master WHERE name LIKE 'jmsclient%'").fetchall() == []
 
 
+def test_writes_outside_the_transaction_are_logged_once():
+    output = run(sys.executable, Path(__file__).with_name("django_two_databases.py"))
+    assert output.splitlines() == ["SELECT", "INSERT", "warned archive", "DELETE", "default", "archive", "warned archive"]
+
+
 def post_order(port, number):
     """Send one request when the server listens, and return its status, or None if a kill cut it off. Every tenth is declined."""
     with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=60)) as client:
