@@ -27,7 +27,7 @@ FAILED_AT = "JMS_jmsclient_failed_at"
 EXPIRED_REASON = "expired"
 _DROPPED = "delivery_time"
 _WORKER_PROPERTIES = ("JMS_jmsclient_trigger", "JMS_jmsclient_key")
-"""They choose a history entry when the message is retried, so they must not come from its sender."""
+"""Properties that choose a history entry when the message is retried, and so must not come from its sender."""
 
 
 class DeadLetterContent(Content):
