@@ -40,7 +40,7 @@ def parse_arguments() -> argparse.Namespace:
 
 def play(arguments: argparse.Namespace, seed: int) -> list[str]:
     fixed = PLANTED[arguments.near].circumstances if arguments.near else {}
-    if arguments.outbox or (not fixed and seed % 10 == 9):
+    if arguments.outbox:
         fixed = {**fixed, "outbox": True, "transacted": False, "outputs": 2}
     schedule = Schedule(seed, fixed)
     if arguments.trace:

@@ -5,6 +5,7 @@ Like the brokers on a network, it counts all that it had sent over a link that i
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -17,6 +18,7 @@ from jmsclient.errors import (
     ConnectionLostError,
     IllegalStateError,
     RequestTimeoutError,
+    ResourceAllocationError,
     SendError,
     TransactionInDoubtError,
     TransactionRolledBackError,
@@ -41,12 +43,16 @@ class BrokerClock(SystemClock):
 class SimulatedBroker(contract.Backend):
     """`capabilities` are those that differ from the embedded broker's. All but `connect` is for threads of the servers."""
 
-    def __init__(self, world: World, capabilities: dict[str, Any]) -> None:
+    def __init__(self, world: World, capabilities: dict[str, Any], redelivery_limit: int) -> None:
         self.away_until = 0.0
         self.connections: dict[Process, SimulatedTransport] = {}
         """The latest connection of each worker."""
+        self.deliveries: Counter[str] = Counter()
+        """The highest delivery count of each order."""
+        self.full_until = 0.0
+        """Until then, a queue takes only the first message of each batch that a worker sends."""
         self._world = world
-        self._broker = Broker("broker", QueueSettings(redelivery_limit=-1), BrokerClock())
+        self._broker = Broker("broker", QueueSettings(redelivery_limit=redelivery_limit), BrokerClock())
         own = self._accept()
         self._session = own.open_session(transacted=False, deadline=None)
         self._capabilities = replace(own.capabilities, **capabilities)
@@ -56,17 +62,27 @@ class SimulatedBroker(contract.Backend):
         if self._world.scheduler.now < self.away_until:
             raise ConnectionLostError("connection refused")
         there = self._accept()
-        transport = SimulatedTransport(Link(self._world, listener.lost, there.lose), there)
+        transport = SimulatedTransport(self, Link(self._world, listener.lost, there.lose), there)
         transport.peer, transport.capabilities = there.peer, self._capabilities
         self.connections[transport.link.worker] = transport
         return transport
 
-    def send(self, queue: Queue, contents: Sequence[PlainContent]) -> None:
-        self._session.open_sender(queue, None).send(contents, room_deadline=None, confirm_timeout=None)
+    def send(self, destination: Destination, contents: Sequence[PlainContent]) -> None:
+        self._session.open_sender(destination, None).send(contents, room_deadline=None, confirm_timeout=None)
 
     def waiting(self, queue: Queue) -> list[Content]:
         broker = self._broker
         return broker.executor.ask(lambda: [entry.content for entry in broker.dispatcher.line(queue.name).queue.browse()])
+
+    def unconsumed(self, ignored: Sequence[Queue]) -> list[str]:
+        """Describe the queues and subscriptions that have messages, whether visible, delayed or delivered."""
+        broker, names = self._broker, [queue.name for queue in ignored]
+        lines = broker.dispatcher.lines
+        sizes = broker.executor.ask(lambda: {name: line.queue.current + line.queue.pending for name, line in lines.items()})
+        return [f"{name} has {size} messages" for name, size in sizes.items() if size and name not in names]
+
+    def room_for(self, messages: Sequence[PlainContent]) -> int:
+        return 1 if self._world.scheduler.now < self.full_until else len(messages)
 
     def check(self) -> None:
         invariants.check(self._broker)
@@ -76,13 +92,14 @@ class SimulatedBroker(contract.Backend):
 
 
 class SimulatedTransport(contract.Transport):
-    def __init__(self, link: Link, there: contract.Transport) -> None:
+    def __init__(self, broker: SimulatedBroker, link: Link, there: contract.Transport) -> None:
+        self._broker = broker
         self.link = link
         self._there = there
 
     def open_session(self, *, transacted: bool, deadline: float | None) -> SimulatedSession:
         there = self.link.ask("open session", lambda: self._there.open_session(transacted=transacted, deadline=None), deadline)
-        return SimulatedSession(self.link, there)
+        return SimulatedSession(self._broker, self.link, there)
 
     def close(self, deadline: float | None) -> None:
         with suppress(ConnectionLostError, RequestTimeoutError):
@@ -91,7 +108,8 @@ class SimulatedTransport(contract.Transport):
 
 
 class SimulatedSession(contract.TransportSession):
-    def __init__(self, link: Link, there: contract.TransportSession) -> None:
+    def __init__(self, broker: SimulatedBroker, link: Link, there: contract.TransportSession) -> None:
+        self.broker = broker
         self._link = link
         self._there = there
         self._closed = False
@@ -102,7 +120,7 @@ class SimulatedSession(contract.TransportSession):
         return self._link.ask(what, call, deadline, *words)
 
     def open_receiver(self, spec: ReceiverSpec, sink: Sink, deadline: float | None) -> SimulatedReceiver:
-        return self.ask("open receiver", lambda: SimulatedReceiver(self._link, self._there, spec, sink), deadline)
+        return self.ask("open receiver", lambda: SimulatedReceiver(self.broker, self._link, self._there, spec, sink), deadline)
 
     def open_sender(self, destination: Destination, deadline: float | None) -> SimulatedSender:
         return SimulatedSender(self, self.ask("open sender", lambda: self._there.open_sender(destination, None), deadline))
@@ -135,7 +153,11 @@ class SimulatedSender(contract.Sender):
 
     def send(self, messages: Sequence[PlainContent], *, room_deadline: float | None, confirm_timeout: float | None) -> Any:
         def send() -> object:
-            return self._there.send(messages, room_deadline=None, confirm_timeout=None)
+            ids, room = [one.message_id for one in messages], self._session.broker.room_for(messages)
+            receipts = self._there.send(messages[:room], room_deadline=None, confirm_timeout=None)
+            if ids[room:]:
+                raise SendError("the queue is full", confirmed=ids[:room], unsent=ids[room:]) from ResourceAllocationError("full")
+            return receipts
 
         what = messages[0].destination, *(one.body() for one in messages)
         try:
@@ -147,7 +169,10 @@ class SimulatedSender(contract.Sender):
 class SimulatedReceiver(contract.Receiver):
     """The worker's receiver, and the sink of the broker's. The tag of an arrival is the broker's own arrival."""
 
-    def __init__(self, link: Link, session: contract.TransportSession, spec: ReceiverSpec, sink: Sink) -> None:
+    def __init__(
+        self, broker: SimulatedBroker, link: Link, session: contract.TransportSession, spec: ReceiverSpec, sink: Sink
+    ) -> None:
+        self._deliveries = broker.deliveries
         self._link = link
         self._sink = sink
         self._there = session.open_receiver(spec, self, None)
@@ -173,7 +198,11 @@ class SimulatedReceiver(contract.Receiver):
     def delivered(self, batch: list[Arrival]) -> None:
         for one in batch:
             one.handed_over = True
-        here = [Arrival(self, one, one.content, delivery_count=one.delivery_count, persistent=True, size=one.size) for one in batch]
+            self._deliveries[one.content.body()] = max(self._deliveries[one.content.body()], one.delivery_count)
+        here = [
+            Arrival(self, one, one.content, delivery_count=one.delivery_count, persistent=one.persistent, size=one.size)
+            for one in batch
+        ]
         self._link.push("delivery", lambda: self._sink.delivered(here), *_named(batch))
 
     def recall(self) -> None:

@@ -6,8 +6,9 @@ fault is called on whatever thread has reached the point where it strikes, so it
 
 from __future__ import annotations
 
-from .application import DEAD_LETTERS, ORDERS, PARCELS
+from .application import ORDERS
 from .deployment import Deployment
+from .handler import PARCELS
 from .host import Host
 from .scheduler import Process
 
@@ -60,9 +61,15 @@ def lose_broker(deployment: Deployment, host: Host, seconds: float) -> None:
 
 
 def refuse_sends(deployment: Deployment, host: Host, seconds: float) -> None:
-    administration, queue = deployment.broker.administration, deployment.world.random.choice((PARCELS, DEAD_LETTERS))
+    administration = deployment.broker.administration
+    queue = deployment.world.random.choice((PARCELS, deployment.application.dead_letters))
     deployment.world.after(0, lambda: administration.pause_production(queue))
     deployment.world.after(seconds + 1, lambda: administration.resume_production(queue))
+
+
+def fill_queue(deployment: Deployment, host: Host, seconds: float) -> None:
+    """A batch of messages is confirmed only in part."""
+    deployment.broker.full_until = deployment.world.scheduler.now + seconds
 
 
 def recall(deployment: Deployment, host: Host, seconds: float) -> None:
@@ -85,7 +92,9 @@ def overtake_request(deployment: Deployment, host: Host, seconds: float) -> None
 
 
 def wipe_history(deployment: Deployment, host: Host, seconds: float) -> None:
-    deployment.history.requests.write(deployment.history.forget)
+    """A database that also holds the handler's work would lose both together."""
+    if deployment.application.drawn.parameter != "transaction":
+        deployment.history.requests.write(deployment.history.forget)
 
 
 def send_again(deployment: Deployment, host: Host, seconds: float) -> None:
@@ -96,7 +105,7 @@ def send_again(deployment: Deployment, host: Host, seconds: float) -> None:
 
 FAULTS = (
     *(kill, freeze, set_clock, restart, disable, suspend),
-    *(cut_link, stall_link, lose_broker, refuse_sends, recall),
+    *(cut_link, stall_link, lose_broker, refuse_sends, fill_queue, recall),
     *(lose_history, stall_history, overtake_request, wipe_history, send_again),
 )
 

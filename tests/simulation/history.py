@@ -6,23 +6,30 @@ The entries are those of the real memory history.
 from __future__ import annotations
 
 import queue
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
-from jmsclient.errors import HistoryUnavailableError
-from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory, ParkedMessage
+from jmsclient.errors import HistoryUnavailableError, LeaseLostError
+from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory, HistoryTransaction, ParkedMessage
 from jmsclient.history.entries import KNOWN, Claim, Command, Complete, Entry, Park, Reply, State
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.message.envelope import decode
 
+from .middleware import Call
 from .network import Pipe
+from .orders import order_in
 from .scheduler import SimpleQueue
 from .world import World
 
 OUTBOX_CALLS = ("prepare", "destinations", "take", "settle", "backlog", "waiting")
+
+
+class ConstraintError(Exception):
+    """The database's own error, as Django raises it from a commit."""
 
 
 class HistoryServer:
@@ -32,32 +39,38 @@ class HistoryServer:
         self.requests = Pipe(world, world.servers, "history")
         self.store = MemoryHistory()
         self.losses = 0
-        self.parked: set[str] = set()
-        """The messages of which the store has a copy, decided or not."""
         self.ever_parked: set[str] = set()
         self.forgotten: set[str] = set()
-        """The messages that were parked, or had unsent messages in the outbox, when the store lost its entries."""
+        """The orders that were parked, in a join's set or in the outbox when the store lost its entries."""
+
+    @property
+    def parked(self) -> set[str]:
+        """The orders that wait for an operator."""
+        return {order_in(one.id) for one in self.store.in_doubt()}
+
+    @property
+    def decided(self) -> list[str]:
+        """The stored copies that a worker has yet to finish. An incomplete set is not among them."""
+        undecided = {(one.source, one.id) for one in self.store.in_doubt()}
+        copies = [one for one in self.store._copies(None) if one.stored.decision != "join"]
+        return [one.copy.id for one in copies if (one.copy.source, one.copy.id) not in undecided]
 
     def forget(self) -> None:
         """Lose all entries, and be cautious from now on."""
         records = [record for queue in self.store.outbox._queues.values() for record in queue.waiting.values()]
-        self.forgotten |= {decode(record.envelope).body().partition(".")[0] for record in records}
+        self.forgotten |= {order_in(decode(record.envelope).body()) for record in records}
+        self.forgotten |= {order_in(one.copy.id) for one in self.store._copies(None)}
         positions = self.store.outbox._positions  # on Redis they follow the clock
         self.store = MemoryHistory()
         self.store.outbox._positions = positions
         self.losses += 1
-        self.forgotten |= self.parked
-        self.parked = set()
 
     def apply(self, command: Command) -> Reply:
         if isinstance(command, Claim):
             return self._claim(command)
         (reply,) = self.store.exchange([command])
         if reply.done and isinstance(command, Park):
-            self.parked.add(command.id)
-            self.ever_parked.add(command.id)
-        elif reply.done and isinstance(command, Complete):
-            self.parked.discard(command.id)
+            self.ever_parked.add(order_in(command.id))
         return reply
 
     def _claim(self, command: Claim) -> Reply:
@@ -74,6 +87,7 @@ class SimulatedHistory(DocumentHistory):
     """The connection of one worker's host to the server. Until `away_until` requests and replies are lost."""
 
     durable = True
+    transactional = True
 
     def __init__(self, world: World, server: HistoryServer) -> None:
         self.away_until = 0.0
@@ -95,6 +109,29 @@ class SimulatedHistory(DocumentHistory):
 
         world.reach(point, worker, *(one.id for one in commands))
         return self._ask(carry_out)
+
+    @contextmanager
+    def transaction(self, completion: Complete | None) -> Iterator[HistoryTransaction]:
+        """The connection is a list, to which the handler adds its call. A deferred constraint may fail the commit."""
+        world, worker, calls = self._world, self._world.scheduler.current.process, []
+
+        def commit() -> bool:
+            done = completion is None or self._server.apply(completion).done
+            for run in (run for call in calls for run in call.runs):
+                run.committed = done
+            world.reach("commit done", worker, "in the database:", "yes" if done else "no")
+            return done
+
+        self._ask(lambda: None)
+        yield HistoryTransaction(calls)
+        world.reach("commit", worker, "in the database")
+        if not world.calm and world.chance(0.15):
+            world.note("a deferred constraint fails")
+            for call in calls:
+                Call(call.orders).fail()
+            raise ConstraintError
+        if not self._ask(commit, locks_entry=True):
+            raise LeaseLostError("another owner holds the entry")
 
     def lookup_many(self, trigger: str, ids: Iterable[tuple[str, str]]) -> list[Entry | None]:
         return self._ask(lambda: self._server.store.lookup_many(trigger, ids))
@@ -122,7 +159,8 @@ class SimulatedHistory(DocumentHistory):
             self._world.reach("send", self._world.scheduler.current.process, "outbox", name)
         return self._ask(lambda: getattr(self._server.store.outbox, name)(*arguments))
 
-    def _ask(self, call: Callable[[], Any]) -> Any:
+    def _ask(self, call: Callable[[], Any], *, locks_entry: bool = False) -> Any:
+        """A commit holds the lock on its entry, so no later request can overtake it."""
         scheduler = self._world.scheduler
         answer = SimpleQueue(scheduler)
 
@@ -131,8 +169,8 @@ class SimulatedHistory(DocumentHistory):
             if scheduler.now >= self.away_until:
                 answer.put((result, self._server.losses))
 
-        detour, self.detour = self.detour, 0.0
-        if detour:
+        if self.detour and not locks_entry:
+            detour, self.detour = self.detour, 0.0
             self._world.after(detour, lambda: self._world.calm or self._server.requests.write(serve))
         elif scheduler.now >= self.away_until:
             self._server.requests.write(serve)

@@ -11,7 +11,7 @@ from jmsclient.errors import ConnectionLostError, RequestTimeoutError
 from jmsclient.trigger.running import RunningTrigger
 from jmsclient.worker.worker import StopReport
 
-from .application import ORDERS, TRIGGER, Application
+from .application import TRIGGER, Application
 from .broker import SimulatedBroker
 from .history import SimulatedHistory
 from .network import Link
@@ -112,7 +112,7 @@ class Host:
     def _main(self) -> None:
         process = self.process
         self._worker = Worker(f"{SCHEME}:?reconnect=yes", history=self.history)
-        self._worker.trigger(ORDERS, name=TRIGGER, **self._application.settings)(self._application.handler())
+        self._application.declare(self._worker)
         self._persist("start", self._worker.start)
         while not process.dead:
             self.commands_left -= 1

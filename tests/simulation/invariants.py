@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator
 from itertools import pairwise
 
 from jmsclient.errors import CloseTimeout, RequestTimeoutError
+from jmsclient.trigger.declaration.rates import parse_rate
 from jmsclient.trigger.execution.dead_letters import REASON
 
-from .application import DEAD_LETTERS, Order, Run
 from .deployment import Deployment
+from .handler import NUMBER
+from .middleware import STAMP
+from .orders import Order, Run
 
 HARMLESS = {"set_clock", "suspend", "recall", "send_again"}
 """Faults that cut off no run and lose no answer."""
+REFUSING = {"refuse_sends", "fill_queue"}
 DELAYING = {"freeze", "cut_link", "stall_link", "lose_broker", "lose_history", "stall_history", "overtake_request"}
 """Faults that have a worker wait for its time limits."""
+CLOSING = {"kill", "restart", "disable", "cut_link", "lose_broker", "stall_link", "freeze"}
+"""Faults that can close a receiver, which ends its subscription and loses the messages that it has read ahead."""
 
 
 class Findings:
@@ -23,26 +29,93 @@ class Findings:
 
     def __init__(self, deployment: Deployment) -> None:
         self.deployment = deployment
-        self.application = deployment.application
-        self.orders = deployment.application.orders.values()
+        self.application = application = deployment.application
+        self.drawn = application.drawn
+        self.orders = application.orders.values()
         self.faults = set(deployment.faults)
-        self.arrived = Counter(one.body() for queue in self.application.outputs for one in deployment.broker.waiting(queue))
-        self._outputs = [{one.body() for one in deployment.broker.waiting(queue)} for queue in self.application.outputs]
+        self.outputs = [deployment.broker.waiting(queue) for queue in application.outputs]
+        """The messages in each output queue. Of an outbox's copies only the first counts, as for a downstream trigger."""
+        accepts_duplicates = self.drawn.in_doubt == "run" or self.drawn.abandoned == "retry"
+        self.may_send_again = accepts_duplicates and not self.drawn.transacted and bool(self.faults & CLOSING)
+        """Whether a send that the broker has not confirmed may have been repeated."""
         self.repeated = 0
-        if self.application.outbox:  # a downstream trigger runs each uuid once
-            copies = [one for queue in self.application.outputs for one in deployment.broker.waiting(queue)]
-            self.arrived = Counter({one.properties()["uuid"]: one.body() for one in copies}.values())
-            self.repeated = len(copies) - self.arrived.total()
-        self.dead_letters = [(one.body(), one.properties()[REASON]) for one in deployment.broker.waiting(DEAD_LETTERS)]
+        if self.drawn.outbox:
+            copies, self.outputs = self.outputs, [_first_copies(messages) for messages in self.outputs]
+            self.repeated = sum(map(len, copies)) - sum(map(len, self.outputs))
+        self.arrived: dict[str, Counter[tuple[int, int]]] = defaultdict(Counter)
+        """By run, how often each of its messages has arrived."""
+        for queue, messages in enumerate(self.outputs):
+            for message in messages:
+                self.arrived[message.body()][queue, message.properties()[NUMBER]] += 1
+        letters = [one for queue in deployment.dead_letter_queues for one in deployment.broker.waiting(queue)]
+        self.dead_letters = [(one.body(), one.properties().get(REASON, "")) for one in letters]
+
+    def has_sent_all(self, run: Run) -> bool:
+        return len(self.arrived[run.name]) == self.drawn.outputs * self.drawn.sends
 
     def is_whole(self, run: Run) -> bool:
-        return run.outcome == "returned" and all(run.name in bodies for bodies in self._outputs)
+        return run.outcome == "returned" and self.has_sent_all(run) and (run.committed or self.drawn.parameter != "transaction")
 
     def effective(self, order: Order) -> list[str]:
-        """The runs that have left something behind. Without a transaction any may have, unless it said otherwise by raising."""
-        if self.application.transacted:
+        """Return the runs that have left something behind. Without a transaction any may have, unless it failed."""
+        if self.drawn.transacted:
             return [run.name for run in order.runs if self.arrived[run.name]]
-        return [run.name for run in order.runs if run.outcome != "raised"]
+        if self.drawn.parameter == "transaction":
+            return [run.name for run in order.runs if run.committed]
+        return [run.name for run in order.runs if run.outcome != "failed"]
+
+    def is_checked(self, order: Order) -> bool:
+        """Return whether the history sees the order."""
+        return self.drawn.history and (order.persistent or self.drawn.non_persistent == "check")
+
+    def copies(self, order: Order) -> int:
+        """Return how many messages have brought the order to the workers."""
+        return order.sent * (len(self.deployment.hosts) if self.drawn.source == "topic" else 1)
+
+    def outlasted(self, order: Order, seconds: float | None) -> bool:
+        return seconds is not None and any(run.ended - run.began > seconds - 0.2 for run in order.runs)
+
+    def may_be_doubted(self, order: Order) -> bool:
+        """Return whether anything has happened that can make the order In Doubt. TR-35, TR-43, TR-46."""
+        drawn = self.drawn
+        return (
+            not self.faults <= HARMLESS | REFUSING
+            or (drawn.handler in ("plain", "decorated") and self.outlasted(order, drawn.timeout))
+            or self.outlasted(order, drawn.max_run_time)
+            or (drawn.in_progress == "in_doubt" and self.copies(order) > 1)
+            or (not self.is_checked(order) and (order.has_failed or bool(self.faults - {"set_clock"})))
+            or drawn.expires < 86400
+            or (drawn.gathers and order.has_failed and drawn.on_error == "redeliver")  # the broker no longer has the set
+        )
+
+    def may_be_dropped(self, order: Order) -> bool:
+        """Return whether a setting gives the order up on purpose."""
+        drawn, closed = self.drawn, bool(self.faults & CLOSING)
+        cannot_commit = drawn.parameter == "transaction" and bool(self.faults & DELAYING)
+        return (
+            order.suppressed
+            or (drawn.on_error == "acknowledge" and (order.has_failed or (drawn.commits and bool(self.faults & REFUSING))))
+            or (drawn.in_doubt == "acknowledge" and self.may_be_doubted(order))
+            or (drawn.on_max_deliveries == "acknowledge" and self.deployment.broker.deliveries[order.name] > drawn.max_deliveries)
+            or (drawn.source == "topic" and closed)
+            or (drawn.read_ahead and not order.persistent and (closed or order.has_failed or cannot_commit))
+        )
+
+    def may_run_again(self, order: Order) -> bool:
+        """Return whether a setting accepts a second run of the order."""
+        drawn = self.drawn
+        return (
+            ((drawn.in_doubt == "run" or drawn.abandoned == "retry") and self.may_be_doubted(order))
+            or (drawn.history_unavailable == "run" and bool(self.faults & DELAYING))
+            or order.runs[-1].began - order.runs[0].began > drawn.history_ttl - 1
+        )
+
+
+def _first_copies(messages: list) -> list:
+    first = {}
+    for message in messages:
+        first.setdefault(message.properties()["uuid"], message)
+    return list(first.values())
 
 
 def nothing_is_lost(found: Findings) -> Iterator[str]:
@@ -50,68 +123,125 @@ def nothing_is_lost(found: Findings) -> Iterator[str]:
     history = found.deployment.history
     put_aside = history.parked | history.forgotten | {name for name, _ in found.dead_letters}
     for order in found.orders:
-        if order.name not in put_aside and not any(map(found.is_whole, order.runs)):
+        if order.name not in put_aside and not any(map(found.is_whole, order.runs)) and not found.may_be_dropped(order):
             yield f"{order.name} is neither done, nor parked, nor a dead letter"
 
 
 def nothing_runs_twice_unseen(found: Findings) -> Iterator[str]:
     """TR-36 to TR-39. A history that has forgotten cannot know the first delivery of a sender's second copy (TR-53)."""
     for order in found.orders:
-        unknowable = found.deployment.history.losses if order.sent > 1 else 0
-        if len(runs := found.effective(order)) > 1 + order.permits + unknowable:
+        several = found.copies(order) > 1 or found.drawn.gathers
+        unknowable = found.deployment.history.losses * several if found.is_checked(order) else found.copies(order) - 1
+        if len(runs := found.effective(order)) > 1 + order.permits + unknowable and not found.may_run_again(order):
             yield f"{', '.join(runs)} took effect, and a further run was permitted {order.permits} times"
 
 
 def sends_follow_their_run(found: Findings) -> Iterator[str]:
-    """TR-37: nothing arrives twice, nothing of a handler that raised, and of a transaction all or nothing."""
+    """TR-37: no message arrives twice, none of a run that failed or timed out, and of a transaction all or none."""
+    drawn = found.drawn
     for run in found.application.runs:
-        most = len(found.application.outputs) if run.outcome == "returned" else 0
-        most += found.deployment.sent_again[run.name]
-        if found.arrived[run.name] not in ((0, most) if found.application.transacted else range(most + 1)):
-            yield f"{found.arrived[run.name]} messages have arrived of {run.name}, whose handler {run.outcome}"
+        arrived = found.arrived[run.name]
+        if not arrived:
+            continue
+        if run.outcome != "returned":
+            yield f"messages have arrived of {run.name}, which was {run.outcome}"
+        elif drawn.timeout and run.ended - run.began > drawn.timeout + 0.5 and "freeze" not in found.faults:
+            yield f"messages have arrived of {run.name}, which timed out"
+        elif drawn.outbox and drawn.parameter == "transaction" and not run.committed:
+            yield f"messages have arrived of {run.name}, which was rolled back"
+        elif drawn.transacted and not found.has_sent_all(run):
+            yield f"only {len(arrived)} messages have arrived of the transaction of {run.name}"
+        elif arrived.total() > len(arrived) + found.deployment.sent_again[run.name] and not found.may_send_again:
+            yield f"{arrived.total() - len(arrived)} messages of {run.name} have arrived twice"
+
+
+def sends_keep_their_order(found: Findings) -> Iterator[str]:
+    """The messages of a run reach each queue in order and without gaps. Runs that are kept in order send in that order."""
+    for name, arrived in found.arrived.items():
+        for queue in range(found.drawn.outputs):
+            numbers = [number for one, number in arrived if one == queue]
+            if numbers != list(range(len(numbers))):
+                yield f"the messages of {name} arrived as {numbers}"
+    for messages in found.outputs:
+        names = [message.body() for message in messages]
+        for first, second in _successive_orders(found):
+            earlier = [place for place, name in enumerate(names) if name.startswith(f"{first.name}.")]
+            later = [place for place, name in enumerate(names) if name.startswith(f"{second.name}.")]
+            if earlier and later and later[0] < earlier[-1]:
+                yield f"{names[later[0]]} arrived before {names[earlier[-1]]}"
+
+
+def sends_pass_the_middleware(found: Findings) -> Iterator[str]:
+    """A change by `around_send` arrives, also from an outbox or a parked copy. Sends through a session bypass it."""
+    if "change" in found.drawn.middleware and found.drawn.parameter != "session":
+        yield from (f"{one.body()} is unchanged" for messages in found.outputs for one in messages if STAMP not in one.properties())
 
 
 def the_outbox_leaves_no_doubt(found: Findings) -> Iterator[str]:
-    """One run per order sends, and it sends everything. A refused send parks nothing, and only a fault repeats a message."""
-    if not found.application.outbox or found.deployment.history.losses:
+    """One run per order sends, and it sends everything. Only a fault repeats a message."""
+    if not found.drawn.outbox or found.deployment.history.losses:
         return
     for order in found.orders:
-        counts = [found.arrived[run.name] for run in order.runs if found.arrived[run.name]]
-        if counts not in ([], [len(found.application.outputs)]):
-            yield f"the runs of {order.name} sent {counts} messages"
-    if found.faults <= HARMLESS | {"refuse_sends"} and (found.repeated or found.deployment.history.ever_parked):
-        yield f"{found.repeated} messages were repeated, and {sorted(found.deployment.history.ever_parked)} parked"
+        senders = [run for run in order.runs if found.arrived[run.name]]
+        several = len(senders) > 1 and found.is_checked(order) and not found.may_run_again(order)
+        if several or not all(map(found.has_sent_all, senders)):
+            yield f"the runs of {order.name} sent {[len(found.arrived[run.name]) for run in senders]} messages"
+    if found.faults <= HARMLESS | REFUSING and found.repeated:
+        yield f"{found.repeated} messages were repeated"
 
 
 def only_failures_are_dead_letters(found: Findings) -> Iterator[str]:
     """TR-45: a lost link or a stop is no fault of the message's."""
-    if found.application.transacted and "refuse_sends" in found.faults:  # a send that is refused fails its transaction
+    if found.drawn.transacted and found.faults & REFUSING:  # a send that is refused fails its transaction
         return
     for name, reason in found.dead_letters:
-        if reason == "handler_failed" and all(run.outcome != "raised" for run in found.application.orders[name].runs):
+        if reason == "handler_failed" and not found.application.orders[name].has_failed:
             yield f"{name} is a dead letter, and its handler never raised"
 
 
 def no_doubt_without_cause(found: Findings) -> Iterator[str]:
     """TR-35, TR-43, TR-46."""
     doubted = found.deployment.history.ever_parked | {name for name, reason in found.dead_letters if reason.startswith("in_doubt")}
-    if doubted and found.faults <= HARMLESS | {"refuse_sends"}:
-        yield f"{sorted(doubted)} came to be In Doubt"
+    if doubted := sorted(name for name in doubted if not found.may_be_doubted(found.application.orders[name])):
+        yield f"{doubted} came to be In Doubt"
 
 
 def order_is_kept(found: Findings) -> Iterator[str]:
-    """TR-62, TR-71, where one worker has all messages, and has them over one link."""
-    settings = found.application.settings
-    serial = settings["concurrency"] == settings["micro_batch"] == settings["batch"] == 1 and settings["ordered"]
-    one_link = len(found.deployment.hosts) == 1 and found.faults <= HARMLESS | {"lose_history", "stall_history"}
-    if not one_link or not (serial or settings["order_by"]):
-        return
-    in_line = [one for one in found.orders if one.sent == 1 and one.runs and one.name not in found.deployment.history.ever_parked]
-    key = (lambda order: order.customer) if settings["order_by"] else (lambda order: "")
+    """TR-62, TR-71."""
     place = found.application.runs.index
-    for first, second in pairwise(sorted(in_line, key=key)):
-        if key(first) == key(second) and place(second.runs[0]) < place(first.runs[-1]):
+    for first, second in _successive_orders(found):
+        if place(second.runs[0]) < place(first.runs[-1]):
             yield f"{second.runs[0].name} ran before {first.runs[-1].name}"
+
+
+def _successive_orders(found: Findings) -> list[tuple[Order, Order]]:
+    """Return the pairs of orders whose order is promised: one worker has all messages, and has them over one link."""
+    drawn = found.drawn
+    serial = drawn.concurrency == drawn.micro_batch == drawn.batch == 1 and drawn.ordered
+    one_link = len(found.deployment.hosts) == 1 and found.faults <= HARMLESS | {"lose_history", "stall_history"}
+    if not one_link or not (serial or drawn.order_by) or len(found.application.sources) > 1:
+        return []
+    in_line = [one for one in found.orders if one.sent == 1 and one.runs and one.name not in found.deployment.history.ever_parked]
+
+    def key(order: Order) -> tuple[str, bool]:
+        """A message that is read ahead cannot be released, so it may pass a persistent one, as JMS allows."""
+        return order.customer if drawn.order_by else "", drawn.read_ahead and order.persistent
+
+    return [(first, second) for first, second in pairwise(sorted(in_line, key=key)) if key(first) == key(second)]
+
+
+def the_rate_limit_holds(found: Findings) -> Iterator[str]:
+    """A process starts no more runs than its limit allows, except that permitted messages may wait for a handler together."""
+    drawn = found.drawn
+    if drawn.rate_limit is None or not found.faults <= HARMLESS | REFUSING:
+        return
+    rate = parse_rate(drawn.rate_limit)
+    together = len(found.application.sources) * drawn.concurrency * max(drawn.batch, drawn.micro_batch)
+    for worker in dict.fromkeys(run.worker for run in found.application.runs):
+        runs = [run for run in found.application.runs if run.worker is worker]
+        for first, last in zip(runs, runs[together + 2 :], strict=False):
+            if last.began - first.began < rate.seconds / rate.messages - 0.2:
+                yield f"{first.name} to {last.name} began within {last.began - first.began:.2f} s"
 
 
 def a_halt_keeps_its_word(found: Findings) -> Iterator[str]:
@@ -134,8 +264,9 @@ def workers_end_well(found: Findings) -> Iterator[str]:
 
 
 def no_false_alarm(found: Findings) -> Iterator[str]:
-    """RA-16, IF-39: nothing is taken ahead here, so no event may say that a message is gone."""
-    return (event.text for event in found.deployment.events if event.name in ("discarded", "taken_message_gone"))
+    """RA-16, IF-39: without read ahead, no event may say that a message is lost."""
+    if not found.drawn.read_ahead:
+        yield from (event.text for event in found.deployment.events if event.name in ("discarded", "taken_message_gone"))
 
 
 INVARIANTS = (
@@ -143,10 +274,13 @@ INVARIANTS = (
     nothing_is_lost,
     nothing_runs_twice_unseen,
     sends_follow_their_run,
+    sends_keep_their_order,
+    sends_pass_the_middleware,
     the_outbox_leaves_no_doubt,
     only_failures_are_dead_letters,
     no_doubt_without_cause,
     order_is_kept,
+    the_rate_limit_holds,
     a_halt_keeps_its_word,
     no_false_alarm,
 )

@@ -25,10 +25,10 @@ class PlantedFault:
 
     def plant(self) -> None:
         """Change the function for the rest of this process."""
-        function = pkgutil.resolve_name(self._function)
+        function = inspect.unwrap(pkgutil.resolve_name(self._function))
         names: dict[str, Any] = {}
         exec(self.faulty_source(), function.__globals__, names)
-        function.__code__ = names[function.__name__].__code__
+        function.__code__ = inspect.unwrap(names[function.__name__]).__code__
 
     def faulty_source(self) -> str:
         source = inspect.getsource(pkgutil.resolve_name(self._function))
@@ -40,6 +40,8 @@ SENDING = {"outputs": 2, "failing": 0.0, "on_error": "dead_letter"}
 SERIAL = {"hosts": "A", "concurrency": 1, "batch": 1, "micro_batch": 1, "ordered": True}
 REDELIVERING = {"failing": 0.4, "retry": None, "on_error": "redeliver"}
 DEAD_LETTERING = {"failing": 0.4, "retry": None, "on_error": "dead_letter", "on_retry_failure": "throw"}
+PARKING = {"transacted": False, "in_doubt": "park"}
+RECORDING = {"transacted": False, "parameter": "transaction", "handler": "plain", "batch": 1}
 
 PLANTED = {
     # Mended before there was a simulation.
@@ -120,7 +122,28 @@ PLANTED = {
         "nothing_is_stuck",
         {"delayed_release": False, "ordered": False, "durations": [12], "faults": [send_again], "points": ["handler"]},
     ),
+    "send-middleware-loses-parked-sends": PlantedFault(
+        "trigger.execution.middleware_chain:with_send_middleware",
+        "prepare(token, writable)",
+        "prepare(str(id(writable)), writable)",
+        "nothing_is_lost",
+        {**SENDING, **PARKING, "middleware": ("change",), "faults": [refuse_sends, restart], "points": ["handler"], "seconds": 40},
+    ),
+    "outbox-sends-for-a-rollback": PlantedFault(
+        "trigger.execution.transaction:recording",
+        "call.fail(failure, CallPhase.TRANSACTION)",
+        "call.state, call.error, call.failed_in = call.state.FAILED, failure, CallPhase.HANDLER",
+        "sends_follow_their_run",
+        {**SENDING, **RECORDING, "outbox": True, "history_unavailable": "suspend", "middleware": ("suppress",)},
+    ),
     # Found by the simulation.
+    "suppressed-middleware-error-sends": PlantedFault(
+        "trigger.execution.middleware_chain:_fail_on_error",
+        "error is not None",
+        "False",
+        "sends_follow_their_run",
+        {**SENDING, "transacted": False, "middleware": ("suppress", "raise")},
+    ),
     "late-drain-ends-all-demand": PlantedFault(
         "trigger.pipeline.flow_control:FlowControl._may_starve",
         "self._intake.asks",

@@ -44,6 +44,8 @@ class Schedule:
         world.strike = Nemesis(deployment)
         if world.draw("listening", False, False, True):  # the pipeline takes shorter ways where nobody listens
             self._at_end.callback(subscribe(deployment.hear))
+        while deployment.application.drawn.source == "topic" and any(host.commands_left for host in deployment.hosts):
+            world.scheduler.sleep(0.1)  # a topic keeps nothing for a worker that has not subscribed
         for _ in range(world.random.randint(1, 3)):
             deployment.send([deployment.application.new_order() for _ in range(world.random.choice((1, 2, 3, 6)))])
             world.scheduler.sleep(world.random.choice((0.02, 1.0, 8.0)))

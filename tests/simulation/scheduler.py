@@ -82,7 +82,7 @@ class Scheduler:
 
     def admit(self, thread: Thread, process: Process) -> None:
         thread.process, thread.ident = process, next(self._numbers)
-        thread.greenlet = greenlet(thread.run, self._home)
+        thread.greenlet = greenlet(thread.bootstrap, self._home)
         self.threads.append(thread)
         self._ready.append(thread)
 
@@ -158,7 +158,13 @@ class Thread:
     loop: asyncio.AbstractEventLoop | None = None
 
     def __init__(
-        self, scheduler: Scheduler, *, target: Callable[..., object], name: str, args: tuple[Any, ...] = (), daemon: bool = True
+        self,
+        scheduler: Scheduler,
+        *,
+        name: str,
+        target: Callable[..., object] | None = None,
+        args: tuple[Any, ...] = (),
+        daemon: bool = True,
     ) -> None:
         self.name = name
         self.ident: int | None = None
@@ -179,6 +185,9 @@ class Thread:
 
     def run(self) -> None:
         self._target(*self._args)
+
+    def bootstrap(self) -> None:
+        self.run()
         self._ended = True
         self._scheduler.wake(self._joining)
 

@@ -8,15 +8,19 @@ no way back, so a simulation has a process of its own.
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import queue
 import random
 import secrets
 import sys
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from functools import cache
 from types import SimpleNamespace
+from typing import Any
 
 from jmsclient.history import contract, owner
 from jmsclient.outbox import relay
@@ -40,6 +44,26 @@ def use(scheduler: Scheduler, seed: int) -> None:
     takes_transaction.cache_clear()  # by their handlers it would keep a thousand schedules in memory
 
 
+class LibraryThread(Thread):
+    def __init__(self, **settings: Any) -> None:
+        super().__init__(_scheduler, **settings)
+
+
+class LibraryFuture(Future):
+    def result(self) -> Any:
+        _wait([self])
+        return super().result()
+
+
+def _wait(futures: Iterable[Future], timeout: float | None = None) -> None:
+    deadline = _scheduler.deadline(timeout)
+    for future in list(futures):
+        done = SimpleQueue(_scheduler)
+        future.add_done_callback(done.put)
+        with suppress(queue.Empty):
+            done.get(max(0.0, deadline - _scheduler.now))
+
+
 def _get_ident() -> int | None:
     return _scheduler.current.ident
 
@@ -60,7 +84,7 @@ def _is_dead(name: str | None) -> bool:
 
 SUBSTITUTES = {
     threading: SimpleNamespace(
-        Thread=lambda **settings: Thread(_scheduler, **settings),
+        Thread=LibraryThread,
         Lock=lambda: Lock(_scheduler),
         get_ident=_get_ident,
         current_thread=lambda: _scheduler.current,
@@ -70,6 +94,8 @@ SUBSTITUTES = {
     queue: SimpleNamespace(SimpleQueue=lambda: SimpleQueue(_scheduler), Empty=queue.Empty),
     time: SimpleNamespace(monotonic=_monotonic, time=lambda: _scheduler.now + _scheduler.current.process.wall_ahead),
     asyncio: SimpleNamespace(**{**vars(asyncio), "new_event_loop": lambda: EventLoop(_scheduler)}),
+    Future: LibraryFuture,
+    concurrent: SimpleNamespace(futures=SimpleNamespace(**{**vars(concurrent.futures), "wait": _wait})),
     ThreadPoolExecutor: lambda *arguments, **settings: Executor(_scheduler, *arguments, **settings),
     secrets: SimpleNamespace(token_hex=_token),
     contract.new_token: _token,
@@ -83,6 +109,9 @@ def _install() -> None:
     by_identity = {id(real): substitute for real, substitute in SUBSTITUTES.items()}
     for names in [vars(module) for name, module in sys.modules.items() if name.startswith("jmsclient")]:
         names.update({name: by_identity[id(value)] for name, value in names.items() if id(value) in by_identity})
+    for subclass in threading.Thread.__subclasses__():
+        if subclass.__module__.startswith("jmsclient"):
+            subclass.__bases__ = (LibraryThread,)
     relay.POLL_INTERVAL = 2.0  # idle polls would take most of a schedule's time
     InlineMode.__init__.__defaults__ = (_monotonic,)
     BrokerConsumer.__hash__ = lambda outlet: (

@@ -8,12 +8,17 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from dataclasses import fields
 from pathlib import Path
 
 import pytest
 
+from jmsclient import TriggerOptions
+from jmsclient.worker.definition import TriggerSettings
+
 from .faults import FAULTS
 from .planted import PLANTED
+from .settings import COMMON, EXEMPT, FEATURES
 
 ROOT = Path(__file__).parents[2]
 SCHEDULES, IN_ONE_TEST = 10_000, 1000
@@ -27,6 +32,12 @@ def simulate(*arguments: object, **environment: str) -> subprocess.CompletedProc
 def assert_no_breach(done: subprocess.CompletedProcess[str]) -> None:
     breaches = [line for line in done.stdout.splitlines() if line.startswith("seed")]
     assert done.returncode == 0, "\n".join([" ".join(done.args), *breaches, done.stderr])
+
+
+def test_every_trigger_setting_is_drawn_or_exempted_with_a_reason() -> None:
+    settings = {*TriggerSettings.__annotations__, *(field.name for field in fields(TriggerOptions))}
+    assert settings - {*COMMON, *FEATURES} == set(EXEMPT), "draw each setting in tests/simulation/settings.py, or exempt it there"
+    assert all(EXEMPT.values())
 
 
 def test_a_seed_tells_the_same_story_in_another_process_whatever_was_played_before() -> None:
@@ -49,7 +60,7 @@ def test_every_fault_strikes_and_every_way_of_a_message_is_taken() -> None:
     trace = simulate("--schedules", 300, "--trace").stdout
     expected = [f"FAULT {fault.__name__} " for fault in FAULTS]
     expected += ["[Park", "[Renew", "[Abandon", "puts back", "is to be run", "rollback done", "has no answer from the history"]
-    expected.append("outbox settle")
+    expected += ["outbox settle", "[Join", "in the database: yes", "middleware raises", "middleware suppresses", "source=topic"]
     assert [words for words in expected if words not in trace] == []
 
 

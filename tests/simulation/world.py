@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from random import Random
 from typing import Any
 
@@ -35,9 +35,11 @@ class World:
     def draw(self, name: str, *choices: Any) -> Any:
         return self._fixed.get(name, self.random.choice(choices))
 
-    def enabled(self, name: str) -> bool:
-        """Return a switch that is never drawn by chance."""
-        return self._fixed.get(name, False)
+    def feature(self, name: str, probability: float, usual: Any, choices: Sequence[Any]) -> Any:
+        """Draw one of `choices` with this probability. In fixed circumstances, a feature that they do not name stays off."""
+        if self._fixed:
+            return self._fixed.get(name, usual)
+        return self.random.choice(choices) if self.chance(probability) else usual
 
     def chance(self, probability: float) -> bool:
         return self.random.random() < probability
