@@ -76,7 +76,11 @@ class RunningTrigger:
         self._lanes: tuple[Lane, ...] = ()
         self._buffers_before: dict[str, int] = {}
         """What the buffers had counted that were closed when the trigger was disabled."""
-        self._open(None if state == "enabled" else "operator")
+        try:
+            self._open(None if state == "enabled" else "operator")
+        except BaseException:
+            publisher.close()  # the first lanes may have begun to send
+            raise
         if state == "disabled":
             self.disable(0.0, "operator")
 

@@ -41,6 +41,7 @@ SERIAL = {"hosts": "A", "concurrency": 1, "batch": 1, "micro_batch": 1, "ordered
 REDELIVERING = {"failing": 0.4, "retry": None, "on_error": "redeliver"}
 DEAD_LETTERING = {"failing": 0.4, "retry": None, "on_error": "dead_letter", "on_retry_failure": "throw"}
 PARKING = {"transacted": False, "in_doubt": "park"}
+RUNNING_ANYWAY = {"in_doubt": "run", "in_progress": "in_doubt", "lease": 30.0}
 RECORDING = {"transacted": False, "parameter": "transaction", "handler": "plain", "batch": 1}
 
 PLANTED = {
@@ -143,6 +144,20 @@ PLANTED = {
         "False",
         "sends_follow_their_run",
         {**SENDING, "transacted": False, "middleware": ("suppress", "raise")},
+    ),
+    "failed-start-leaves-a-publisher": PlantedFault(
+        "trigger.running:RunningTrigger.__init__",
+        "publisher.close()",
+        "pass",
+        "nothing_is_stuck",
+        {**SENDING, "transacted": False, "source": "or", "faults": [lose_broker], "points": ["claim", "handler"], "seconds": 100},
+    ),
+    "refused-park-runs-again": PlantedFault(
+        "trigger.policies.duplicates:DuplicatePolicy._entry_changed",
+        "if runs_in_progress and",
+        "if False and",
+        "no_thread_raises",
+        {**RUNNING_ANYWAY, "handler": "plain", "timeout": 0.5, "durations": [12], "faults": [kill], "points": ["handler"]},
     ),
     "late-drain-ends-all-demand": PlantedFault(
         "trigger.pipeline.flow_control:FlowControl._may_starve",

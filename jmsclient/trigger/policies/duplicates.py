@@ -92,6 +92,8 @@ class DuplicatePolicy:
                 self._tell_decision(work)
                 if reply.entry is not None and reply.entry.decision == SEND_AGAIN:
                     return (yield from self.failure_policy.send_policy.send_again(work))
+            elif self.join_spec is not None and reply.entry is not None:  # a requeued member has to begin its set anew (TR-70)
+                work.failed_run = failed_run(work.arrival.content.properties())
             return (yield from self._new(work))
         if reply is not None and reply.entry is not None and work.failed_run is None and work.parked is None:
             work.failed_run = failed_run(work.arrival.content.properties())
@@ -308,6 +310,8 @@ class DuplicatePolicy:
             return Redeliver(RELEASE)
         timed_out = reason == "parked" and work.entry is not None and work.entry.reason == "timeout"  # its thread may still run
         policy = self._declaration.policy if work.parked is None and not timed_out else "park"
+        if policy == "run" and reason == "join_taken":  # a member cannot run alone, and its set has no place for it
+            policy = "park"
         if reason != "parked":
             self._counters.in_doubt += 1
             self.disposal.report_in_doubt(work, reason, policy)
@@ -328,6 +332,9 @@ class DuplicatePolicy:
     def _entry_changed(self, work: WorkItem, reply: Reply) -> PolicySteps:
         """The message could not be parked, for its entry is not what it was taken to be."""
         decision = self._classify(work, reply)
+        runs_in_progress = self._declaration.in_progress == "in_doubt" and self._declaration.policy == "run"
+        if runs_in_progress and isinstance(decision, InProgress):  # the policy would run a message that has to be parked
+            return (yield from self.disposal.park(work, "in_progress"))
         settled = isinstance(decision, Duplicate | InProgress)
         return (yield from self._decided(work, decision if settled else InProgress(MOVED_ON_PAUSE)))
 

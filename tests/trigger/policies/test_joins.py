@@ -13,6 +13,7 @@ from jmsclient import Delivery, Message, Retry, Status, TransientError, Worker
 from jmsclient.errors import ConfigurationError
 from jmsclient.events import Event
 from jmsclient.history import DocumentHistory, State, open_history
+from jmsclient.history.entries import Claim
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.execution.dead_letters import ORIGINAL_DESTINATION
@@ -293,3 +294,35 @@ def test_tr70_a_set_that_was_dead_lettered_runs_once_when_its_members_are_put_ba
         until(lambda: worker.triggers[J].counters["duplicate"] == size)
     assert ran == [["a1", "b1"][:size]] * 2
     assert history.in_doubt(J) == []
+
+
+def test_tr70_a_requeued_member_begins_its_set_anew_over_an_abandoned_claim(backend, history, until):
+    ran, errors = [], "queue:///errors"
+    worker = Worker(backend.url, history=history)
+
+    @worker.join([A, B], "xor", "activation", name=J, error_destination=errors)
+    def first(body: str) -> None:
+        ran.append(body)
+        if len(ran) == 1:
+            raise KeyError("a bug")
+
+    history.exchange([Claim(trigger=J, id="a2", source="uuid", token="dead", history_ttl=60.0, lease=0.001)])
+    with worker:
+        backend.deliver(A, [part("a", "a1")])
+        until(lambda: backend.waiting(errors) and worker.triggers[J].counters["completed"] >= 2)
+        (dead,) = backend.waiting(errors)
+        backend.deliver(A, [Message("a", properties={**dead.properties(), "uuid": "a2"})])
+        until(lambda: len(ran) == 2)
+
+
+def test_tr63_a_member_without_a_place_is_parked_although_in_doubt_is_run(backend, history, until):
+    worker = Worker(backend.url, history=history)
+
+    @worker.join([A, B], "and", "activation", name=J, in_doubt="run")
+    def book(messages: list[Message]) -> None:
+        pass
+
+    with worker:
+        backend.deliver(A, [part("a", "a1"), part("a", "a2")])
+        until(lambda: len(backend.settlements) == 2)
+    assert [one.reason for one in history.in_doubt(J) if one.source == "uuid"] == ["join_taken"]
