@@ -1,14 +1,18 @@
 """What copies and forwards keep, how XML and incomplete bodies are read, and which header names can be sent. No server runs."""
 
+from types import SimpleNamespace
 from uuid import UUID
 from xml.etree import ElementTree
 
 import pytest
 
-from jmsclient import Message, MessageFormatError
+from jmsclient import Message, MessageFormatError, Queue
+from jmsclient.jms.outgoing import outgoing
 from jmsclient.message.copies import faithful_copy
 from jmsclient.message.copy_rules import ORIGINAL_ID, kept_by_forward
 from jmsclient.message.text_codec import as_bytes
+from jmsclient.message.unreadable import envelope_of
+from jmsclient.trigger.state.parked_sends import outgoing_of, with_outgoing
 from jmsclient_amqp.primitives import long, simple, text
 from jmsclient_embedded.broker.dead_letters import DeadLetterContent
 
@@ -140,3 +144,11 @@ def test_any_printable_name_can_be_sent(name):
 def test_other_names_are_refused(name):
     with pytest.raises(MessageFormatError, match="property name"):
         Message("tea", properties={name: 1})
+
+
+def test_a_parked_send_keeps_what_a_forward_drops():
+    queue, properties = Queue("orders"), {"uuid": "a", "_AMQ_DUPL_ID": "b"}
+    sent = outgoing(Message("tea", properties=properties), destination=queue, message_id="ID:a", now=1.0)
+    parked = SimpleNamespace(source="uuid", envelope=with_outgoing(envelope_of(sent), "uuid", [(queue, sent)]))
+    ((_, restored),) = outgoing_of(parked)
+    assert restored.properties() == properties

@@ -77,6 +77,7 @@ def _restored(uri: str, envelope: bytes) -> Outgoing:
         priority=stored.header("priority"),
     )
     content.expiration, content.delivery_time = stored.header("expiration"), stored.header("delivery_time")
+    content._properties = dict(stored.properties()) or None  # it is the same message, so it keeps what a forward drops
     return destination, content
 
 
