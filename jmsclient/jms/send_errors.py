@@ -25,7 +25,7 @@ def is_outage(error: BaseException) -> bool:
 
 def is_backpressure(error: BaseException) -> bool:
     """Return whether the destination is full or paused."""
-    return _caused_by(error, ResourceAllocationError, DestinationPausedError)
+    return _caused_by(error, ResourceAllocationError, DestinationPausedError) and not _caused_by(error, MessageTooLargeError)
 
 
 def is_permanent(error: BaseException) -> bool:

@@ -125,7 +125,7 @@ def publish_largest(channel, name):
     """Publish a message that the broker accepts, but not with the properties of a dead letter. Then publish a small one."""
     import pika
 
-    channel.basic_publish("", name, b"a" * (MAX_MESSAGE_SIZE - 200), pika.BasicProperties("text/plain", message_id="large"))
+    channel.basic_publish("", name, b"a" * (MAX_MESSAGE_SIZE - 100), pika.BasicProperties("text/plain", message_id="large"))
     publish(channel, "", name, "small")
 
 
@@ -138,15 +138,16 @@ def test_a_copy_that_is_too_large_is_parked_with_the_reason(url, channel, tmp_pa
     with closing(open_history(history)) as opened:
         (parked,) = opened.in_doubt("book")
     content = envelope.decode(parked.envelope)
-    assert (len(content.body()), depth(channel, name)) == (MAX_MESSAGE_SIZE - 200, 0)
+    assert (len(content.body()), depth(channel, name)) == (MAX_MESSAGE_SIZE - 100, 0)
     assert content.properties()["JMS_jmsclient_error_type"] == "KeyError"
     assert str(MAX_MESSAGE_SIZE) in content.properties()["JMS_jmsclient_copy_refused"]
 
 
-def test_without_a_durable_history_it_is_held_and_reported(url, channel, heard):
+def test_without_a_durable_history_it_is_held_while_others_pass(url, channel, heard):
     name = declare_loop(channel, "classic")
     publish_largest(channel, name)
     with failing_worker(url, name, error_destination=f"{name}.failed"):
         wait_until(lambda: texts(heard, "dead_letter_failed"))
+        take(channel, f"{name}.failed", "small")
     assert "durable history" in texts(heard, "error_destination_refused")[-1]
     take(channel, name, "large")

@@ -453,7 +453,7 @@ class Pipeline:
             return 0
         if declaration.serial:
             for work in self._in_flight.running.values():
-                if work.call.error is not None or work.copying:
+                if (work.call.error is not None or work.copying) and not work.unsendable:
                     return 0  # it keeps its order: the one that failed may be tried again, or go back
         if declaration.batch > 1:
             capacity = max(0, declaration.concurrency - self.calls) * declaration.batch

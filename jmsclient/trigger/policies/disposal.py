@@ -167,6 +167,7 @@ class Disposal:
             if (_is_permanent(refused) or taken) and (self._declaration.durable or (self._may_reject() and not taken)):
                 work.copying = False
                 return (yield from self._without_copy(work, reason, error, refused))
+            work.unsendable = _is_unacceptable(refused)
             where = " or ".join(one.address for one in destinations)
             text = f"cannot be sent to {where}: {refused}; it stays unacknowledged until a copy succeeds"
             self._tell("dead_letter_failed", work, logging.ERROR, text)

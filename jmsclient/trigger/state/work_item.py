@@ -76,6 +76,8 @@ class WorkItem:
     claimed: bool = False
     copying: bool = False
     """The message is not settled before its dead letter is confirmed."""
+    unsendable: bool = False
+    """The broker can never accept the dead letter, so a serial trigger does not wait for it."""
     entry: Entry | None = None
     failed_run: str | None = None
     """The run that failed, where this is a dead letter that somebody put back: its token, as the message says; empty where the
