@@ -134,6 +134,19 @@ def test_a_join_member_returns_to_the_queue_that_it_was_consumed_from(jms, monke
     assert sorted(one.properties[ORIGINAL_DESTINATION] for one in jms.dead_letters) == ["queue:///a", "queue:///b"]
 
 
+def test_the_origin_of_a_topic_keeps_its_first_level(jms):
+    worker = Worker(history="memory:")
+
+    @worker.trigger("topic://prices/tea")
+    def update(message: Message) -> None:
+        raise KeyError("price")
+
+    jms.run(worker)
+    jms.send("topic://prices/tea", "x")
+    (dead,) = jms.dead_letters
+    assert origin_of(dead.content).destination.route == "topic://prices/tea"
+
+
 def test_a_dead_letter_is_found_by_the_id_that_its_sender_got():
     assert DeadLetterFilter(ids=("ID:1",))(Message.received(letter({"JMS_jmsclient_original_id": "ID:1"}, message_id="ID:2"), 1))
 
