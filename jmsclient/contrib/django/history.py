@@ -32,7 +32,7 @@ class DjangoHistory(SqlHistory):
         super().__init__(self._django, create=False, **options)
 
     @contextmanager
-    def transaction(self, completion: Complete | None) -> Iterator[HistoryTransaction]:  # type: ignore[override]
+    def transaction(self, completion: Complete | None) -> Iterator[HistoryTransaction]:
         # The inner block ends before the commit, because `on_commit` callbacks may write anywhere.
         with self._django.transaction(self, completion) as transaction, watching_other_databases(self._using):
             yield transaction
