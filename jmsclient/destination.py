@@ -327,8 +327,10 @@ def parse_destination(value: str | Destination) -> Destination:
     if isinstance(value, Destination):
         return value
     if not isinstance(value, str):
-        hint = "; a message's reply_to is None if it is missing or is not a plain queue or topic" if value is None else ""
-        raise InvalidDestinationError(f"destination {value!r}: expected a string, a Queue or a Topic{hint}")
+        raise InvalidDestinationError(
+            f"destination {value!r}: expected a string, a Queue or a Topic"
+            + ("; a message's reply_to is None if it is missing or is not a plain queue or topic" if value is None else "")
+        )
     return _parse_uri(value)
 
 
