@@ -13,6 +13,8 @@ from collections.abc import Callable
 from jmsclient.system.exit_hooks import at_exit
 
 EXIT_TIMEOUT = 3.0
+STARTING_EXIT_TIMEOUT = 20.0
+"""For a thread that is starting Java and the first client, which cannot be interrupted and takes long on a busy machine."""
 
 
 class JavaThread(threading.Thread):
@@ -21,15 +23,17 @@ class JavaThread(threading.Thread):
     def __init__(self, name: str, target: Callable[[], object], request_stop: Callable[[], object]) -> None:
         super().__init__(target=target, name=f"jmsclient-jvm-{name}", daemon=True)
         self.request_stop = request_stop
+        self.exit_timeout = EXIT_TIMEOUT
 
 
 def _stop_all() -> None:
-    deadline = time.monotonic() + EXIT_TIMEOUT
-    while time.monotonic() < deadline:
+    start, timeout = time.monotonic(), EXIT_TIMEOUT
+    while time.monotonic() < start + timeout:
         threads = [thread for thread in threading.enumerate() if isinstance(thread, JavaThread)]
         if not threads:
             return
         for thread in threads:
+            timeout = max(timeout, thread.exit_timeout)
             thread.request_stop()
         time.sleep(0.005)
 

@@ -7,6 +7,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, TypeVar
 
+import jpype
+
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.destination import Destination
 from jmsclient.errors import ConnectionLostError, ResourceAllocationError, UnsupportedFeatureError
@@ -18,7 +20,7 @@ from jmsclient_jvm.runtime import attach_thread, detach_thread, start_jvm
 from jmsclient_jvm.session import JvmSession
 from jmsclient_jvm.slot import Slot
 from jmsclient_jvm.temporaries import TemporaryDestinations
-from jmsclient_jvm.threads import JavaThread
+from jmsclient_jvm.threads import EXIT_TIMEOUT, STARTING_EXIT_TIMEOUT, JavaThread
 
 T = TypeVar("T")
 
@@ -34,6 +36,8 @@ class JvmTransport(Transport):
         self._temporaries = TemporaryDestinations(self.context)
         connected: SignalSafeFuture[None] = SignalSafeFuture(endpoint.clock)
         self._thread = JavaThread("connection", lambda: self._run(connected), self._end)
+        if not jpype.isJVMStarted():
+            self._thread.exit_timeout = STARTING_EXIT_TIMEOUT
         try:
             self._thread.start()
             if not connected.wait_until(deadline):
@@ -90,6 +94,7 @@ class JvmTransport(Transport):
             connected.fail(error)
             return
         try:
+            context.check()  # it may have been closed while Java started
             attach_thread()
             context.connect()
             self._describe_provider()
@@ -97,6 +102,7 @@ class JvmTransport(Transport):
             failure = context.translate(error)  # a broker at its limit counts as unavailable, so connecting is retried
             connected.fail(ConnectionLostError(str(failure)) if isinstance(failure, ResourceAllocationError) else failure)
         else:
+            self._thread.exit_timeout = EXIT_TIMEOUT
             connected.give()
             if loss := self._ended.wait(None):
                 self._listener.lost(loss)
