@@ -20,6 +20,7 @@ class ArtemisProfile(Profile):
     schemes = ("artemis",)
     packages = ("org.apache.activemq.artemis.",)
     internal_properties = ("__AMQ_CID", "_AMQ_SCHED_DELIVERY", "_AMQ_LARGE_SIZE", "_AMQ_ROUTING_TYPE")
+    overfetches_after_timeout = True
     individual_acknowledge = (101, "getCoreMessage.acknowledge")  # the core client gathers these until the commit
 
     def parameters(self, endpoint: Endpoint) -> dict[str, str]:

@@ -47,6 +47,8 @@ class PooledReceiver(PollingReceiver):
         self._max_sessions = context.max_sessions if self._outlives_consumers else 1
         self._is_at_limit = False
         self._backlog = 0
+        self._may_hold_more = False
+        """The current session's consumer may hold a further message, which those of other sessions would pass."""
         self._lost_acknowledgement: str | None = None
         """Why accepted messages will be redelivered, until a flush has reported it."""
 
@@ -125,6 +127,7 @@ class PooledReceiver(PollingReceiver):
     def _close_other_consumers(self, polled: ConsumerSlot | None) -> None:
         """Free the messages that the broker may reserve for other consumers, such as the rest of a group."""
         self._backlog = 0
+        self._may_hold_more = polled is not None and self._context.profile.overfetches_after_timeout
         for slot in tuple(self._slots):
             if slot is not polled:
                 slot.close_consumer()
@@ -202,8 +205,10 @@ class PooledReceiver(PollingReceiver):
                 return
             if slot is self._current:
                 self._current = None
-        if self._context.prefetches and self._outlives_consumers:
+        may_hold_more, self._may_hold_more = self._may_hold_more, False
+        if self._outlives_consumers and (may_hold_more or self._context.prefetches):
             slot.close_consumer()
+        if self._outlives_consumers and self._context.prefetches:
             self._backlog += 1
             if self._backlog == CHURN_BACKLOG:
                 self._warn_of_prefetch()
