@@ -46,6 +46,13 @@ def test_conformance_and_api(shop):
     assert "skipped" not in summary
 
 
+@on(ArtemisCore)
+def test_read_ahead(shop):
+    """ActiveMQ Classic itself reorders a queue of mixed persistence."""
+    cases = Path(__file__).with_name("in_process") / "read_ahead_cases.py"
+    assert "skipped" not in shop.python("-m", "pytest", "-q", "--tb=short", "--noconftest", "-p", "no:cacheprovider", cases)
+
+
 @on(*PROVIDERS)
 def test_kills_and_restarts_lose_nothing_and_repeat_nothing(server, kind, tmp_path):
     provider = server(kind)

@@ -1,0 +1,114 @@
+"""Read ahead in batches on the provider at JVM_URL."""
+
+import os
+import threading
+import time
+import uuid
+from queue import SimpleQueue
+
+import pytest
+
+import jmsclient
+from jmsclient import Message, Worker
+from jmsclient_jvm.receivers.streaming import StreamingReceiver
+
+URL = os.environ["JVM_URL"]
+TIMEOUT = 30
+COUNT = 150
+TEXTS = [str(number) for number in range(COUNT)]
+PERSISTENT = ("40", "41", "145")
+
+
+@pytest.fixture
+def queue():
+    return f"q{uuid.uuid4().hex}"
+
+
+@pytest.fixture
+def connection():
+    with jmsclient.connect(URL) as connection:
+        yield connection
+
+
+@pytest.fixture
+def session(connection):
+    return connection.create_session()
+
+
+def fill(session, queue, persistent=(), count=COUNT):
+    producers = {kept: session.create_producer(queue, persistent=kept) for kept in (False, True)}
+    for text in TEXTS[:count]:
+        producers[text in persistent].send(Message(text))
+
+
+def ahead(queue, policy="DELIVER_ALL"):
+    return f"queue:///{queue}?readAheadAllowed=YES&readAheadClosePolicy={policy}"
+
+
+def remaining(session, queue):
+    session.create_producer(queue).send("end")
+    with session.create_consumer(queue) as consumer:
+        return list(iter(lambda: consumer.receive(TIMEOUT).text, "end"))
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + TIMEOUT
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
+
+
+@pytest.mark.parametrize("persistent", [(), PERSISTENT])
+def test_every_message_arrives_once_and_in_order(session, queue, persistent):
+    fill(session, queue, persistent)
+    with session.create_consumer(ahead(queue)) as consumer:
+        assert [consumer.receive(TIMEOUT).text for _ in TEXTS] == TEXTS
+        assert "in batches" in consumer.read_ahead.explain()
+    assert remaining(session, queue) == []
+
+
+def test_closing_returns_the_persistent_messages_and_no_taken_one(session, queue):
+    fill(session, queue, PERSISTENT)
+    consumer = session.create_consumer(ahead(queue))
+    received = [consumer.receive(TIMEOUT).text for _ in range(30)]
+    report = consumer.close()
+    left = remaining(session, queue)
+    assert set(PERSISTENT) <= set(left)
+    assert not set(received) & set(left)
+    assert len(received) + report.discarded + len(left) == COUNT
+
+
+@pytest.mark.parametrize(("policy", "delivered"), [("DELIVER_ALL", 50), ("DELIVER_CURRENT", 1)])
+def test_a_listeners_close_policy(connection, session, queue, policy, delivered):
+    fill(session, queue, count=50)
+    seen, consumers, closed = [], SimpleQueue(), threading.Event()
+
+    def listen(message):
+        seen.append(message.text)
+        if len(seen) == 1:
+            consumer = consumers.get(timeout=TIMEOUT)
+            wait_until(lambda: consumer.read_ahead.buffered_taken == 49)
+            consumer.close()
+            closed.set()
+
+    consumers.put(consumer := connection.create_session().create_consumer(ahead(queue, policy), listener=listen))
+    assert closed.wait(TIMEOUT)
+    wait_until(lambda: len(seen) >= delivered)
+    consumer.close()
+    assert (seen, remaining(session, queue)) == (TEXTS[:delivered], [])
+
+
+def test_a_trigger_takes_batches_and_keeps_the_order(session, queue, monkeypatch):
+    sizes, take = [], StreamingReceiver._take
+    monkeypatch.setattr(StreamingReceiver, "_take", lambda self, slot, batch: (sizes.append(len(batch)), take(self, slot, batch)))
+    fill(session, queue, PERSISTENT[-1:])
+    worker, seen = Worker(URL), []
+
+    @worker.trigger(ahead(queue))
+    def record(text: str):
+        seen.append(text)
+
+    with worker:
+        wait_until(lambda: len(seen) >= COUNT)
+    assert (seen, remaining(session, queue)) == (TEXTS, [])
+    assert sizes
