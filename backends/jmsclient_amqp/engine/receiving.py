@@ -135,8 +135,12 @@ class ReceivingLink(Link):
                 self._ask(credit)
 
     def flowed(self, flow: Flow) -> None:
+        credit = self.credit
         if flow.delivery_count is not None:
             self.count = nearest(flow.delivery_count, self.count)
+        if self._drains and self._parts and credit and not self.credit:
+            # Artemis can answer a drain in the middle of a message, and then needs credit to send the rest. The drain is repeated.
+            self.grant(credit)
         if flow.echo and self.ours is OPEN:
             self.flow(link_credit=self.credit, drain=self._drains)
         self.session.engine.tell(What.CREDITED, self)
