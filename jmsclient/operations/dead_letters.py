@@ -113,7 +113,7 @@ def shown_origin(message: Message) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class RetryResult:
-    """What became of a dead letter. Without a `problem` it was requeued on `target`, or for its trigger if that is None."""
+    """The outcome of a retry. Without a `problem` it was requeued on `target`, or for its trigger if that is None."""
 
     message: Message
     target: Destination | None = None
@@ -132,7 +132,7 @@ class DeadLetterRetry:
     target: Destination | None = None
     delay: float = 0.0
     advice: str = "give --to"
-    """What to do about a message without a usable origin."""
+    """The advice for a message without a usable origin."""
 
     def run(self, messages: Sequence[Message]) -> Iterator[RetryResult]:
         """Yield a result for each message. One that cannot be requeued stays, and the others go on.

@@ -40,7 +40,7 @@ class OutboxMonitor:
         self.counted: tuple[WatchedRelay, ...] = ()
         """The relays whose backlogs are up to date."""
         self.outages: dict[object, Standstill] = {}
-        """Since when the store fails, for the monitor and for each relay. They differ if it reads but cannot write."""
+        """The store's standstills, for the monitor and for each relay. They differ if it reads but cannot write."""
         self._store = store
         self._clock = clock
         self._poll_interval = poll_interval

@@ -8,7 +8,7 @@ import sys
 
 _PLAIN_ON_WINDOWS = re.compile(r"[\w:/.+=\\-]+", re.ASCII)
 _EXPANDED_ON_WINDOWS = re.compile("[$!\u201c-\u201e]")
-"""What PowerShell, or cmd.exe with delayed expansion, interprets even between double quotes."""
+"""Characters that PowerShell, or cmd.exe with delayed expansion, interprets even between double quotes."""
 
 
 def quote_argument(text: str, placeholder: str, *, windows: bool = sys.platform == "win32") -> str:

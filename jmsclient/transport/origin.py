@@ -41,7 +41,7 @@ def original_id(content: Content) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """Where a dead letter came from. Its other failure properties can be believed only if it was written `by_worker`."""
+    """The source of a dead letter. Its other failure properties can be believed only if it was written `by_worker`."""
 
     destination: Destination
     by_worker: bool

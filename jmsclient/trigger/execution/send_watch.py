@@ -62,7 +62,7 @@ class SendWatch:
     def _failed(self, address: str, wait: _Wait, error: BaseException) -> None:
         wait.standstill.cause, wait.expires = f"cannot send to {address}: {error}", self._clock.monotonic() + LINGER
         unconfirmed = isinstance(error, SendError) and error.in_doubt and not isinstance(error.__cause__, ConnectionLostError)
-        if unconfirmed and not wait.logged:  # other errors are logged by whoever retries or reconnects
+        if unconfirmed and not wait.logged:  # the retry or the reconnect logs other errors
             wait.logged = True
             text = (
                 f"trigger {self._trigger!r}: the broker does not confirm sends to {address} ({error}); "

@@ -22,7 +22,7 @@ _EXIT = Queue("DLQ")
 
 
 class DeadLetterLoop:
-    """What one delivery to `trigger` from `queue` shows of its way through other queues."""
+    """The record that a delivery to `trigger` from `queue` carries of its earlier queues."""
 
     def __init__(self, arrival: Arrival, trigger: str, queue: Destination) -> None:
         self._arrival, self._trigger, self._queue = arrival, trigger, queue

@@ -92,7 +92,7 @@ class CallRecord:
     failed_alone: Mapping[str, BaseException] = MappingProxyType({})
     """The errors of single messages of a batch, by token. The call goes on without these messages."""
     outgoing: Sequence[OutgoingMessage] = ()
-    """What the call sends, in order. A failure empties it."""
+    """The call's outgoing messages, in order. A failure empties it."""
     publication: Publication | None = None
     """The send queue's position in `outgoing`, unless an outbox or a broker transaction takes the messages."""
     thread: int = 0
