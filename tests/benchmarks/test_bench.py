@@ -36,7 +36,7 @@ def test_bench_prints_a_table_and_writes_a_line_a_ratio(tmp_path: Path) -> None:
 
 
 def test_bench_measures_what_is_asked_for(tmp_path: Path) -> None:
-    _, lines = run(tmp_path, "--only", "selector", "--only", "read ahead")
+    _, lines = run(tmp_path, "--only", "selector", "--only", "read ahead", "--without", "JVM")
     assert [line["name"].split(":")[0] for line in lines] == ["embedded", "selector"]
 
 
