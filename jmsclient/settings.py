@@ -188,8 +188,9 @@ def read_file(path: Path) -> dict[str, Any]:
     """Return the unchecked contents of a settings file. Raises ConfigurationError."""
     import tomllib  # only programs that have a settings file pay for it
 
+    text = _read_text(path, "the settings file")
     try:
-        table = tomllib.loads(_read_text(path, "the settings file"))
+        table = tomllib.loads(text)
         repr(table)  # fails for a hexadecimal number that has too many digits to be shown
     except tomllib.TOMLDecodeError as error:
         raise ConfigurationError(f"the settings file {str(path)!r} is not valid TOML: {error}") from None
