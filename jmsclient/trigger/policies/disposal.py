@@ -249,6 +249,8 @@ class Disposal:
             work.id, work.source = f"none:{new_token()}", "made-up"
         elif reason in OTHER_KEY:
             work.id, work.source = _parked_id(work, reason), reason
+        else:
+            work.id = _parked_id(work, reason)
         envelope = work.parked.envelope if work.parked is not None else self._envelope_to_park(work.arrival.content, why)
         if outgoing is not None:
             envelope = with_outgoing(envelope, work.source, outgoing)
@@ -385,6 +387,8 @@ def _parked_id(work: WorkItem, reason: str) -> str | None:
     """Return the id under which the message is parked, or None if it has no id yet."""
     if work.id is not None and reason in OTHER_KEY and work.source != reason:
         return stored_id(f"{work.id}#{_digest(work)}")
+    if reason == "join_taken" and work.failed_run is not None and work.parked is None and not work.claimed:
+        return stored_id(f"{work.id}#{work.failed_run}")  # a requeued member's own entry is completed, and takes no copy
     return work.id
 
 
