@@ -26,7 +26,7 @@ _MANAGEMENT: Final = re.compile(
     """,
     re.IGNORECASE | re.VERBOSE,
 )
-_KIND_PREFIX: Final = re.compile(r"((temp-)?(queue|topic)|anycast|multicast)://")
+_KIND_PREFIX: Final = re.compile(r"((temp-)?(queue|topic)|anycast|multicast|temporary_destination)://")  # the last is OpenMQ's
 _URL: Final = re.compile(r"://|(^|/)[\s\"']*(ldaps?|rmi|dns|iiop|iiopname|corbaname|corbaloc|ior|file|ejb):", re.IGNORECASE)
 """Some Java providers look every name up in JNDI, which follows a URL to any server."""
 _FOREIGN_JNDI_NAME: Final = re.compile(r":|(^|[/\\])\.\.([/\\]|$)")
