@@ -7,6 +7,8 @@ import shlex
 import sys
 
 _PLAIN_ON_WINDOWS = re.compile(r"[\w:/.+=\\-]+", re.ASCII)
+_ESCAPE_IN_FISH = re.compile(r"\\(?=[\\']|$)")
+"""A backslash that fish would read as an escape even between single quotes."""
 _EXPANDED_ON_WINDOWS = re.compile("[$!\u201c-\u201e]")
 """Characters that PowerShell, or cmd.exe with delayed expansion, interprets even between double quotes."""
 
@@ -17,8 +19,8 @@ def quote_argument(text: str, placeholder: str, *, windows: bool = sys.platform 
         return placeholder
     if not text:
         return '""'
-    if not windows:  # fish reads a backslash as an escape even between single quotes
-        return "\\\\".join(part and shlex.quote(part) for part in text.split("\\"))
+    if not windows:
+        return "\\\\".join(part and shlex.quote(part) for part in _ESCAPE_IN_FISH.split(text))
     if _PLAIN_ON_WINDOWS.fullmatch(text):
         return text
     return "^%".join(part and _double_quoted(part) for part in text.split("%"))  # cmd.exe expands %NAME% between quotes

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from jmsclient.errors import printable
 from jmsclient.history.contract import DocumentHistory
 from jmsclient.system.shell import quote_argument
 
@@ -37,7 +38,7 @@ def instructions(history: DocumentHistory, trigger: str, parked_id: str | None, 
         verb, decide = "list", "decide ID"
     else:
         verb, decide = "show", "decide"
-        shown = quote_argument(parked_id, "ID")
+        shown = quote_argument(printable(parked_id), "ID")  # the command accepts an id as it is shown
         arguments = [*arguments, "--", shown] if parked_id.startswith("-") else [shown, *arguments]
     note = "" if url.startswith("sqlite:") else " (use the worker's full history URL, with any credentials and options)"
     resend = f"`{decide} --send-again` to resend its messages, " if reason == "send_in_doubt" else ""
