@@ -34,13 +34,13 @@ def test_other_messages_are_answered(database, key, reply_to, is_refused):
 
     @worker.trigger("requests", concurrency=4, outbox=True, id_from="body.key")
     def answer(request: dict, delivery: Delivery):
-        delivery.reply(request["key"])
+        delivery.send(delivery.message.properties["answer_to"], request["key"])
 
     ordinary = [f"order-{number}" for number in range(10)]
     with connect(url) as connection:
-        connection.send("requests", {"key": key}, reply_to=reply_to)
+        connection.send("requests", {"key": key}, properties={"answer_to": reply_to})
         for other in ordinary:
-            connection.send("requests", {"key": other}, reply_to="replies")
+            connection.send("requests", {"key": other}, properties={"answer_to": "replies"})
         session = connection.create_session()
         replies, dead_letters = session.create_consumer("replies"), session.create_consumer("DLQ")
         expected = ordinary if is_refused else [*ordinary, key]
