@@ -46,7 +46,11 @@ class Handler:
         book.__signature__ = inspect.Signature(
             [inspect.Parameter(name, inspect.Parameter.POSITIONAL_OR_KEYWORD) for name in annotations]
         )
-        return functools.wraps(book)(lambda *values: book(*values)) if self._drawn.handler == "decorated" else book
+        if self._drawn.handler != "decorated":
+            return book
+        decorated = functools.wraps(book)(lambda *values: book(*values))
+        decorated.__annotations__ = annotations  # since Python 3.14, `wraps` does not copy assigned annotations
+        return decorated
 
     def _parameters(self) -> dict[str, Any]:
         drawn = self._drawn
