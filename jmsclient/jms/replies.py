@@ -165,19 +165,14 @@ class ReplyQueue:
             yield request
         finally:
             with self._lock:
-                for one in request.keys:
-                    self._pending[one].remove(request)
-                    if not self._pending[one]:
-                        del self._pending[one]
+                self._unregister(request)
                 self._end_send(request)
 
     def sent(self, request: PendingRequest, message_id: str) -> None:
         """Also accept a reply that carries the request's message id."""
         with self._lock:
             self._register(request, message_id)
-            for _, reply in self._unmatched:
-                if reply.correlation_id == message_id:
-                    request.on_reply(reply)
+            self._deliver_early_replies(request, message_id)
             self._end_send(request)
 
     def _register(self, request: PendingRequest, *keys: str) -> None:
@@ -185,6 +180,17 @@ class ReplyQueue:
             if key not in request.keys:
                 request.keys.append(key)
                 self._pending.setdefault(key, []).append(request)
+
+    def _unregister(self, request: PendingRequest) -> None:
+        for key in request.keys:
+            self._pending[key].remove(request)
+            if not self._pending[key]:
+                del self._pending[key]
+
+    def _deliver_early_replies(self, request: PendingRequest, message_id: str) -> None:
+        for _, reply in self._unmatched:
+            if reply.correlation_id == message_id:
+                request.on_reply(reply)
 
     def _end_send(self, request: PendingRequest) -> None:
         self._sending.pop(request.number, None)
@@ -196,7 +202,7 @@ class ReplyQueue:
             key = reply.correlation_id or ""
             if requests := self._pending.get(key):
                 # A tag or a shortened id can fit several requests, and a guess could give one the reply of another.
-                own = [one for one in requests if one.keys[0] == key] or requests
+                own = tuple(request for request in requests if request.keys[0] == key) or requests
                 if len(own) == 1:
                     own[0].on_reply(reply)
             elif self._sending:

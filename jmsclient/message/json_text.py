@@ -58,15 +58,18 @@ def from_json(text: str) -> Any:
     """The dict or list that a JSON text holds; a text that holds neither is returned as it is. Raises MessageFormatError."""
     try:
         value = parse_json(text)
-    except (ValueError, RecursionError) as error:
+    except ValueError as error:
         raise MessageFormatError(f"the TEXT body is not valid JSON: {error}") from error
     return value if isinstance(value, dict | list) else text
 
 
 def parse_json(body: str | bytes, parse_float: Callable[[str], Any] | None = None) -> Any:
-    """Parse a message's JSON. Raises MessageFormatError beyond the limits, and otherwise what `json.loads` raises."""
+    """Parse a message's JSON. Raises MessageFormatError beyond the size limits, and ValueError if it is not readable as JSON."""
     check_json_size(body)
-    return json.loads(body.removeprefix(BOM) if isinstance(body, str) else body, parse_float=parse_float)
+    try:
+        return json.loads(body.removeprefix(BOM) if isinstance(body, str) else body, parse_float=parse_float)
+    except RecursionError:
+        raise ValueError("it is nested too deeply") from None
 
 
 def check_json_size(body: str | bytes) -> None:

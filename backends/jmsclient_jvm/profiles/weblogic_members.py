@@ -61,17 +61,22 @@ class QueueMembers:
 
     def _add(self, _name: str, details: Any) -> None:
         member_type = jpype.JClass(f"{_EXTENSIONS}.DestinationDetail").DESTINATION_TYPE_DD_QUEUE
-        with self._lock:
-            if any(detail.getType() != member_type for detail in details):
-                self.is_physical = True
-            else:
-                self.available = self.available | {str(detail.getJNDIName()): detail.getDestination() for detail in details}
+        if any(detail.getType() != member_type for detail in details):
+            self.is_physical = True
+        else:
+            added = {str(detail.getJNDIName()): detail.getDestination() for detail in details}
+            with self._lock:
+                self.available = self.available | added
         self._reported.set()
 
     def _remove(self, _name: str, details: Any) -> None:
         names = {str(detail.getJNDIName()) for detail in details}
         with self._lock:
-            self.available = {name: member for name, member in self.available.items() if name not in names}
+            self.available = _without(self.available, names)
+
+
+def _without(members: dict[str, Any], names: set[str]) -> dict[str, Any]:
+    return {name: member for name, member in members.items() if name not in names}
 
 
 class MemberConsumers:

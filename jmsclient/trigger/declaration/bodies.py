@@ -126,7 +126,7 @@ def _plain(body: Any, wanted: type, parse_float: Convert | None = None) -> Any:
     if isinstance(body, str | bytes) and wanted is dict:
         try:
             value = parse_json(body, parse_float)
-        except (ValueError, RecursionError) as error:  # the latter of one that is nested too deeply
+        except ValueError as error:
             raise MessageFormatError(f"the body is not a JSON object: {error}") from error
         if isinstance(value, dict):
             return value

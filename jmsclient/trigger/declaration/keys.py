@@ -179,7 +179,7 @@ def _header(message: Message, name: str) -> object:
 
 def _parse_json(body: object) -> object:
     if isinstance(body, str | bytes):
-        with suppress(ValueError, RecursionError):
+        with suppress(ValueError):
             body = parse_json(body)
     if not isinstance(body, dict | list):
         raise MessageFormatError("the body is not a JSON object or array")

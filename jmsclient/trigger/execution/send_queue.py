@@ -131,10 +131,7 @@ class SendQueue:
                     backlog = None
                     self._idle.append(wakeup)
                 else:
-                    count = 1 if backlog.waiting[0].alone else len(backlog.waiting)
-                    backlog.sending, backlog.waiting = backlog.waiting[:count], backlog.waiting[count:]
-                    for publication in backlog.sending:
-                        publication.attempt(singly=mode is SendMode.SINGLY)
+                    _begin_attempt(backlog, mode)
                     self._wake()
             if backlog is None:
                 wakeup.wait(delay)
@@ -243,6 +240,14 @@ class SendQueue:
     def _drop_if_empty(self, backlog: SendBacklog) -> None:
         if not backlog.waiting and not backlog.sending:
             del self._backlogs[backlog.destination.route]
+
+
+def _begin_attempt(backlog: SendBacklog, mode: SendMode) -> None:
+    """Choose the waiting publications that the next attempt sends."""
+    count = 1 if backlog.waiting[0].alone else len(backlog.waiting)
+    backlog.sending, backlog.waiting = backlog.waiting[:count], backlog.waiting[count:]
+    for publication in backlog.sending:
+        publication.attempt(singly=mode is SendMode.SINGLY)
 
 
 def _give_up(publication: Publication, kind: type[SendInDoubtError], cause: BaseException | None) -> None:
