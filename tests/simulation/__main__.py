@@ -12,6 +12,8 @@ import warnings
 from collections.abc import Iterator
 from functools import partial
 
+from greenlet import GreenletExit
+
 from jmsclient.testing.fixture.environment import settings_of_a_test
 
 from .planted import PLANTED
@@ -57,10 +59,17 @@ def play_all(arguments: argparse.Namespace) -> Iterator[list[str]]:
             yield from pool.imap(partial(play, arguments), seeds, chunksize=100)
 
 
+def report_unraisable(unraisable) -> None:
+    """Ignore the exception that unwinds the coroutines of a killed worker when they are collected."""
+    if unraisable.exc_type is not GreenletExit:
+        sys.__unraisablehook__(unraisable)
+
+
 def main() -> int:
     arguments = parse_arguments()
     logging.disable()
     warnings.filterwarnings("ignore", "coroutine .* was never awaited")  # of a worker that was killed
+    sys.unraisablehook = report_unraisable
     gc.freeze()
     gc.set_threshold(50_000, 2, 2)  # what a schedule makes lives until its end, so looking earlier finds nothing
     if planted := PLANTED.get(arguments.plant):
