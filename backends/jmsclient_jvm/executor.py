@@ -15,13 +15,18 @@ from jmsclient_jvm.threads import JavaThread
 
 T = TypeVar("T")
 
-IDLE_TIMEOUT = 10.0
+IDLE_TIMEOUT = 20.0
+"""Seconds without a task after which the thread ends."""
 
 
 class SerialExecutor:
-    """Runs tasks in order on one thread, which exists only while there is work. Thread-safe."""
+    """Runs tasks in order on one thread, which exists only while there is work. Thread-safe.
 
-    def __init__(self, context: JvmContext, name: str) -> None:
+    `on_idle` is the last task before the thread ends for lack of work.
+    """
+
+    def __init__(self, context: JvmContext, name: str, on_idle: Callable[[], object] | None = None) -> None:
+        self._on_idle = on_idle
         self._timers: dict[Callable[[], object], float] = {}  # used only by the thread
         self._context = context
         self._name = name
@@ -114,4 +119,5 @@ class SerialExecutor:
                 return self._tasks.get(timeout=min(timeout, IDLE_TIMEOUT))
             except Empty:
                 if not timers or self._context.failure is not None:
-                    return None
+                    self.release_thread()
+                    return self._on_idle

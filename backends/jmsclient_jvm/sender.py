@@ -52,18 +52,24 @@ class _SendProgress:
 
 
 class JvmSender(Sender):
-    """A JMS producer. Create it on the slot's executor."""
+    """A JMS producer, which is created again if the slot has closed its session. Create it on the slot's executor."""
 
     def __init__(self, slot: Slot, destination: Destination, *, transacted: bool) -> None:
         self._slot = slot
         self._context = slot.context
         self._address = destination.address
         self._commits = slot.is_transacted and not transacted
-        self._producer: Any = slot.session.createProducer(to_java(slot.context, slot.session, destination))
+        self._target = to_java(slot.context, slot.session, destination)
+        self._session: Any = None
         self._may_override = destination.jndi or bool(destination.properties)
         """The Java destination may have an expiry or a priority of its own."""
-        self._delay = 0
         self._closed = False
+        self._ensure_producer()
+
+    def _ensure_producer(self) -> None:
+        if (session := self._slot.session) is not self._session:
+            self._producer: Any = session.createProducer(self._target)
+            self._session, self._delay = session, 0
 
     @waits
     def send(
@@ -94,6 +100,7 @@ class JvmSender(Sender):
 
     def _send_and_commit(self, attempt: _SendProgress) -> None:
         try:
+            self._ensure_producer()
             receipts = [self._send(content, self._encode(content)) for content in attempt.messages]
             attempt.expose(len(receipts))
             self._slot.commit()
@@ -103,6 +110,7 @@ class JvmSender(Sender):
         attempt.receipts = receipts
 
     def _send_each(self, attempt: _SendProgress) -> None:
+        self._ensure_producer()
         for count, content in enumerate(attempt.messages, 1):
             message = self._encode(content)
             attempt.expose(count)
@@ -141,4 +149,8 @@ class JvmSender(Sender):
     def close(self, deadline: float | None) -> None:
         if not self._closed and not self._slot.is_closed:
             self._closed = True
-            self._slot.executor.submit(self._producer.close)
+            self._slot.executor.submit(self._close_producer)
+
+    def _close_producer(self) -> None:
+        if self._slot.has_session and self._slot.session is self._session:
+            self._producer.close()

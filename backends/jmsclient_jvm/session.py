@@ -6,6 +6,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Literal
 
+import jpype
+
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.concurrency.waits import WaitSteps, waits
 from jmsclient.destination import Destination
@@ -24,7 +26,7 @@ from jmsclient_jvm.receivers.automatic import BrowsingReceiver, ListeningReceive
 from jmsclient_jvm.receivers.base import PollingReceiver
 from jmsclient_jvm.receivers.pooled import PooledReceiver
 from jmsclient_jvm.receivers.streaming import StreamingReceiver
-from jmsclient_jvm.receivers.transacted import TransactedReceiver, Transaction
+from jmsclient_jvm.receivers.transacted import SpareReceiver, TransactedReceiver, Transaction
 from jmsclient_jvm.sender import JvmSender
 from jmsclient_jvm.slot import Slot
 from jmsclient_jvm.temporaries import TemporaryDestinations
@@ -39,7 +41,7 @@ class JvmSession(TransportSession):
         self._context = context
         self._sessions = sessions
         self._temporaries = temporaries
-        self._slot = Slot(context, TRANSACTED if context.has_transactions else AUTO)
+        self._slot = Slot(context, TRANSACTED if context.has_transactions else AUTO, on_idle=self._close_unused_session)
         self._executor = self._slot.executor
         self._transaction = Transaction(self._slot) if transacted else None
         self._receivers: set[PollingReceiver] = set()
@@ -62,7 +64,7 @@ class JvmSession(TransportSession):
         if spec.kind == "browse":
             return BrowsingReceiver(context, spec, sink)
         if self._transaction is not None:
-            return TransactedReceiver(self._transaction, spec, sink)
+            return (SpareReceiver if spec.pool_role == "spare" else TransactedReceiver)(self._transaction, spec, sink)
         if spec.pre_settled and (default := default_outcome(spec.default_outcome)).outcome is not ACCEPT:
             raise default.error or UnsupportedFeatureError("JMS providers support only default_outcome='accepted'")
         listens = context.profile.drains_to_listener and spec.kind not in ("topic", "shared")
@@ -136,6 +138,13 @@ class JvmSession(TransportSession):
             receiver.is_closed = True
         steps = [(self._executor, self._slot.close), *((receiver.executor, receiver.dispose) for receiver in receivers)]
         return [executor.submit(step, ConnectionLostError) for executor, step in steps]
+
+    def _close_unused_session(self) -> None:
+        """Close the idle JMS session, unless a transaction needs it. The next send opens another."""
+        transaction = self._transaction
+        if transaction is None or (not transaction.receivers and self._slot.work.is_empty):
+            with suppress(jpype.JException):
+                self._slot.reset()
 
     def _check_open(self) -> None:
         self._context.check()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
@@ -11,6 +12,7 @@ import jpype
 from jmsclient.errors import IllegalStateError
 from jmsclient_jvm.context import AUTO, CLIENT, TRANSACTED, JvmContext
 from jmsclient_jvm.executor import SerialExecutor
+from jmsclient_jvm.session_supply import Shrink
 
 
 @dataclass(kw_only=True, slots=True)
@@ -33,14 +35,16 @@ class UnitOfWork:
 class Slot:
     """A JMS session, created on first use, and an executor for its calls. Its owner lets one thread at a time use it."""
 
-    def __init__(self, context: JvmContext, mode: int, session: Any = None) -> None:
+    def __init__(self, context: JvmContext, mode: int, session: Any = None, on_idle: Callable[[], object] | None = None) -> None:
         self.context = context
-        self.executor = SerialExecutor(context, "session")
+        self.executor = SerialExecutor(context, "session", on_idle)
         self.work = UnitOfWork()
         self.is_transacted = mode == TRANSACTED
         self.is_closed = False
         self._mode = mode
         self._session = session
+        self._holder: Shrink | None = None
+        """Set while the session is one from `open_extra`."""
 
     @property
     def has_session(self) -> bool:
@@ -55,6 +59,12 @@ class Slot:
                 raise IllegalStateError("this session is closed")
             self._session = self.context.sessions.open(self._mode)
         return self._session
+
+    def open_extra(self, holder: Shrink) -> bool:
+        """Open the Java session as an extra one. Return False at the broker's limit."""
+        self._session = self.context.sessions.open_extra(holder)
+        self._holder = holder if self.has_session else None
+        return self.has_session
 
     def commit(self) -> None:
         """Consume every message that the session has received."""
@@ -80,8 +90,13 @@ class Slot:
     def reset(self) -> None:
         """Close the Java session, which rolls it back. The next use opens another."""
         session, self._session, self.work = self._session, None, UnitOfWork()
-        if session is not None:
-            session.close()
+        holder, self._holder = self._holder, None
+        try:
+            if session is not None:
+                session.close()
+        finally:
+            if holder is not None:
+                self.context.sessions.extra_closed(holder)
 
     def close(self) -> None:
         """Roll back and close the session. Idempotent."""

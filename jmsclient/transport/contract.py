@@ -243,6 +243,11 @@ class ReceiverSpec:
 
     If the receiver reports its own read ahead default, that can still change the decision.
     """
+    pool_role: Literal["first", "spare"] | None = None
+    """Set if receivers of this source, each with its own transacted session, are added while the others are busy.
+
+    A backend then keeps no messages for a busy one. If it is short of sessions, it may let a spare one wait for a session.
+    """
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from typing import Literal
 
 from jmsclient.clock import Clock
 from jmsclient.destination import Persistence, ReadAheadAllowed, Topic
@@ -42,7 +43,7 @@ CLOSE_TIMEOUT = 5.0
 
 
 class Lane:
-    """Open from the moment it is made; `close` after its pipeline was told to stop. Raises what the transport raises."""
+    """Open once it is created, which raises what the transport raises. Call `start` and later `join`, or else `discard`."""
 
     def __init__(
         self,
@@ -58,9 +59,12 @@ class Lane:
         default_read_ahead: DefaultReadAhead,
         watchdog: InlineWatchdog | None,
         is_first: bool,
+        pool_role: Literal["first", "spare"] | None,
     ) -> None:
-        """The first lane of a trigger (`is_first`) looks for decided copies, and asks the monitor."""
+        """The first lane of a trigger (`is_first`) looks for decided copies, and asks the monitor. For `pool_role`, see
+        `ReceiverSpec`."""
         self._clock = clock
+        self._group = lane_group
         self._not_closed: JmsClientError | None = None
         deadline = clock.deadline(OPEN_TIMEOUT)
         capabilities = transport.capabilities
@@ -106,6 +110,7 @@ class Lane:
             kind=kind,
             takes_all=takes_all,
             read_ahead=before.used,
+            pool_role=pool_role,
         )
         try:
             receiver = self._session.open_receiver(spec, intake, deadline)
@@ -144,14 +149,30 @@ class Lane:
         intake.attach(receiver, lambda: transport.capabilities.records_hand_over)
         if is_first:
             _tell(declaration, self.read_ahead)
-        _check_retention(declaration, receiver)
-        if lane_group.begins_suspended_by is not None:
-            self.pipeline.suspend(lane_group.begins_suspended_by)
-        if lane_group.begins_used_up:
+        if pool_role != "spare":
+            _check_retention(declaration, receiver)
+
+    def start(self) -> None:
+        """Start the pipeline, and fetch messages unless the trigger begins suspended."""
+        group = self._group
+        if group.begins_suspended_by is not None:
+            self.pipeline.suspend(group.begins_suspended_by)
+        if group.begins_used_up:
             self.pipeline.suspend_too("already suspended before a stuck handler was freed")
         self.pipeline.start()
-        if lane_group.begins_suspended_by is None and not lane_group.begins_used_up:
-            intake.start()
+        if group.begins_suspended_by is None and not group.begins_used_up:
+            self._intake.start()
+
+    def discard(self) -> None:
+        """Close a lane that was not started."""
+        self.pipeline.stop(0.0)
+        self.pipeline.start()
+        self.leave()
+
+    def leave(self) -> None:
+        """Close a stopped lane while the other lanes of its trigger go on."""
+        self.join()
+        self.pipeline.leave_group()
 
     def close_session(self) -> None:
         """What is unsettled goes back to the provider. Idempotent. What keeps it from closing well, such as a full disk, is kept in

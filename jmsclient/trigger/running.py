@@ -9,7 +9,7 @@ from __future__ import annotations
 import threading
 from collections import Counter
 from collections.abc import Callable, Collection, Container
-from dataclasses import asdict, replace
+from dataclasses import replace
 from functools import partial
 from typing import Literal
 
@@ -28,6 +28,7 @@ from jmsclient.trigger.execution.long_runs import source_lines
 from jmsclient.trigger.execution.publisher import Publisher
 from jmsclient.trigger.execution.watchdog import InlineWatchdog
 from jmsclient.trigger.lane import Lane
+from jmsclient.trigger.lane_pool import LanePool
 from jmsclient.trigger.pipeline.loop import Pipeline
 from jmsclient.trigger.pipeline.shutdown import TriggerReport
 from jmsclient.trigger.pipeline.suspension import APPLICATION
@@ -50,15 +51,20 @@ class RunningTrigger:
         publisher: Publisher,
         open_lane: Callable[[int, Counters, LaneGroup], Lane],
         *,
+        clock: Clock,
+        is_elastic: Callable[[], bool],
         on_failed: Callable[[], None],
         on_recovered: Callable[[], None] | None = None,
         state: TriggerState = "enabled",
     ) -> None:
         """`on_failed` is called when a pipeline ended without being told to, `on_recovered` when the monitor said True (None: the
-        trigger resumes). The trigger begins in `state`, which an operator has given to the process that this one replaces."""
+        trigger resumes). The trigger begins in `state`, which an operator has given to the process that this one replaces.
+        `is_elastic` says whether lanes open on demand."""
         self.declaration = declaration
         self._publisher = publisher
         self._open_lane = open_lane
+        self._clock = clock
+        self._is_elastic = is_elastic
         self._counters = [Counters() for _ in lanes_of(declaration)]
         self._swept_at_start = self._swept_at_reset = self._swept
         self._changing = threading.Lock()  # guards what lanes there are; held while a trigger is disabled or enabled
@@ -73,7 +79,7 @@ class RunningTrigger:
         self._stop_again: Callable[[], None] = lambda: None
         """Repeats the last `stop`, which a disable or enable at the same moment would else undo."""
         self._lingering: tuple[Lane, ...] = ()
-        self._lanes: tuple[Lane, ...] = ()
+        self._pools: tuple[LanePool, ...] = ()
         self._buffers_before: dict[str, int] = {}
         """What the buffers had counted that were closed when the trigger was disabled."""
         try:
@@ -122,6 +128,9 @@ class RunningTrigger:
 
         lanes = lanes_of(declaration)
 
+        def is_elastic() -> bool:
+            return declaration.transacted and declaration.concurrency > 1 and transport.capabilities.commit_takes_delivered
+
         def open_lane(number: int, counters: Counters, lane_group: LaneGroup) -> Lane:
             return Lane(
                 lanes[number],
@@ -135,15 +144,29 @@ class RunningTrigger:
                 watchdog=watchdog,
                 default_read_ahead=default_read_ahead,
                 is_first=number == 0,
+                pool_role=("spare" if number % declaration.concurrency else "first") if is_elastic() else None,
             )
 
-        running = cls(declaration, publisher, open_lane, on_failed=on_failed, on_recovered=on_recovered, state=state)
+        running = cls(
+            declaration,
+            publisher,
+            open_lane,
+            clock=clock,
+            is_elastic=is_elastic,
+            on_failed=on_failed,
+            on_recovered=on_recovered,
+            state=state,
+        )
         if declaration.order_key is not None:
             _tell_where_order_ends(declaration.name, declaration.order_key)
         check_destinations(declaration, transport, clock)
         return running
 
     # -- what it is ---------------------------------------------------------------------------------------------------
+
+    @property
+    def _lanes(self) -> tuple[Lane, ...]:
+        return tuple(lane for pool in self._pools for lane in pool.lanes)
 
     @property
     def pipeline(self) -> Pipeline:
@@ -170,7 +193,7 @@ class RunningTrigger:
     @property
     def running(self) -> bool:
         """True where the trigger takes messages now."""
-        return self.state == "enabled" and self.error is None and all(lane.pipeline.alive for lane in self._lanes)
+        return self.state == "enabled" and self.error is None and all(pool.is_running for pool in self._pools)
 
     @property
     def calls(self) -> int:
@@ -206,8 +229,8 @@ class RunningTrigger:
     def buffer(self) -> dict[str, int]:
         """The fields of `BufferCounters`, summed over the trigger's consumers since its start."""
         found = Counter(self._buffers_before)
-        for lane in self._lanes:
-            found.update(asdict(lane.buffer))
+        for pool in self._pools:
+            found.update(pool.buffer)
         return dict(found)
 
     def running_for(self, least: float) -> list[tuple[WorkItem, float]]:
@@ -251,8 +274,8 @@ class RunningTrigger:
         Args:
             actor: Who made the change, for the event log.
         """
-        for lane in self._lanes:
-            lane.pipeline.suspend(actor)
+        for pool in self._pools:
+            pool.set_suspended(True, lambda pipeline: pipeline.suspend(actor))
 
     def resume(self, actor: str = "application") -> None:
         """Resume after `suspend` or exhausted retries. A suspension caused by a history outage ends by itself.
@@ -260,8 +283,8 @@ class RunningTrigger:
         Args:
             actor: Who made the change, for the event log.
         """
-        for lane in self._lanes:
-            lane.pipeline.resume(actor)
+        for pool in self._pools:
+            pool.set_suspended(False, lambda pipeline: pipeline.resume(actor))
 
     def _set_completed(self) -> None:
         """A set of the trigger's join may be complete; the first lane runs it."""
@@ -270,8 +293,8 @@ class RunningTrigger:
 
     def _used_up(self, why: str) -> None:
         """Retries were used up in one lane: that holds for all of them."""
-        for lane in self._lanes:
-            lane.pipeline.suspend_too(why)
+        for pool in self._pools:
+            pool.set_suspended(True, lambda pipeline: pipeline.suspend_too(why))
 
     def _new_lane_group(self) -> LaneGroup:
         return LaneGroup(
@@ -303,6 +326,7 @@ class RunningTrigger:
             if self._disabled or self._ending:
                 return 0
             self._disabled = True
+            self._freeze()
             for lane in self._lanes:
                 lane.pipeline.detach(grace)
             self._stop_again()
@@ -351,19 +375,41 @@ class RunningTrigger:
 
     def _open(self, suspended_by: str | None, *, used_up: bool = False) -> None:
         """Open all lanes, or none."""
-        lanes: list[Lane] = []
+        declaration, numbers = self.declaration, range(len(self._counters))
+        size = declaration.concurrency if declaration.transacted else 1
         self._lane_group = replace(self._new_lane_group(), begins_suspended_by=suspended_by, begins_used_up=used_up)
+
+        def open_lane(number: int, group: LaneGroup) -> Lane:
+            return self._open_lane(number, self._counters[number], group)
+
+        pools = tuple(
+            LanePool(
+                declaration.name,
+                numbers[first : first + size],
+                open_lane,
+                self._lane_group,
+                self._clock,
+                is_elastic=self._is_elastic(),
+            )
+            for first in numbers[::size]
+        )
         try:
-            for number, counters in enumerate(self._counters):
-                lanes.append(self._open_lane(number, counters, self._lane_group))
+            for pool in pools:
+                pool.open()
         except BaseException:
-            for lane in lanes:
-                lane.pipeline.stop(0.0)
-                lane.join()
+            for pool in pools:
+                pool.freeze()
+                for lane in pool.lanes:
+                    lane.pipeline.stop(0.0)
+                    lane.join()
             raise
         before = self.buffer
         self._buffers_before = {name: 0 if name in NOW else value for name, value in before.items()}
-        self._lanes = tuple(lanes)
+        self._pools = pools
+
+    def _freeze(self) -> None:
+        for pool in self._pools:
+            pool.freeze()
 
     def _tell(self, name: str, text: str, actor: str) -> None:
         trigger = self.declaration.name
@@ -374,6 +420,7 @@ class RunningTrigger:
     def stop(self, deadline: float | None, *, patient: bool = False) -> None:
         """Begin to stop every lane: see `Pipeline.stop`."""
         self._stop_again = partial(self.stop, deadline, patient=patient)
+        self._freeze()
         for lane in self._all():
             lane.pipeline.stop(deadline, patient=patient)
 
@@ -381,6 +428,7 @@ class RunningTrigger:
         """Wait until all of it has stopped, and close what it opened."""
         with self._changing:
             self._ending = True
+            self._freeze()
             report = TriggerReport.of_all([lane.join() for lane in self._all()])
         self._publisher.close()
         return report

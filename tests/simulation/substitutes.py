@@ -86,6 +86,7 @@ SUBSTITUTES = {
     threading: SimpleNamespace(
         Thread=LibraryThread,
         Lock=lambda: Lock(_scheduler),
+        RLock=lambda: Lock(_scheduler),  # only a signal handler would re-enter it
         get_ident=_get_ident,
         current_thread=lambda: _scheduler.current,
         main_thread=lambda: _MAIN_THREAD,

@@ -54,6 +54,8 @@ class MessageDecoder:
         self._reader = jpype.JClass("jmsclient.MessageReader")(context.api.Message.class_, context.profile.internal_properties)
         self.failure: Exception | None = None
         """The Java exception that ended the last batch early."""
+        self.may_have_timed_out = False
+        """Set by a call in which a wait may have timed out, even if it returned a message. Only the caller clears it."""
 
     @property
     def last_message(self) -> Any:
@@ -78,15 +80,18 @@ class MessageDecoder:
         """Read a Java message."""
         return self._decode_all(self._reader.read(message))[0]
 
-    def _receive_batch(self, source: Any, *arguments: object) -> list[Received]:
-        encoded = self._poll(self._reader.receiveMany, source, self._context.poll_milliseconds, *arguments)
+    def _receive_batch(self, source: Any, limit: int, *arguments: object) -> list[Received]:
+        encoded = self._poll(self._reader.receiveMany, source, self._context.poll_milliseconds, limit, *arguments)
         self.failure = self._reader.failure
+        self.may_have_timed_out |= limit > 1
         return [] if encoded is None else self._decode_all(encoded)
 
     def _poll(self, receive: Callable[..., Any], source: Any, milliseconds: int, *arguments: object) -> Any:
         if self._context.profile.can_wait:
-            return receive(source, milliseconds, *arguments)
-        if (encoded := receive(source, 0, *arguments)) is None:
+            timeout_at = time.monotonic() + (milliseconds - 1) / 1000  # Java counts whole milliseconds
+            encoded = receive(source, milliseconds, *arguments)
+            self.may_have_timed_out |= encoded is None or time.monotonic() >= timeout_at
+        elif (encoded := receive(source, 0, *arguments)) is None:
             time.sleep(milliseconds / 1000)
         return encoded
 

@@ -37,7 +37,7 @@ class Profile:
     drains_to_listener: ClassVar[bool] = False
     """The client reads ahead outside transactions, and on close delivers its buffer only to a MessageListener."""
     overfetches_after_timeout: ClassVar[bool] = False
-    """A `receive` that timed out may still get its message, so the consumer can hold one more than was requested."""
+    """A `receive` that reaches its timeout asks the broker again, so the consumer can hold one more than was requested."""
     knows_delivery_limits: ClassVar[bool] = False
     """The profile implements `delivery_limit`."""
     individual_acknowledge: ClassVar[tuple[int, str] | None] = None

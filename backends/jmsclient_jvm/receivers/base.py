@@ -26,6 +26,7 @@ from jmsclient_jvm.codec.destinations import to_java
 from jmsclient_jvm.codec.encoding import encode_selector
 from jmsclient_jvm.context import JvmContext
 from jmsclient_jvm.executor import SerialExecutor
+from jmsclient_jvm.profiles.generic import prefetch_advice
 from jmsclient_jvm.slot import PrefetchingSlot
 
 CONSUMING = (Verb.ACCEPT, Verb.EXPIRE)
@@ -33,6 +34,8 @@ CONSUMING = (Verb.ACCEPT, Verb.EXPIRE)
 MAX_BATCH = 500
 FIRST_BACKOFF = 0.1
 MAX_BACKOFF = 5.0
+CHURN_BACKLOG = 50
+"""After this many messages without an empty poll, a client that prefetches is worth a warning."""
 
 
 class PollingReceiver(Receiver):
@@ -52,6 +55,7 @@ class PollingReceiver(Receiver):
         self._is_polling = False
         self._is_backing_off = False
         self._backoff = 0.0
+        self._backlog = 0
         self._problem: str | None = None
         self._takes = False
         """The vendor's own read ahead is safe, because every message is acknowledged on arrival."""
@@ -189,6 +193,28 @@ class PollingReceiver(Receiver):
     def _end_pause(self) -> None:
         self._is_backing_off = False
         self.resume()
+
+    def _holds_further_messages(self) -> bool:
+        """Return whether the consumer that just received a message must be closed, so that other sessions get the next ones."""
+        context, decoder = self._context, self._decoder
+        timed_out, decoder.may_have_timed_out = decoder.may_have_timed_out, False
+        if not self._outlives_consumers:
+            return False
+        if context.prefetches:
+            self._backlog += 1
+            if self._backlog == CHURN_BACKLOG:
+                self._warn_of_prefetch()
+        return context.prefetches or (timed_out and context.profile.overfetches_after_timeout)
+
+    def _warn_of_prefetch(self) -> None:
+        context = self._context
+        if not context.has_warned_of_prefetch:
+            context.has_warned_of_prefetch = True
+            text = (
+                f"the Java client of {context.endpoint} may prefetch, and then downloads each waiting message many times; "
+                f"{prefetch_advice(context.factory)}, and check with 'jmsclient probe'"
+            )
+            emit("connection", "client_prefetches", text, level=logging.WARNING)
 
     def _resolve(self, session: Any) -> None:
         self._decoder = MessageDecoder(self._context, self._context.profile.address(self.spec.destination))

@@ -20,7 +20,6 @@ from jmsclient.events import emit
 from jmsclient.transport.contract import Arrival, Outcome, ReceiverSpec, Sink
 from jmsclient_jvm.context import JvmContext
 from jmsclient_jvm.executor import SerialExecutor
-from jmsclient_jvm.profiles.generic import prefetch_advice
 from jmsclient_jvm.receivers.base import CONSUMING, PollingReceiver
 from jmsclient_jvm.session_supply import RETRY_INTERVAL
 from jmsclient_jvm.slot import ConsumerSlot
@@ -29,8 +28,6 @@ MAX_PENDING_COMMITS = 4
 """With this many commits in progress, the receiver waits for one of their sessions instead of opening another."""
 IDLE_TIMEOUT = 15.0
 """Seconds between checks for unused sessions. A session that was not used between two checks is closed."""
-CHURN_BACKLOG = 50
-"""After this many messages without an empty poll, a client that prefetches is worth a warning."""
 
 
 class PooledReceiver(PollingReceiver):
@@ -46,9 +43,6 @@ class PooledReceiver(PollingReceiver):
         self._finishing: dict[ConsumerSlot, SerialExecutor] = {}
         self._max_sessions = context.max_sessions if self._outlives_consumers else 1
         self._is_at_limit = False
-        self._backlog = 0
-        self._may_hold_more = False
-        """The current session's consumer may hold a further message, which those of other sessions would pass."""
         self._lost_acknowledgement: str | None = None
         """Why accepted messages will be redelivered, until a flush has reported it."""
 
@@ -127,7 +121,6 @@ class PooledReceiver(PollingReceiver):
     def _close_other_consumers(self, polled: ConsumerSlot | None) -> None:
         """Free the messages that the broker may reserve for other consumers, such as the rest of a group."""
         self._backlog = 0
-        self._may_hold_more = polled is not None and self._context.profile.overfetches_after_timeout
         for slot in tuple(self._slots):
             if slot is not polled:
                 slot.close_consumer()
@@ -205,23 +198,8 @@ class PooledReceiver(PollingReceiver):
                 return
             if slot is self._current:
                 self._current = None
-        may_hold_more, self._may_hold_more = self._may_hold_more, False
-        if self._outlives_consumers and (may_hold_more or self._context.prefetches):
+        if self._holds_further_messages():
             slot.close_consumer()
-        if self._outlives_consumers and self._context.prefetches:
-            self._backlog += 1
-            if self._backlog == CHURN_BACKLOG:
-                self._warn_of_prefetch()
-
-    def _warn_of_prefetch(self) -> None:
-        context = self._context
-        if not context.has_warned_of_prefetch:
-            context.has_warned_of_prefetch = True
-            text = (
-                f"the Java client of {context.endpoint} may prefetch, and then downloads each waiting message many times; "
-                f"{prefetch_advice(context.factory)}, and check with 'jmsclient probe'"
-            )
-            emit("connection", "client_prefetches", text, level=logging.WARNING)
 
     def _finish(self, slot: ConsumerSlot) -> None:
         """Commit or roll back a session whose messages are all settled, and reuse it."""

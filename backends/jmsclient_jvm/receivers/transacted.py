@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
+
+import jpype
 
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.errors import DestinationPausedError, JmsClientError, TransactionRolledBackError
 from jmsclient.transport.contract import Arrival, Outcome, ReceiverSpec, Sink
 from jmsclient_jvm.receivers.base import CONSUMING, PollingReceiver
+from jmsclient_jvm.session_supply import RETRY_INTERVAL
 from jmsclient_jvm.slot import Slot
 
 SHARED_POLL_MILLISECONDS = 10
@@ -130,8 +134,11 @@ class TransactedReceiver(PollingReceiver):
             with transaction.lock:
                 slot.work.unsettled += 1
             transaction.active = self
+            if self.spec.pool_role is not None and self._holds_further_messages():
+                self._close_consumer()
             self._deliver(received, slot.work)
         elif slot.work.is_empty:
+            self._backlog = 0
             slot.session.commit()  # IBM MQ moves poison messages to the backout queue within this transaction
 
     def _recover(self, error: JmsClientError) -> None:
@@ -155,3 +162,31 @@ class TransactedReceiver(PollingReceiver):
             self._transaction.receivers.remove(self)
         if self._transaction.active is self:
             self._transaction.resume()
+
+
+class SpareReceiver(TransactedReceiver):
+    """Only adds concurrency. It waits for an extra session, and gives that up between transactions if another is needed."""
+
+    _is_resolved = False
+
+    def open(self) -> None:
+        self._transaction.receivers.append(self)
+
+    def _fetch(self) -> None:
+        self._shrink()
+        if not self._slot.has_session and not self._slot.open_extra(self._request_shrink):
+            self._pause(RETRY_INTERVAL)
+            return
+        if not self._is_resolved:
+            self._resolve(self._slot.session)
+            self._is_resolved = True
+        super()._fetch()
+
+    def _request_shrink(self) -> None:
+        self.executor.post(self._shrink)
+
+    def _shrink(self) -> None:
+        if self._context.sessions.is_short and self._slot.work.is_empty and self._transaction.receivers == [self]:
+            self._close_consumer()
+            with suppress(jpype.JException):
+                self._slot.reset()

@@ -66,6 +66,11 @@ class ReconnectingReceiver(Receiver):
         return self.inner
 
     @property
+    def read_ahead_note(self) -> str:  # type: ignore[override]
+        inner = self.inner
+        return "" if inner is None else inner.read_ahead_note
+
+    @property
     def lasting(self) -> bool:
         """Whether the sink can go on when its receiver is opened again."""
         return hasattr(self.sink, "renewed")
@@ -86,7 +91,6 @@ class ReconnectingReceiver(Receiver):
         self.error_destination = inner.error_destination
         self.may_drop_released = inner.may_drop_released
         self.release_counts = inner.release_counts
-        self.read_ahead_note = inner.read_ahead_note
         self.redelivery_delay = inner.redelivery_delay
 
     def tell(self, error: Exception | None) -> None:

@@ -13,12 +13,13 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
-from jmsclient.clock import Clock, Wakeup
+from jmsclient.clock import Clock, SystemBell, Wakeup
 from jmsclient.destination import Destination
 from jmsclient.errors import JmsClientError, RequestTimeoutError, SendError
 from jmsclient.events import emit
 from jmsclient.jms.send_errors import is_backpressure, is_outage, is_permanent
 from jmsclient.message import PlainContent
+from jmsclient.trigger.execution.threads import IDLE_TIMEOUT
 from jmsclient.trigger.state.publication import Publication, SendInDoubtError, SendWithdrawnError
 
 MAX_THREADS = 4
@@ -117,7 +118,8 @@ class SendQueue:
                 thread.join(ROOM_TIMEOUT)
 
     def _run(self) -> None:
-        wakeup = self._clock.bell()
+        timer, rest = self._clock.bell(), SystemBell()  # idleness is real time, so a test's clock sees no waiter
+        wakeup = timer
         while True:
             mode = self._mode()
             with self._lock:
@@ -128,15 +130,26 @@ class SendQueue:
                 backlog = self._next()
                 delay = None if backlog is None else self._clock.left(backlog.retry_at)
                 if backlog is None or delay:
-                    backlog = None
+                    backlog, wakeup = None, timer if delay else rest
                     self._idle.append(wakeup)
                 else:
                     _begin_attempt(backlog, mode)
                     self._wake()
-            if backlog is None:
-                wakeup.wait(delay)
-            else:
+            if backlog is not None:
                 self._attempt(backlog, mode)
+            elif delay:
+                timer.wait(delay)
+            elif not rest.wait(IDLE_TIMEOUT) and self._retire(rest):
+                return
+
+    def _retire(self, wakeup: Wakeup) -> bool:
+        """Remove the current thread, unless it has just been woken."""
+        with self._lock:
+            if wakeup not in self._idle:
+                return False
+            self._idle.remove(wakeup)
+            self._threads.remove(threading.current_thread())
+        return True
 
     def _attempt(self, backlog: SendBacklog, mode: SendMode) -> None:
         contents = [message.content for one in backlog.sending for message in one.attempted]

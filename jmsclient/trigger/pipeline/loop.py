@@ -225,6 +225,16 @@ class Pipeline:
         return len(self._claim_batcher.waiting) + len(self._in_flight.running)  # in this order, which is a message's own
 
     @property
+    def is_occupied(self) -> bool:
+        """Whether a message has left the buffer and is not settled."""
+        return bool(self._intake.buffer.out or self.at_hand)
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether it holds no message and has nothing to tell the history."""
+        return not (self._intake.buffered or self.is_occupied or self._outage.due())
+
+    @property
     def alive(self) -> bool:
         """True while the pipeline's thread runs."""
         return self._thread.is_alive() and not self._over
@@ -308,6 +318,12 @@ class Pipeline:
             self._thread.join()
         return self._shutdown.report()
 
+    def leave_group(self) -> None:
+        """After `join`: remove this lane from the state that it shares with the others."""
+        self._lane_group.awaited.leave(self._in_flight.running)
+        self._lane_group.suspended.forget(self._suspension)
+        self._lane_group.outages.forget(self._outage)
+
     # -- turns, each by whoever holds `_turn` -----------------------------------------------------------------------
 
     def _run(self) -> None:
@@ -346,8 +362,11 @@ class Pipeline:
         self._take(now)
         self._outage.exchange(now)
         self._in_flight.settle()
-        if self._one_per_commit and not (self._intake.buffer.out or self.at_hand or self._decided or self._shutdown.asked):
-            self._flow_control.fetch_again()
+        if self._one_per_commit:
+            if self.is_occupied:
+                self._lane_group.occupied()
+            elif not (self._decided or self._shutdown.asked):
+                self._flow_control.fetch_again()
         if self._throttle is not None:
             self._throttle.finish(self._ready)
         if not self._dispatch():

@@ -24,7 +24,7 @@ class Awaited:
     """
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()  # guards the dictionary; held for that only
+        self._lock = threading.Lock()  # guards changes to `told` and `_lanes`; held for that only
         self.told: dict[Key, list[Callable[[Key], None]]] = {}
         """Who is to be told, by id; looked at once a message, so without a call."""
         self._beginning, self.new_token = token_maker()
@@ -33,7 +33,13 @@ class Awaited:
     def join(self, running: dict[int, WorkItem], claiming: dict[str, WorkItem]) -> None:
         """A lane takes part. Each of its messages is in one of these from before its claim is sent until it leaves (in the
         second by token)."""
-        self._lanes.append((running, claiming))
+        with self._lock:
+            self._lanes = [*self._lanes, (running, claiming)]
+
+    def leave(self, running: dict[int, WorkItem]) -> None:
+        """Undo `join` for a lane that has ended."""
+        with self._lock:
+            self._lanes = [lane for lane in self._lanes if lane[0] is not running]
 
     def was_here(self, token: str) -> bool:
         """The message that was claimed with this token was in one of the lanes, and is not any more."""
@@ -92,19 +98,26 @@ class Reasons:
             self._reasons.remove((reason, lane))
             return not self._reasons
 
+    def forget(self, lane: object) -> None:
+        """Drop the reasons of a lane that has ended."""
+        with self._lock:
+            self._reasons = [one for one in self._reasons if one[1] is not lane]
+
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class LaneGroup:
     """The suspensions, history outages and awaited messages of all lanes of a trigger.
 
     Callbacks: `failed` (a pipeline ended unexpectedly), `used_up` (retries are exhausted, with a reason), `recovered` (the
-    monitor returned True) and `set_completed` (a join set may be complete).
+    monitor returned True), `set_completed` (a join set may be complete) and `occupied` (a lane that holds one message at a time
+    has one).
     """
 
     failed: Callable[[], None]
     used_up: Callable[[str], None]
     recovered: Callable[[], None]
     set_completed: Callable[[], None]
+    occupied: Callable[[], None] = lambda: None
     begins_suspended_by: str | None = None
     """Who has suspended the trigger before it began, so that its lanes ask for no message at all."""
     begins_used_up: bool = False

@@ -4,7 +4,10 @@ import threading
 
 import pytest
 
-from jmsclient import Delivery, Worker, events
+from jmsclient import AcknowledgeMode, Delivery, Worker, events
+from jmsclient.trigger import lane_pool
+from jmsclient.trigger.execution import send_queue, threads
+from jmsclient_jvm import executor
 from jmsclient_jvm.receivers import pooled
 
 from .fixtures import URL, put, wait_until
@@ -80,41 +83,67 @@ def test_a_failed_commit_repeats_no_handler_and_keeps_the_connection(manager, se
     assert (seen, manager.depth("ORDERS"), manager.depth("DLQ"), manager.connects.get()) == (["1", "2"], 0, 0, connects)
 
 
-def test_at_a_session_limit_handlers_still_send_and_nothing_is_backed_out(manager, heard):
-    worker, counts = Worker(URL), []
+@pytest.mark.parametrize("transacted", [False, True])
+def test_at_a_session_limit_handlers_still_send_and_nothing_is_backed_out(manager, heard, transacted):
+    worker, counts = Worker(URL, history="memory:"), []
     manager.maxSessions.set(manager.openSessions.get() + 6)
 
-    @worker.trigger("ORDERS", concurrency=16)
+    @worker.trigger("ORDERS", concurrency=16, transacted=transacted)
     def book(order: str, delivery: Delivery):
         wait_until(lambda: "session_limit" in heard)
         counts.append(delivery.message.delivery_count)
+        if order == "0":
+            raise ValueError(order)
         delivery.send("BOOKED", order)
 
     for number in range(40):
         put("ORDERS", str(number))
     with worker:
-        wait_until(lambda: manager.depth("BOOKED") == 40)
+        wait_until(lambda: (manager.depth("BOOKED"), manager.depth("DLQ")) == (39, 1))
     assert (counts, heard.count("session_limit")) == ([1] * 40, 1)
 
 
-def test_idle_sessions_are_closed(manager, monkeypatch):
-    monkeypatch.setattr(pooled, "IDLE_TIMEOUT", 0.1)
-    worker, together = Worker(URL), threading.Barrier(9)
+@pytest.fixture
+def short_idle_timeouts(monkeypatch):
+    for module in (pooled, executor, lane_pool, threads, send_queue):
+        monkeypatch.setattr(module, "IDLE_TIMEOUT", 0.2)
 
-    @worker.trigger("ORDERS", concurrency=8)
-    def book(order: str):
-        together.wait(30)
+
+@pytest.mark.parametrize("transacted", [False, True])
+@pytest.mark.usefixtures("short_idle_timeouts")
+def test_sessions_and_threads_are_released_after_each_burst(manager, transacted):
+    worker, together, queues = Worker(URL), threading.Barrier(32), [f"Q{number}" for number in range(10)]
+    sessions, threads_before = manager.openSessions.get(), threading.active_count()
+    for queue in queues:
+
+        @worker.trigger(queue, name=queue, concurrency=32, transacted=transacted)
+        def book(order: str, delivery: Delivery):
+            if order == "slow":
+                together.wait(30)
+            delivery.send("BOOKED", order)
+
+    def is_at_rest():
+        return manager.openSessions.get() == sessions + len(queues) and threading.active_count() - threads_before < 40
 
     with worker:
-        idle = manager.openSessions.get()
-        for number in range(8):
-            put("ORDERS", str(number))
-        together.wait(30)
-        assert manager.peakSessions.get() >= 8
-        wait_until(lambda: manager.openSessions.get() <= idle)
+        assert threading.active_count() - threads_before < 40
+        for burst in (1, 2):
+            for queue in ["Q0"] * 32 + queues[1:]:
+                put(queue, "slow" if queue == "Q0" else "quick")
+            wait_until(lambda burst=burst: manager.depth("BOOKED") == 41 * burst)
+            wait_until(is_at_rest)
+    assert manager.depth("DLQ") == 0
 
 
-def test_idle_triggers_need_few_threads(manager):
-    before = threading.active_count()
-    with recording_worker(*(f"Q{number}" for number in range(10)), concurrency=32)[0]:
-        assert threading.active_count() - before < 40
+@pytest.mark.usefixtures("short_idle_timeouts")
+def test_an_idle_producer_releases_its_session_but_not_an_open_transaction(manager, connection):
+    before, transaction = manager.openSessions.get(), connection.create_session(AcknowledgeMode.TRANSACTED)
+    transaction.create_producer("COMMITTED").send("1")
+    producer = connection.create_session().create_producer("PLAIN")
+    for text in "12":
+        producer.send(text)
+        wait_until(lambda: manager.openSessions.get() == before + 1)
+    transaction.commit()
+    wait_until(lambda: manager.openSessions.get() == before)
+    producer.close()
+    assert (manager.depth("COMMITTED"), manager.depth("PLAIN")) == (1, 2)

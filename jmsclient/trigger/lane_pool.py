@@ -1,0 +1,175 @@
+"""The lanes that consume one destination of a trigger.
+
+On a JMS provider each lane of a transacted trigger costs a session and several threads, and holds one message at a time. There the
+pool is *elastic*: it keeps one lane more than were recently occupied at once. A thread opens and closes the spare lanes, and exists
+only while there are any.
+
+Rules: TR-62.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections import Counter
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import asdict, replace
+
+from jmsclient.clock import Clock
+from jmsclient.errors import JmsClientError
+from jmsclient.events import emit
+from jmsclient.trigger.lane import Lane
+from jmsclient.trigger.pipeline.loop import Pipeline
+from jmsclient.trigger.state.lane_group import LaneGroup
+
+IDLE_TIMEOUT = 20.0
+"""Seconds between checks for spare lanes that were not needed since the last check."""
+CLOSE_INTERVAL = 0.1
+"""Seconds between checks whether a stopping lane has ended."""
+
+OpenLane = Callable[[int, LaneGroup], Lane]
+"""Opens the lane with this number, without starting it."""
+
+
+class LanePool:
+    """Has at most one lane for each of `numbers`, and always the first. Thread-safe."""
+
+    def __init__(
+        self, trigger: str, numbers: Sequence[int], open_lane: OpenLane, group: LaneGroup, clock: Clock, *, is_elastic: bool
+    ) -> None:
+        self._trigger = trigger
+        self._numbers = numbers
+        self._open_lane = open_lane
+        self._group = replace(group, occupied=self._note_load) if is_elastic else group
+        self._clock = clock
+        self._is_elastic = is_elastic
+        self._bell = clock.bell()
+        self._lock = threading.RLock()  # guards the rest; re-entrant for signal handlers
+        self._lanes: dict[int, Lane] = {}  # replaced whole, so that it can be read without the lock
+        self._stopping: set[int] = set()
+        self._closed_buffers: Counter[str] = Counter()
+        self._thread: threading.Thread | None = None
+        self._peak = 0
+        """The most lanes that were occupied at once since the last check."""
+        self._is_suspended = group.begins_suspended_by is not None or group.begins_used_up
+        self._is_frozen = False
+
+    @property
+    def lanes(self) -> tuple[Lane, ...]:
+        """The open lanes, the permanent ones first."""
+        return tuple(self._lanes.values())
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the pipeline of each permanent lane runs."""
+        return all(lane.pipeline.alive for lane in self.lanes[: 1 if self._is_elastic else None])
+
+    @property
+    def buffer(self) -> Counter[str]:
+        """The fields of `BufferCounters`, summed over all lanes so far."""
+        with self._lock:
+            total, lanes = self._closed_buffers.copy(), self.lanes
+        for lane in lanes:
+            total.update(asdict(lane.buffer))
+        return total
+
+    def open(self) -> None:
+        """Open and start the permanent lanes. Raises what the transport raises; `lanes` then has those to close."""
+        for number in self._numbers[: 1 if self._is_elastic else None]:
+            lane = self._open_lane(number, self._group)
+            self._lanes = {**self._lanes, number: lane}
+            lane.start()
+
+    def set_suspended(self, is_suspended: bool, request: Callable[[Pipeline], None]) -> None:
+        """Suspend or resume each pipeline with `request`. No lane is added during a suspension, because it would miss that."""
+        with self._lock:
+            self._is_suspended = is_suspended
+            for lane in self.lanes:
+                request(lane.pipeline)
+
+    def freeze(self) -> None:
+        """Add and remove no more lanes, so that the caller can stop them all. Safe in a signal handler."""
+        with self._lock:
+            self._is_frozen = True
+        self._bell.ring()
+
+    def _note_load(self) -> None:
+        """Record that a lane is occupied. Called by its pipeline."""
+        if self._peak == len(self._numbers):
+            return
+        occupied = self._count_occupied()
+        with self._lock:
+            self._peak = max(self._peak, occupied)
+            if not self._needs_lane():
+                return
+            if self._thread is None:
+                thread = threading.Thread(target=self._run, name=f"jmsclient-{self._trigger}-lanes", daemon=True)
+                with suppress(RuntimeError):  # at the system's limit, the open lanes do the work
+                    thread.start()
+                    self._thread = thread
+        self._bell.ring()
+
+    def _count_occupied(self) -> int:
+        return sum(lane.pipeline.is_occupied for lane in self.lanes)
+
+    def _needs_lane(self) -> bool:
+        if self._is_frozen or self._is_suspended or self._group.suspended.oldest is not None:
+            return False
+        return len(self._lanes) < len(self._numbers) and len(self._lanes) - len(self._stopping) <= self._peak
+
+    def _run(self) -> None:
+        check_at, may_add = self._clock.monotonic() + IDLE_TIMEOUT, True
+        while True:
+            if self._clock.monotonic() >= check_at:
+                self._stop_surplus()
+                check_at, may_add = self._clock.monotonic() + IDLE_TIMEOUT, True
+            self._remove_ended()
+            with self._lock:
+                needs_lane = self._needs_lane()
+                if self._is_frozen or (len(self._lanes) == 1 and not needs_lane):
+                    self._thread = None
+                    return
+            if needs_lane and may_add:
+                may_add = self._add()
+            else:
+                self._bell.wait(CLOSE_INTERVAL if self._stopping else self._clock.left(check_at))
+
+    def _add(self) -> bool:
+        """Open a spare lane. Return False if that failed."""
+        number = next(number for number in self._numbers if number not in self._lanes)
+        try:
+            lane = self._open_lane(number, replace(self._group, begins_suspended_by=None, begins_used_up=False))
+            with self._lock:
+                if self._needs_lane():
+                    lane.start()
+                    self._lanes = {**self._lanes, number: lane}
+                    self._peak = max(self._peak, self._count_occupied())
+                    return True
+            lane.discard()
+        except (JmsClientError, RuntimeError) as error:  # RuntimeError: no further thread
+            if not self._is_frozen:
+                text = f"trigger {self._trigger!r} cannot add a handler to its {len(self._lanes)}, and tries again later: {error}"
+                emit("trigger", "concurrency_limited", text, level=logging.WARNING, trigger=self._trigger)
+            return False
+        return True
+
+    def _stop_surplus(self) -> None:
+        with self._lock:
+            spare = [number for number in tuple(self._lanes)[1:] if number not in self._stopping]
+            idle = [number for number in reversed(spare) if self._lanes[number].pipeline.is_idle]
+            for number in idle[: 0 if self._is_frozen else max(0, len(spare) - self._peak)]:
+                self._stopping.add(number)
+                self._lanes[number].pipeline.stop(None)  # a message that arrives meanwhile still runs
+            self._peak = self._count_occupied()
+
+    def _remove_ended(self) -> None:
+        for number in tuple(self._stopping):
+            lane = self._lanes[number]
+            with self._lock:
+                if self._is_frozen or lane.pipeline.alive or lane.error is not None:
+                    continue
+                self._stopping.remove(number)
+                self._lanes = {other: one for other, one in self._lanes.items() if other != number}
+                self._closed_buffers.update(asdict(lane.buffer))
+            lane.leave()

@@ -1,0 +1,108 @@
+"""On a provider that behaves like a JMS client, a transacted trigger opens its lanes on demand and closes idle ones (TR-62)."""
+
+import threading
+from dataclasses import replace
+
+import pytest
+
+from jmsclient import JmsClientError, Worker
+from jmsclient.testing import ScriptedBackend
+from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
+from jmsclient.trigger import lane_pool, running
+
+Q = "queue:///orders"
+JMS = replace(DEFAULT_CAPABILITIES, transactions=True, commit_takes_delivered=True, prefetch_by_default=False)
+CONCURRENCY = 4
+
+
+class Shop:
+    """A worker whose handlers wait for `go`."""
+
+    def __init__(self, backend):
+        self.worker, self.go, self.started = Worker(backend.url, history="memory:"), threading.Event(), []
+        self.deliver = lambda count: [backend.deliver(Q, str(number)) for number in range(count)]
+
+        @self.worker.trigger(Q, transacted=True, concurrency=CONCURRENCY)
+        def book(order: str):
+            self.started.append(order)
+            assert self.go.wait(30)
+
+    @property
+    def trigger(self):
+        return self.worker.triggers[Q]
+
+    @property
+    def lanes(self):
+        return len(self.trigger._lanes)
+
+
+@pytest.fixture
+def shop(monkeypatch):
+    monkeypatch.setattr(lane_pool, "IDLE_TIMEOUT", 0.02)
+    monkeypatch.setattr(lane_pool, "CLOSE_INTERVAL", 0.005)
+    with ScriptedBackend(JMS) as backend:
+        shop = Shop(backend)
+        with shop.worker:
+            yield shop
+            shop.go.set()
+
+
+def test_lanes_follow_the_load_and_their_counts_remain(shop, until):
+    for burst in (1, 2):
+        assert shop.lanes == 1
+        shop.go.clear()
+        shop.deliver(10)
+        until(lambda: shop.trigger.calls == CONCURRENCY)
+        assert shop.lanes == CONCURRENCY
+        shop.go.set()
+        until(lambda burst=burst: shop.trigger.counters["completed"] == 10 * burst and shop.lanes == 1)
+    assert (len(shop.started), shop.trigger.buffer["fetched"], shop.trigger.running) == (20, 20, True)
+
+
+def test_one_lane_waits_beside_the_occupied_ones(shop, until):
+    shop.deliver(2)
+    until(lambda: len(shop.started) == 2 and shop.lanes == 3)
+
+
+def test_a_suspended_trigger_closes_its_spare_lanes_and_resumes(shop, until):
+    shop.deliver(10)
+    until(lambda: len(shop.started) == CONCURRENCY)
+    shop.trigger.suspend()
+    until(lambda: all(pipeline.suspended for pipeline in shop.trigger.pipelines))
+    shop.go.set()
+    until(lambda: shop.lanes == 1)
+    assert (shop.trigger.state, len(shop.started)) == ("suspended", CONCURRENCY)
+    shop.trigger.resume()
+    until(lambda: len(shop.started) == 10 and shop.trigger.state == "enabled")
+
+
+@pytest.mark.parametrize(
+    "halt", [lambda trigger: trigger.suspend(), lambda trigger: trigger.disable(0)], ids=["suspend", "disable"]
+)
+def test_a_lane_that_opens_while_the_trigger_halts_runs_nothing(shop, until, monkeypatch, halt):
+    discarded = threading.Event()
+
+    class LateLane(running.Lane):
+        def __init__(self, *arguments, **settings):
+            halt(shop.trigger)
+            super().__init__(*arguments, **settings)
+
+        def discard(self):
+            super().discard()
+            discarded.set()
+
+    monkeypatch.setattr(running, "Lane", LateLane)
+    shop.deliver(5)
+    assert discarded.wait(30)
+    assert (shop.lanes, set(shop.started) - {"0"}) == (1, set())
+
+
+def test_a_lane_that_cannot_open_is_reported_and_tried_again(shop, until, monkeypatch, events):
+    def refuse(*_, **__):
+        raise JmsClientError("no room")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(running, "Lane", refuse)
+        shop.deliver(2)
+        until(lambda: any(event.name == "concurrency_limited" for event in events))
+    until(lambda: len(shop.started) == 2)
