@@ -17,6 +17,7 @@ from jmsclient.destination import Destination, Queue
 from jmsclient.errors import (
     ConnectionLostError,
     IllegalStateError,
+    MessageTooLargeError,
     RequestTimeoutError,
     ResourceAllocationError,
     SendError,
@@ -31,6 +32,7 @@ from jmsclient_embedded.broker.core import Broker
 from jmsclient_embedded.settings import QueueSettings
 from jmsclient_embedded.transport import EmbeddedTransport
 
+from .handler import OVERSIZED
 from .network import Link, UnansweredError
 from .scheduler import Process
 from .world import World
@@ -153,6 +155,8 @@ class SimulatedSender(contract.Sender):
 
     def send(self, messages: Sequence[PlainContent], *, room_deadline: float | None, confirm_timeout: float | None) -> Any:
         def send() -> object:
+            if any(one.properties().get(OVERSIZED) for one in messages):
+                raise SendError("refused", unsent=[one.message_id for one in messages]) from MessageTooLargeError("too large")
             ids, room = [one.message_id for one in messages], self._session.broker.room_for(messages)
             receipts = self._there.send(messages[:room], room_deadline=None, confirm_timeout=None)
             if ids[room:]:

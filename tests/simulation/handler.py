@@ -20,6 +20,8 @@ from .world import World
 OUTPUTS = INVOICES, PARCELS = Queue("invoices"), Queue("parcels")
 NUMBER = "number"
 """The property that numbers the messages of one run to one queue."""
+OVERSIZED = "oversized"
+"""The property that makes the broker refuse a message."""
 
 
 class Handler:
@@ -92,6 +94,7 @@ class Handler:
             for number in range(self._drawn.sends):
                 message.body = run.name
                 message.set_property(NUMBER, number)
+                message.set_property(OVERSIZED, run.oversized)
                 yield from ((queue, message) for queue in OUTPUTS[: self._drawn.outputs])
 
     @contextmanager
@@ -102,6 +105,9 @@ class Handler:
         messages = getattr(given, "members", [])[:1] or [one.message for one in deliveries] or _listed(given.message)
         orders = [self._orders[message.properties["order"] if message.properties else message.body[0]] for message in messages]
         call = Call(orders, [self._begin(order) for order in orders])
+        for run in call.runs:
+            run.call = call.runs
+            run.oversized = bool(self._drawn.oversized) and not world.calm and world.chance(self._drawn.oversized)
         if self._drawn.middleware:
             current_call.get().runs = call.runs
         if hasattr(given, "transaction"):
@@ -140,6 +146,8 @@ class Handler:
         world, random = self._world, self._world.random
         for run in call.runs:
             run.outcome = "returned"
+            if run.oversized:
+                Call([run.order], [run]).fail()
         how = random.choice(("raise", "raise", "alone")) if not world.calm and world.chance(self._failing) else None
         error = random.choice((TransientError, ValueError))("the handler fails")
         if how == "alone" and deliveries and not hasattr(given, "session"):

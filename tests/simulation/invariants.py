@@ -20,6 +20,8 @@ HARMLESS = {"set_clock", "suspend", "recall", "send_again"}
 REFUSING = {"refuse_sends", "fill_queue"}
 DELAYING = {"freeze", "cut_link", "stall_link", "lose_broker", "lose_history", "stall_history", "overtake_request"}
 """Faults that have a worker wait for its time limits."""
+EXPIRING = {"freeze", "lose_history", "stall_history", "overtake_request"}
+"""Faults that can end the lease of a live worker."""
 CLOSING = {"kill", "restart", "disable", "cut_link", "lose_broker", "stall_link", "freeze"}
 """Faults that can close a receiver, which ends its subscription and loses the messages that it has read ahead."""
 
@@ -171,6 +173,22 @@ def sends_keep_their_order(found: Findings) -> Iterator[str]:
                 yield f"{names[later[0]]} arrived before {names[earlier[-1]]}"
 
 
+def a_batch_sends_in_order(found: Findings) -> Iterator[str]:
+    """The messages of one call go out in the order of its batch, also after a stop, unless some become In Doubt."""
+    drawn, runs = found.drawn, {run.name: run for run in found.application.runs}
+    if not drawn.ordered or drawn.outbox or found.may_send_again or found.faults & EXPIRING:
+        return
+    for messages in found.outputs:
+        latest: dict[Run, int] = {}
+        for run in (runs[message.body()] for message in messages):
+            if any(found.deployment.sent_again[one.name] for one in run.call):
+                continue
+            place = run.call.index(run)
+            if place < latest.get(run.call[0], 0):
+                yield f"a message of {run.name} arrived after one of {run.call[latest[run.call[0]]].name}"
+            latest[run.call[0]] = place
+
+
 def sends_pass_the_middleware(found: Findings) -> Iterator[str]:
     """A change by `around_send` arrives, also from an outbox or a parked copy. Sends through a session bypass it."""
     if "change" in found.drawn.middleware and found.drawn.parameter != "session":
@@ -275,6 +293,7 @@ INVARIANTS = (
     nothing_runs_twice_unseen,
     sends_follow_their_run,
     sends_keep_their_order,
+    a_batch_sends_in_order,
     sends_pass_the_middleware,
     the_outbox_leaves_no_doubt,
     only_failures_are_dead_letters,

@@ -19,7 +19,10 @@ class Run:
     began: float
     ended: float = math.inf
     outcome: str = "cut off"
-    """"returned", or "failed" if the handler, its middleware or its timeout has failed it before any commit."""
+    """"returned", or "failed" if the handler, its middleware, its timeout or a refused send has failed it before any commit."""
+    call: list[Run] = field(default_factory=list)
+    """The runs of its call, in the order of the batch."""
+    oversized: bool = False
     committed: bool = False
     """Whether the database has committed its `HistoryTransaction`."""
 

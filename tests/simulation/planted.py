@@ -9,7 +9,7 @@ import inspect
 import pkgutil
 from typing import Any
 
-from .faults import cut_link, disable, freeze, kill, lose_broker, refuse_sends, restart, send_again, stall_link
+from .faults import cut_link, disable, fill_queue, freeze, kill, lose_broker, refuse_sends, restart, send_again, stall_link
 
 
 class PlantedFault:
@@ -37,6 +37,7 @@ class PlantedFault:
 
 
 SENDING = {"outputs": 2, "failing": 0.0, "on_error": "dead_letter"}
+BATCHING = {**SENDING, "batch": 3, "ordered": True, "order_by": None, "prefetch": None}
 SERIAL = {"hosts": "A", "concurrency": 1, "batch": 1, "micro_batch": 1, "ordered": True}
 REDELIVERING = {"failing": 0.4, "retry": None, "on_error": "redeliver"}
 DEAD_LETTERING = {"failing": 0.4, "retry": None, "on_error": "dead_letter", "on_retry_failure": "throw"}
@@ -144,6 +145,20 @@ PLANTED = {
         "False",
         "sends_follow_their_run",
         {**SENDING, "transacted": False, "middleware": ("suppress", "raise")},
+    ),
+    "parked-sends-of-a-batch-interleave": PlantedFault(
+        "trigger.pipeline.parked:DecidedCopies._is_behind",
+        "predecessor is None",
+        "True",
+        "a_batch_sends_in_order",
+        {**BATCHING, **PARKING, "sends": 3, "faults": [refuse_sends, fill_queue, restart], "points": ["handler", "send"]},
+    ),
+    "refused-send-fails-its-batch": PlantedFault(
+        "trigger.execution.send_queue:_refuse",
+        "not publication.refuse(token, error)",
+        "True",
+        "only_failures_are_dead_letters",
+        {**BATCHING, "transacted": False, "oversized": 0.25},
     ),
     "failed-start-leaves-a-publisher": PlantedFault(
         "trigger.running:RunningTrigger.__init__",

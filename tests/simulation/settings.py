@@ -52,6 +52,7 @@ FEATURES: dict[str, tuple[float, Any, tuple[Any, ...]]] = {
     "handler": (0.1, None, ("decorated", "async middleware")),
     "parameter": (0.5, None, ("body", "message only", "session", "session", "transaction", "transaction", "transaction")),
     "sends": (0.4, 1, (3,)),
+    "oversized": (0.15, 0.0, (0.25,)),
     "abandoned": (0.05, "ask", ("retry",)),
     "body_check": (0.1, False, (True,)),
     "on_max_deliveries": (0.3, "dead_letter", ("acknowledge",)),
@@ -63,7 +64,8 @@ FEATURES: dict[str, tuple[float, Any, tuple[Any, ...]]] = {
     "strict": (0.1, False, (True,)),
 }
 """The probability that a schedule uses a feature, the value without it (None keeps that of `COMMON`), and the values with it.
-Few schedules have each, because many features at once would hide each other's bugs. `sends` counts the messages per queue."""
+Few schedules have each, because many features at once would hide each other's bugs. `sends` counts the messages per queue, and
+`oversized` is the share of runs whose messages the broker refuses for good."""
 
 EXEMPT = {
     "name": "It is only a key in the history, and every schedule sets it.",
@@ -128,4 +130,6 @@ def _fit_handler(drawn: SimpleNamespace) -> None:
         drawn.outputs = 0
     elif drawn.transacted or drawn.outbox:
         drawn.outputs = drawn.outputs or 1  # only its messages show whether a transaction has committed
+    if drawn.outbox or drawn.parameter in ("session", "transaction") or not drawn.outputs:
+        drawn.oversized = 0.0
     drawn.commits = drawn.transacted or drawn.parameter == "transaction"

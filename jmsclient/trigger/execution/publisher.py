@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
+from itertools import groupby
 from typing import Any
 
 from jmsclient.clock import Clock
@@ -17,16 +18,17 @@ from jmsclient.errors import ConnectionLostError, JmsClientError, SendError, Tra
 from jmsclient.instrumentation import instruments
 from jmsclient.jms.destination_settings import DestinationSettings
 from jmsclient.jms.outgoing import MessageIds, outgoing
-from jmsclient.jms.send_errors import is_outage
+from jmsclient.jms.send_errors import is_outage, is_permanent
 from jmsclient.jms.sender_cache import SenderCache
 from jmsclient.message import Message, PlainContent
 from jmsclient.message.copies import faithful_copy, keep_identity
 from jmsclient.transport.contract import NotAQueueError, Transport, TransportSession
 from jmsclient.trigger.delivery import PendingMessage
-from jmsclient.trigger.execution.send_queue import SEND_TIMEOUT, SendMode, SendQueue
+from jmsclient.trigger.execution.send_queue import ROOM_TIMEOUT, SEND_TIMEOUT, SendMode, SendQueue
 from jmsclient.trigger.execution.send_watch import SendWatch
+from jmsclient.trigger.execution.transaction import RolledBackError
 from jmsclient.trigger.state.call_record import SENDING, CallRecord
-from jmsclient.trigger.state.publication import OutgoingMessage, Publication, by_destination
+from jmsclient.trigger.state.publication import OutgoingMessage, Publication, PublicationPart, by_destination
 from jmsclient.trigger.state.work_item import WorkItem
 
 
@@ -120,16 +122,37 @@ class Publisher:
             raise publication.error
 
     def send_in_transaction(self, senders: SenderCache, call: CallRecord, works: Sequence[WorkItem]) -> None:
-        """Send on a transacted session. Raises what `Sender.send` does, and TransactionRolledBackError for an outage."""
+        """Send on a transacted session. Raises what `Sender.send` does, and TransactionRolledBackError for an outage.
+
+        Raises RolledBackError if only some messages of a batch cause a refusal. These fail, and the others are redelivered."""
         call.advance(SENDING)
         tracer = instruments.tracer
         for part in by_destination(call.outgoing):
-            if tracer is None:
-                _send_in_transaction(senders, part.destination, part.contents)
-            else:
-                with tracer.sending(self._transport.peer, part.destination) as span:
-                    span.inject(part.contents)
+            try:
+                with nullcontext() if tracer is None else tracer.sending(self._transport.peer, part.destination) as span:
+                    if span is not None:
+                        span.inject(part.contents)
                     _send_in_transaction(senders, part.destination, part.contents)
+            except JmsClientError as error:
+                refused = self._find_refused(senders, part) if len(works) > 1 and is_permanent(error) else {}
+                if len(refused) in (0, len(works)):
+                    raise
+                call.failed_alone = {**call.failed_alone, **refused}
+                raise RolledBackError(f"a send for another message of its batch was refused: {error}") from error
+
+    def _find_refused(self, senders: SenderCache, part: PublicationPart) -> dict[str, BaseException]:
+        """Repeat a refused send for one received message at a time, and return the errors by token.
+
+        Nothing arrives twice, because the transaction is about to be rolled back."""
+        refused: dict[str, BaseException] = {}
+        for token, messages in groupby(part.messages, lambda message: message.token):
+            try:
+                senders.send(part.destination, [message.content for message in messages], self._clock.deadline(ROOM_TIMEOUT))
+            except JmsClientError as error:
+                if not is_permanent(error):
+                    break
+                refused[token] = error
+        return refused
 
     def _publication(self, call: CallRecord) -> Publication:
         """Start the send spans in the handler's context. The send queue ends them."""

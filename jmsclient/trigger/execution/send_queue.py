@@ -213,8 +213,13 @@ class SendQueue:
                 self._enqueue(publication)
                 continue
             unknown = any(one.content.message_id in in_doubt for one in left)
-            if self._retries(publication, error, in_doubt=unknown, shared=len(batch) > 1):
+            shared = len(batch) > 1 or publication.attempted[0].token != publication.attempted[-1].token
+            if not self._retries(publication, error, in_doubt=unknown, shared=shared):
+                continue
+            if publication.parts[0].destination.route == backlog.destination.route:
                 again.append(publication)
+            else:  # the refused messages were its last for this destination
+                self._enqueue(publication)
         backlog.waiting[:0] = again
         blocked = bool(again) and error is not None and not is_permanent(error)
         backlog.error = error if blocked else None
@@ -226,7 +231,7 @@ class SendQueue:
     def _retries(self, publication: Publication, error: BaseException, *, in_doubt: bool, shared: bool) -> bool:
         """Return True if the publication gets another attempt, and otherwise end it."""
         permanent = is_permanent(error)
-        publication.partly_sent |= in_doubt
+        publication.doubted |= in_doubt
         if not isinstance(error, JmsClientError):  # a bug in a backend, or a simulated crash
             _finish(publication, error)
         elif in_doubt and not publication.repeatable:
@@ -235,9 +240,9 @@ class SendQueue:
             _give_up(publication, SendWithdrawnError, error)
         elif permanent and shared:
             publication.alone = True
-        elif permanent and not publication.partly_sent:
-            _finish(publication, error)
-        elif permanent or self._refused_too_long(publication, error):
+        elif permanent:
+            _refuse(publication, error)
+        elif self._refused_too_long(publication, error):
             _give_up(publication, SendInDoubtError, error)
         return publication.on_done is not None
 
@@ -263,10 +268,22 @@ def _begin_attempt(backlog: SendBacklog, mode: SendMode) -> None:
         publication.attempt(singly=mode is SendMode.SINGLY)
 
 
+def _refuse(publication: Publication, cause: JmsClientError) -> None:
+    """Fail the received message that the attempt was for. The rest of its batch goes on."""
+    token = publication.attempted[0].token
+    error = _unconfirmed(publication, SendInDoubtError, cause) if publication.may_have_sent(token) else cause
+    if not publication.refuse(token, error):
+        _finish(publication, error)
+
+
 def _give_up(publication: Publication, kind: type[SendInDoubtError], cause: BaseException | None) -> None:
+    _finish(publication, _unconfirmed(publication, kind, cause))
+
+
+def _unconfirmed(publication: Publication, kind: type[SendInDoubtError], cause: BaseException | None) -> SendInDoubtError:
     error = kind(f"to {publication.parts[0].destination.address}: {cause or 'the trigger stopped waiting for the broker'}")
     error.__cause__ = cause
-    _finish(publication, error)
+    return error
 
 
 def _finish(publication: Publication, error: BaseException | None) -> None:

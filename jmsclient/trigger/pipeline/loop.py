@@ -485,7 +485,10 @@ class Pipeline:
         return self._shutdown.grace_is_over if self._in_flight.stopping else self._suspension.withheld
 
     def _behind_head(self) -> bool:
-        """A serial trigger waits behind the message it holds, or is about to give back (TR-62, TR-67)."""
+        """A serial trigger waits behind the message it holds, or is about to give back (TR-62, TR-67). Any trigger waits behind
+        the parked sends of a batch."""
+        if self._decided.sends_in_order and not self._in_flight.stopping:
+            return True
         return self.declaration.serial and (bool(self._in_flight.heads_back) or len(self._deferred) > 0)
 
     def _could_take(self) -> bool:
@@ -555,11 +558,11 @@ class Pipeline:
             self._ended_otherwise(item)
 
     def _collect_sends(self) -> None:
-        items = self._sends.collect()
-        self._ended_well([work for item in items if item.call.error is None for work in item.works])
-        for item in items:
-            if item.call.error is not None:
-                self._ended_otherwise(item)
+        works = self._sends.collect()
+        self._ended_well([work for work in works if work.call.error is None])
+        for work in works:
+            if work.call.error is not None:
+                self._failed(work)
 
     def _park_sends(self) -> None:
         """Save the unconfirmed outgoing messages in the history, because the trigger has lost its receiver for good."""

@@ -1,7 +1,8 @@
 """Polls the history for parked messages with a decision, and feeds them into the pipeline.
 
 Each becomes an arrival with its parked id, so the usual path claims, runs, retries and completes it. Settling does not remove
-it from the history: until it is completed, any worker's next poll finds it again.
+it from the history: until it is completed, any worker's next poll finds it again. The stored sends of a batch go out one parked
+message after another, whichever workers take them.
 
 Requires the pipeline lock. Rules: TR-34.
 """
@@ -10,18 +11,23 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 from jmsclient.errors import HistoryUnavailableError, MessageFormatError
 from jmsclient.events import emit
-from jmsclient.history.contract import ParkedMessage
+from jmsclient.history.contract import DocumentHistory, ParkedMessage
 from jmsclient.message import Content
 from jmsclient.message.envelope import decode
-from jmsclient.transport.contract import RELEASE, Arrival, Outcome, Receiver
+from jmsclient.transport.contract import Arrival, Outcome, Receiver
 from jmsclient.trigger.declaration.joins import SOURCE, SetContent
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.in_flight import InFlight
+from jmsclient.trigger.state.parked_sends import has_sends_pending, predecessor_of
 
 LOOK_INTERVAL = 5.0
+LOOK_LIMIT = 100
+Key = tuple[str, str]
+"""The id and source of a parked message."""
 
 
 class DecidedCopies(Receiver):
@@ -34,12 +40,20 @@ class DecidedCopies(Receiver):
         self._history = context.declaration.history if looks else None
         self._look_at = 0.0
         self._waiting: list[ParkedMessage] = []
-        self._in_hand: set[tuple[str, str]] = set()
+        self._in_hand: set[Key] = set()
+        self._predecessors: dict[Key, Key] = {}
+        self._pending: set[Key] = set()
+        """The copies that are known to be unfinished, here or on another worker."""
         self._blocked = False
 
     def __bool__(self) -> bool:
         """Some copy may run, as far as is known."""
         return bool(self._waiting) and not self._blocked
+
+    @property
+    def sends_in_order(self) -> bool:
+        """Whether the stored sends of a batch are going out here, so that the sends of a new call would come between them."""
+        return bool(self._in_hand) and any(not self._in_hand.isdisjoint(pair) for pair in self._predecessors.items())
 
     def watch(self, now: float) -> None:
         """Look for decisions when it is time. What waits since the last look is looked up anew, so that it is never stale."""
@@ -48,10 +62,19 @@ class DecidedCopies(Receiver):
             return
         self._look_at = now + LOOK_INTERVAL
         try:
-            found = self._history.decided(self._declaration.name)
+            found = self._look(self._history)
         except HistoryUnavailableError:  # whoever has something to tell it finds out too, and says so
             return
         self._waiting = [one for one in found if (one.id, one.source) not in self._in_hand]
+        self._pending = {(one.id, one.source) for one in found} | self._in_hand
+        self._predecessors = {(one.id, one.source): key for one in found if (key := predecessor_of(one)) is not None}
+
+    def _look(self, history: DocumentHistory) -> list[ParkedMessage]:
+        """List decided copies, and enough of them to include the first of a large batch."""
+        limit = LOOK_LIMIT
+        while len(found := history.decided(self._declaration.name, limit=limit)) == limit and all(map(predecessor_of, found)):
+            limit *= 2
+        return found
 
     def look_now(self) -> None:
         """Somebody may have decided about a copy: do not wait for the next look."""
@@ -66,17 +89,32 @@ class DecidedCopies(Receiver):
         blocked: list[ParkedMessage] = []
         while self._waiting and len(taken) < limit:
             one = self._waiting.pop(0)
+            if self._is_behind(one):
+                blocked.append(one)
+                continue
             arrival = self._arrival(one)
             if arrival is None:
                 continue
             if may_run is None or may_run(arrival):
                 taken.append(arrival)
             else:
-                self.settle([arrival], RELEASE)
+                self._in_hand.discard((one.id, one.source))
                 blocked.append(one)
         self._blocked = bool(blocked) and not self._waiting
         self._waiting = blocked + self._waiting
         return taken
+
+    def _is_behind(self, parked: ParkedMessage) -> bool:
+        """Return whether the copy's sends have to wait for those of the previous message of its batch."""
+        predecessor = self._predecessors.get((parked.id, parked.source))
+        if predecessor is None or self._history is None:
+            return False
+        if predecessor not in self._pending:
+            with suppress(HistoryUnavailableError):  # it waits for the next look
+                if not has_sends_pending(self._history.lookup_many(self._declaration.name, [predecessor])[0]):
+                    return False
+            self._pending.add(predecessor)
+        return True
 
     def _arrival(self, parked: ParkedMessage) -> Arrival | None:
         self._in_hand.add((parked.id, parked.source))
@@ -102,7 +140,10 @@ class DecidedCopies(Receiver):
         """The copies may be found again, unless they were completed."""
         for arrival in arrivals:
             arrival.settled = True
-            self._in_hand.discard((arrival.tag.id, arrival.tag.source))
+            key = arrival.tag.id, arrival.tag.source
+            self._in_hand.discard(key)
+            self._pending.discard(key)
+        self._blocked = False
 
     def close(self, deadline: float | None) -> None:
         """There is nothing to detach."""

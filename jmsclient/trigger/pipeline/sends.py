@@ -16,6 +16,7 @@ from jmsclient.trigger.execution.batch import HandlerItem
 from jmsclient.trigger.execution.send_queue import SendQueue
 from jmsclient.trigger.state.call_record import FAILED, SENDING, SUCCEEDED, UNCONFIRMED
 from jmsclient.trigger.state.publication import Publication, SendInDoubtError
+from jmsclient.trigger.state.work_item import WorkItem
 
 
 class PendingSends:
@@ -25,6 +26,7 @@ class PendingSends:
         self._queue = queue
         self._wake = wake
         self._repeatable = declaration.in_doubt == "run" or declaration.options.abandoned == "retry"
+        self._ordered = declaration.ordered
         self._items: dict[Publication, HandlerItem] = {}
         self._done: deque[Publication] = deque()  # append and popleft are atomic: no lock
 
@@ -44,22 +46,37 @@ class PendingSends:
             publications.append(publication)
         self._queue.submit(publications, self._on_done)
 
-    def collect(self) -> list[HandlerItem]:
-        """Record the results of the sends that have ended, and return their calls."""
-        ended = []
+    def collect(self) -> list[WorkItem]:
+        """Record the results of the sends that have ended, and return the messages of their calls."""
+        ended: list[WorkItem] = []
         while self._done:
             publication = self._done.popleft()
-            item, error = self._items.pop(publication), publication.error
-            if error is None:
+            item = self._items.pop(publication)
+            if publication.error is None and not publication.refused:
                 item.call.advance(SUCCEEDED)
             else:
-                item.call.fail(error, state=UNCONFIRMED if isinstance(error, SendInDoubtError) else FAILED)
-            ended.append(item)
+                self._record_apart(item.works, publication)
+            ended += item.works
         return ended
 
     def withdraw(self, *, force: bool) -> None:
         """Stop sending: see `SendQueue.withdraw`."""
         self._queue.withdraw(list(self._items), force=force)
+
+    def _record_apart(self, works: Sequence[WorkItem], publication: Publication) -> None:
+        """Give each message of a call the result of its own sends."""
+        previous = None
+        for work in works:
+            call = work.call = work.call.part_of(work.token)
+            error = publication.refused.get(work.token)
+            if error is None and not all(message.confirmed for message in call.outgoing):
+                error, call.follows = publication.error, previous
+                if self._ordered and work.id is not None and work.source is not None:
+                    previous = work.id, work.source
+            if error is None:
+                call.advance(SUCCEEDED)
+            else:
+                call.fail(error, state=UNCONFIRMED if isinstance(error, SendInDoubtError) else FAILED)
 
     def _on_done(self, publication: Publication) -> None:
         self._done.append(publication)

@@ -253,7 +253,7 @@ class Disposal:
             work.id = _parked_id(work, reason)
         envelope = work.parked.envelope if work.parked is not None else self._envelope_to_park(work.arrival.content, why)
         if outgoing is not None:
-            envelope = with_outgoing(envelope, work.source, outgoing)
+            envelope = with_outgoing(envelope, work.source, outgoing, work.call.follows)
         reply: Reply = yield QueryHistory(self._context.commands.park(work, reason, envelope))
         if reply.done:
             self._counters.parked += 1

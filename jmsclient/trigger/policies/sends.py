@@ -66,7 +66,7 @@ class SendPolicy:
         call = work.call = CallRecord()
         call.outgoing = [OutgoingMessage(work.token, destination, content) for destination, content in outgoing]
         call.publication = Publication(call.outgoing)
-        call.publication.partly_sent = True  # so a refusal parks it again, and does not count as a failure of the handler
+        call.publication.doubted = True  # so a refusal parks it again, and does not count as a failure of the handler
         return Ending.RUN
 
 

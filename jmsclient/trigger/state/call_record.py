@@ -95,6 +95,8 @@ class CallRecord:
     """The call's outgoing messages, in order. A failure empties it."""
     publication: Publication | None = None
     """The send queue's position in `outgoing`, unless an outbox or a broker transaction takes the messages."""
+    follows: tuple[str, str] | None = None
+    """The id and source of the previous message of the batch whose sends are unconfirmed too, and have to go out first."""
     thread: int = 0
     """The id of the thread that runs the handler, or its event loop."""
     task: Task[Any] | None = None
@@ -129,6 +131,12 @@ class CallRecord:
     def outgoing_of(self, token: str) -> Sequence[OutgoingMessage]:
         """Return the outgoing messages of one message of the call, once the call has ended."""
         return self._by_token.get(token, ()) if self.outgoing else ()
+
+    def part_of(self, token: str) -> CallRecord:
+        """Return a record of its own for one message of the call, in the same state."""
+        part = CallRecord()
+        part.state, part.outgoing = self.state, self.outgoing_of(token)
+        return part
 
     @cached_property
     def _by_token(self) -> dict[str, list[OutgoingMessage]]:

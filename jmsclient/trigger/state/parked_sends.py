@@ -1,7 +1,8 @@
 """Stores a handler's unconfirmed messages inside the parked copy of the message that it handled.
 
 They are the envelope header's field `outgoing`: a list of destination URIs with base64 envelopes. The first member holds them for
-a join's set. Releases that do not know the field ignore and preserve it.
+a join's set. The field `follows` keeps the order of a batch: it names the parked message whose outgoing messages go first.
+Releases that do not know these fields ignore and preserve them.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import Any
 from jmsclient.destination import parse_destination
 from jmsclient.errors import ConfigurationError, IllegalStateError, MessageFormatError
 from jmsclient.history.contract import DocumentHistory, ParkedMessage
-from jmsclient.history.entries import Decide
+from jmsclient.history.entries import Decide, Entry, State
 from jmsclient.jms.outgoing import outgoing
 from jmsclient.message import Message
 from jmsclient.message.envelope import decode, encode
@@ -28,12 +29,13 @@ _LENGTH = struct.Struct(">I")
 _SIGNATURE_BYTES = 3
 
 
-def with_outgoing(copy: bytes, source: str | None, messages: Sequence[Outgoing]) -> bytes:
+def with_outgoing(copy: bytes, source: str | None, messages: Sequence[Outgoing], follows: tuple[str, str] | None = None) -> bytes:
     """Return a parked copy that holds `messages` in place of any earlier ones. `source` is the source of its id."""
     if source == SOURCE:
         first, others = _split(copy)
         return _framed(with_outgoing(first, None, messages)) + others
     header, body = _header_and_body(copy)
+    header["follows"] = follows
     header["outgoing"] = [(str(destination), base64.b64encode(encode(content)).decode()) for destination, content in messages]
     return copy[:_SIGNATURE_BYTES] + _framed(json.dumps(header, ensure_ascii=False).encode("utf-8", "surrogatepass")) + body
 
@@ -45,6 +47,24 @@ def outgoing_of(parked: ParkedMessage) -> list[Outgoing] | None:
         return [_restored(uri, base64.b64decode(data)) for uri, data in header["outgoing"]]
     except (struct.error, ValueError, KeyError, TypeError, MessageFormatError):
         return None
+
+
+def predecessor_of(parked: ParkedMessage) -> tuple[str, str] | None:
+    """Return the id and source of the parked message whose outgoing messages have to be sent before this one's."""
+    if parked.decision != SEND_AGAIN or parked.source == SOURCE:
+        return None
+    try:
+        id_, source = _header_and_body(parked.envelope)[0]["follows"]
+    except (struct.error, ValueError, KeyError, TypeError, MessageFormatError):
+        return None
+    return id_, source
+
+
+def has_sends_pending(entry: Entry | None) -> bool:
+    """Return whether the stored messages of an entry wait for a worker, or a live worker is sending them."""
+    if entry is None or entry.decision != SEND_AGAIN:
+        return False
+    return entry.state is State.IN_DOUBT or (entry.state is State.PROCESSING and entry.lease_alive)
 
 
 def check_can_send_again(parked: ParkedMessage) -> None:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass
-from itertools import islice
+from itertools import islice, takewhile
+from types import MappingProxyType
 
 from jmsclient.destination import Destination
 from jmsclient.errors import JmsClientError
@@ -83,23 +84,46 @@ class Publication:
     """The trigger accepts duplicates, so a message in doubt is sent again."""
     confirmed = 0
     """The number of confirmed messages."""
-    partly_sent = False
+    doubted = False
+    """A message may have arrived without a confirmation, or an earlier worker has sent some."""
+    refused: Mapping[str, BaseException] = MappingProxyType({})
+    """The errors of single messages of a batch, by token. The publication goes on without their outgoing messages."""
     withdrawn = False
     alone = False
-    """A shared batch was refused as a whole, and this publication may be the reason."""
+    """An attempt for several received messages was refused, so each further attempt is for one."""
     refused_at: float | None = None
     attempted: list[OutgoingMessage]
     """The messages of the latest attempt, which are the first of the first part."""
     window = MAX_WINDOW
     """The most messages in the next attempt. It shrinks at a refusal, so that a full queue does not make the cost quadratic."""
 
-    def __init__(self, messages: Iterable[OutgoingMessage]) -> None:
+    def __init__(self, messages: Sequence[OutgoingMessage]) -> None:
+        self._messages = messages
         self.parts = by_destination(messages)
         """The parts that are not confirmed yet. Each is sent once the previous one is confirmed."""
 
     def attempt(self, *, singly: bool) -> None:
         """Choose the messages to send next."""
         self.attempted = list(islice(self.parts[0].messages, 1 if singly else self.window))
+        if self.alone:
+            token = self.attempted[0].token
+            self.attempted = list(takewhile(lambda message: message.token == token, self.attempted))
+
+    def may_have_sent(self, token: str) -> bool:
+        """Return whether an outgoing message of this received message has arrived, or may have."""
+        return self.doubted or any(message.confirmed for message in self._messages if message.token == token)
+
+    def refuse(self, token: str, error: BaseException) -> bool:
+        """Go on without the outgoing messages of one received message. Return False, and change nothing, if no others are left."""
+        if all(message.token == token for part in self.parts for message in part.messages):
+            return False
+        self.refused, self.refused_at = {**self.refused, token: error}, None
+        for part in self.parts:
+            part.messages = deque(message for message in part.messages if message.token != token)
+            if not part.messages:
+                part.end_span(error)
+        self.parts = deque(part for part in self.parts if part.messages)
+        return True
 
     def confirm(self, ids: Set[str] | None) -> list[OutgoingMessage]:
         """Record which messages of the attempt the broker has confirmed: these ids, or all for None. Return the others."""
@@ -111,7 +135,7 @@ class Publication:
                 left.append(message)
         if count := len(self.attempted) - len(left):
             self.confirmed += count
-            self.partly_sent, self.refused_at = True, None
+            self.refused_at = None
         if left:
             part.messages.extendleft(reversed(left))
             self.window = count + 1

@@ -42,7 +42,7 @@ class Shop:
                 plain(delivery)
 
         worker = Worker(self.backend.url, history=self.history)
-        worker.trigger(Q, error_destination="DLQ", batch=2 if kind == "batch" else 1, **settings)(
+        worker.trigger(Q, error_destination="DLQ", **{"batch": 2 if kind == "batch" else 1, **settings})(
             {"plain": plain, "async": awaiting, "batch": batch}[kind]
         )
         return worker

@@ -1,0 +1,90 @@
+"""The sends of a batch keep their order through a stop, and a refused one fails only its own message (TR-48)."""
+
+from contextlib import ExitStack
+
+import pytest
+
+from jmsclient import errors
+from jmsclient.errors import SendError
+from jmsclient.trigger.execution.publisher import Publisher
+from jmsclient.trigger.execution.send_queue import SendMode
+from jmsclient.trigger.pipeline import parked
+
+from .test_publisher import FULL, shop, unconfirmed  # noqa: F401
+
+# ruff: noqa: F811  the imported fixture
+
+pytestmark = pytest.mark.timeout(120)
+
+
+def batch_worker(shop, size, **settings):
+    return shop.worker("batch", batch=size, batch_wait=30, **settings)
+
+
+@pytest.mark.parametrize("workers", [1, 2])
+def test_parked_sends_go_out_in_the_order_of_their_batch(shop, until, monkeypatch, workers):
+    monkeypatch.setattr(parked, "LOOK_LIMIT", 2)
+    monkeypatch.setattr(Publisher, "_mode", lambda _: SendMode.SINGLY)
+    shop.fault = FULL
+    shop.order(*["bad bad last"] * 12)  # the history lists m10 before m2
+    with batch_worker(shop, 12) as worker:
+        until(lambda: shop.attempts)
+        worker.stop(0)
+    shop.fault = None
+    with ExitStack() as stack:
+        for _ in range(workers):
+            stack.enter_context(batch_worker(shop, 12, concurrency=2))
+        until(lambda: shop.completed() == 12)
+    assert shop.bodies("last") == shop.ran == [f"m{n}" for n in range(12)]
+    assert shop.bodies("bad") == [name for name in shop.ran for _ in range(2)]
+
+
+def test_new_messages_wait_for_the_parked_sends_of_a_batch(shop, until):
+    shop.fault = FULL
+    shop.order(*["bad"] * 6)
+    with batch_worker(shop, 3) as worker:
+        until(lambda: shop.attempts)
+        worker.stop(0)
+    shop.fault = None
+    with batch_worker(shop, 3):
+        until(lambda: shop.completed() == 6)
+    assert shop.bodies("bad") == [f"m{n}" for n in range(6)]
+
+
+def too_large(*names):
+    def fault(contents, send):
+        if any(one.body() in names for one in contents):
+            raise SendError("refused", unsent=[one.message_id for one in contents]) from errors.MessageTooLargeError("too large")
+
+    return fault
+
+
+@pytest.mark.parametrize("mode", [SendMode.PIPELINED, SendMode.SINGLY])
+@pytest.mark.parametrize("refused", [["m0"], ["m1"], ["m3"], ["m1", "m2"], ["m0", "m1", "m2", "m3"]], ids=str)
+def test_a_refused_send_fails_only_its_own_message(shop, until, monkeypatch, mode, refused):
+    monkeypatch.setattr(Publisher, "_mode", lambda _: mode)
+    shop.fault = too_large(*refused)
+    shop.order(*["bad last"] * 4)
+    with batch_worker(shop, 4):
+        until(lambda: shop.completed() == 4)
+    assert sorted(one.properties()["uuid"] for one in shop.backend.waiting("DLQ")) == refused
+    assert shop.ran == ["m0", "m1", "m2", "m3"]
+    assert shop.bodies("bad") == shop.bodies("last") == [name for name in shop.ran if name not in refused]
+
+
+@pytest.mark.parametrize("fault", [too_large("m1"), unconfirmed])
+def test_only_a_message_with_unconfirmed_sends_is_parked(shop, until, fault):
+    shop.fault = fault
+    shop.order("first", "first bad", "first")
+    with batch_worker(shop, 3):
+        until(lambda: shop.completed() == 2 and shop.stored())
+    assert (shop.stored(), shop.bodies("DLQ")) == ({"m1": [("bad", "m1")]}, [])
+
+
+def test_a_refused_send_of_a_transacted_batch_has_the_other_messages_redelivered(shop, until):
+    shop.fault = too_large("m1")
+    shop.order(*["first bad"] * 3)
+    with shop.worker("batch", batch=3, batch_wait=0.05, transacted=True):
+        until(lambda: shop.completed() == 3)
+    assert [one.properties()["uuid"] for one in shop.backend.waiting("DLQ")] == ["m1"]
+    assert shop.bodies("first") == shop.bodies("bad") == ["m0", "m2"]
