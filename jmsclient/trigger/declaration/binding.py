@@ -277,15 +277,15 @@ def _argument(hint: Any, annotation: Any, name: str, function: Callable[..., Any
         return _the_delivery
     if hint is Session or hint is AsyncSession:
         return _the_session
-    if hint is HistoryTransaction:
+    if hint is HistoryTransaction and each not in (_of_a_list, _of_a_set):
         return _the_transaction
     convert = converter(hint)
     if convert is None:
-        of = "list[…] of " if each in (_of_a_list, _of_a_set) else ""
+        kinds = {_of_a_list: "list[…] of Message, Delivery", _of_a_set: "Delivery, or list[…] of Message"}
         has = "is not annotated" if annotation is None else f"is annotated {annotation!r}"
         has += " (for a method, decorate the bound method)" if name == "self" and annotation is None else ""
         raise ConfigurationError(
-            f"handler {_name(function)}: parameter {name!r} {has}; expected {of}Message, Delivery, "
-            "HistoryTransaction, str, bytes, dict, a dataclass, a msgspec Struct or a pydantic model"
+            f"handler {_name(function)}: parameter {name!r} {has}; expected "
+            f"{kinds.get(each, 'Message, Delivery, HistoryTransaction')}, str, bytes, dict, a dataclass, a msgspec Struct or a pydantic model"
         )
     return body_argument(convert)
