@@ -293,8 +293,8 @@ class HandlerExecutor:
             if arguments is None:
                 return
             try:
-                called = awaited(self._call(*arguments.values))
-                await (called if self._timeout is None else self._timeout.wait_for(called, item))
+                called = self._call(*arguments.values)
+                await (awaited(called) if self._timeout is None else self._timeout.wait_for(called, item))
             finally:
                 requests = arguments.close()
                 if transaction is not None:

@@ -1,44 +1,107 @@
-"""Tracks the blocking jobs that an async handler starts, because they go on after the handler is cancelled.
+"""Finds the work that an async handler has left on other threads, because it goes on after the handler is cancelled.
 
-`asyncio.to_thread`, asgiref's `sync_to_async` and Django's async ORM all use `loop.run_in_executor`. asyncio has no hook for it, so
-that method is wrapped on the loop. The wrapper changes no call, and looks only at those made in a tracked context.
+There are two ways to await a thread. `asyncio.wrap_future`, and with it `run_in_executor`, `to_thread` and asgiref, has a future that
+tells when the job ends. A library with threads of its own, such as AnyIO or aiosqlite, has none, so the sign is that the waiting
+coroutine holds the thread. asyncio has no hook for either, so two methods of the loop are wrapped. The wrappers change no call, and
+look only at those made in a tracked context.
 """
 
 from __future__ import annotations
 
 import asyncio
+import gc
 import socket
-from collections.abc import Callable, Iterator
+import sys
+import threading
+from collections.abc import Iterator
+from concurrent.futures import Future
 from contextlib import contextmanager
 from contextvars import ContextVar
+from types import AsyncGeneratorType, CoroutineType, FrameType, GeneratorType
 from typing import Any
 
-_JOBS: ContextVar[set[asyncio.Future[Any]]] = ContextVar("jmsclient_thread_jobs")
+_FRAME_AND_AWAITED: dict[type, tuple[str, str]] = {
+    CoroutineType: ("cr_frame", "cr_await"),
+    GeneratorType: ("gi_frame", "gi_yieldfrom"),
+    AsyncGeneratorType: ("ag_frame", "ag_await"),
+}
+_JOBS: ContextVar[ThreadJobs | None] = ContextVar("jmsclient_thread_jobs", default=None)
 
 
-class ThreadJobTracker:
-    """Stands in for one loop's `run_in_executor`."""
+class ThreadJobs:
+    """The unfinished executor jobs and tasks of one handler call. Use it on the handler's loop."""
 
-    def __init__(self, run_in_executor: Callable[..., asyncio.Future[Any]]) -> None:
-        self._run_in_executor = run_in_executor
+    def __init__(self, handler: object) -> None:
+        self._handler = handler
+        self.futures: set[Future[Any]] = set()  # other threads discard from it, which is atomic
+        self.tasks: set[asyncio.Task[Any]] = set()
 
-    def __call__(self, executor: Any, func: Callable[..., Any], *arguments: Any) -> asyncio.Future[Any]:
-        future = self._run_in_executor(executor, func, *arguments)
-        jobs = _JOBS.get(None)
-        if jobs is not None and func not in (socket.getaddrinfo, socket.getnameinfo):  # a name lookup has no effect
-            jobs.add(future)
-            future.add_done_callback(lambda _: None if future.cancelled() else jobs.discard(future))
-        return future
+    def are_running(self) -> bool:
+        """Return whether a thread is known to work for the handler."""
+        coroutines = (self._handler, *(task.get_coro() for task in self.tasks))
+        return bool(self.futures) or any(map(_waits_for_thread, coroutines))
+
+
+class LoopTracker:
+    """Stands in for one loop's `create_future` and `create_task`."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._create_future, self._create_task = loop.create_future, loop.create_task
+        vars(loop).update(create_future=self.create_future, create_task=self.create_task, jmsclient_tracker=self)
+
+    def create_future(self) -> asyncio.Future[Any]:
+        jobs = _JOBS.get()
+        if jobs is not None and (caller := sys._getframe(1)).f_code is asyncio.wrap_future.__code__ and not _is_lookup(caller):
+            job = caller.f_locals["future"]
+            jobs.futures.add(job)
+            job.add_done_callback(jobs.futures.discard)
+        return self._create_future()
+
+    def create_task(self, *arguments: Any, **options: Any) -> asyncio.Task[Any]:
+        task = self._create_task(*arguments, **options)
+        if (jobs := _JOBS.get()) is not None:
+            jobs.tasks.add(task)
+            task.add_done_callback(jobs.tasks.discard)
+        return task
 
 
 @contextmanager
-def tracking_thread_jobs(loop: asyncio.AbstractEventLoop) -> Iterator[set[asyncio.Future[Any]]]:
-    """Yield the live set of jobs that the block or its tasks have started, and that are not known to have ended."""
-    if not isinstance(loop.run_in_executor, ThreadJobTracker):
-        vars(loop)["run_in_executor"] = ThreadJobTracker(loop.run_in_executor)
-    jobs: set[asyncio.Future[Any]] = set()
+def tracking_thread_jobs(loop: asyncio.AbstractEventLoop, handler: object) -> Iterator[ThreadJobs]:
+    """Track the jobs and tasks that are started while the block awaits the coroutine `handler`."""
+    if "jmsclient_tracker" not in vars(loop):
+        LoopTracker(loop)
+    jobs = ThreadJobs(handler)
     token = _JOBS.set(jobs)
     try:
         yield jobs
     finally:
         _JOBS.reset(token)
+
+
+def _is_lookup(wrap_future: FrameType) -> bool:
+    """Return whether `run_in_executor` is starting a name lookup, which has no effect."""
+    function = wrap_future.f_back and wrap_future.f_back.f_locals.get("func")
+    return function is socket.getaddrinfo or function is socket.getnameinfo
+
+
+def _waits_for_thread(coroutine: object) -> bool:
+    """Return whether a suspended coroutine, or one that it awaits, has a live thread in a local variable.
+
+    The attributes of `self` count only in the innermost one: further out, an object's threads have other purposes."""
+    frames = list(_frames(coroutine))
+    held = [frame.f_locals.get(name) for frame in frames for name in (*frame.f_code.co_varnames, *frame.f_code.co_cellvars)]
+    if frames and not frames[-1].f_globals.get("__name__", "").startswith("jmsclient."):  # its threads serve the connection
+        held += getattr(frames[-1].f_locals.get("self"), "__dict__", {}).values()
+    threads: list[Any] = [one for one in held if issubclass(type(one), threading.Thread)]  # isinstance would evaluate a lazy proxy
+    return any(thread.is_alive() and thread is not threading.current_thread() for thread in threads)
+
+
+def _frames(awaitable: object) -> Iterator[FrameType]:
+    """Yield the frames of a suspended coroutine and of those that it awaits, the outermost first."""
+    while awaitable is not None:
+        if names := _FRAME_AND_AWAITED.get(type(awaitable)):
+            frame, awaitable = getattr(awaitable, names[0]), getattr(awaitable, names[1])
+            if frame is not None:
+                yield frame
+        else:  # what `__await__` and `anext` return has no attribute for the coroutine inside
+            awaitable = next((one for one in gc.get_referents(awaitable) if type(one) in _FRAME_AND_AWAITED), None)

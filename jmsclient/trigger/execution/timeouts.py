@@ -12,15 +12,17 @@ import logging
 import queue
 import threading
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import dropwhile
 from types import FunctionType, TracebackType
+from typing import Any
 
 from jmsclient.clock import Clock
 from jmsclient.errors import HandlerTimeoutError, JmsClientError
 from jmsclient.events import emit
+from jmsclient.system.fork import awaited
 from jmsclient.trigger.execution.batch import HandlerItem, Item
 from jmsclient.trigger.execution.long_runs import thread_stacks
 from jmsclient.trigger.execution.thread_jobs import tracking_thread_jobs
@@ -134,7 +136,7 @@ class HandlerTimeout:
         finally:
             self._stuck.deadlines.pop(item, None)
 
-    async def wait_for(self, called: Awaitable[object], item: HandlerItem) -> None:
+    async def wait_for(self, called: Coroutine[Any, Any, object], item: HandlerItem) -> None:
         """Await an async handler. Raises HandlerTimeoutError after cancelling it.
 
         A cancellation does not stop a thread, so the call is abandoned if the handler has left a job on one."""
@@ -148,19 +150,19 @@ class HandlerTimeout:
             if (left := deadline - self._clock.monotonic()) > 0:
                 handle = loop.call_later(min(left, CLOCK_INTERVAL), check)
             else:
-                left_running = bool(jobs)
                 limit.reschedule(loop.time())
+                left_running = jobs.are_running()
 
         handle = loop.call_later(min(self._seconds, CLOCK_INTERVAL), check)
         try:
-            with tracking_thread_jobs(loop) as jobs:
+            with tracking_thread_jobs(loop, called) as jobs:
                 async with limit:
-                    await called
+                    await awaited(called)
         except Exception as error:
             if not limit.expired():
                 raise
             waited_at = (error.__cause__ or error).__traceback__  # that of the cancellation
-            if left_running or jobs:
+            if left_running or jobs.are_running():
                 text = f"{self._text}, and a blocking call that it started may still take effect"
                 abandoned = HandlerAbandonedError(text).with_traceback(waited_at)
                 item.call.fail(abandoned, state=ABANDONED)

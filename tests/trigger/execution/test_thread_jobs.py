@@ -1,0 +1,131 @@
+"""Which waits of an async handler leave work on another thread, so that a timeout must not retry the call."""
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import anyio.to_thread
+import pytest
+
+from jmsclient import aio
+from jmsclient.trigger.execution.thread_jobs import tracking_thread_jobs
+
+from .test_handler_settings import release, run, worker_of  # noqa: F401
+
+# ruff: noqa: F811  the imported fixture
+
+
+class Database:
+    """Has the shape of aiosqlite: a thread per connection, and awaitables that wrap a coroutine."""
+
+    def __init__(self, job):
+        self._thread = threading.Thread(target=job)
+
+    def __await__(self):
+        return self._execute().__await__()
+
+    async def rows(self):
+        yield await self
+
+    async def _execute(self):
+        self._thread.start()
+        await asyncio.get_running_loop().create_future()
+
+    async def idles(self):
+        self._thread.start()
+        await asyncio.sleep(60)
+
+
+def wrapped(job):
+    pool = ThreadPoolExecutor(1)
+    future = pool.submit(job)
+    pool.shutdown(wait=False)
+    return asyncio.wrap_future(future)
+
+
+async def own_thread(job):
+    thread = threading.Thread(target=job)
+    thread.start()
+    await asyncio.Event().wait()
+
+
+async def in_a_task_group(job):
+    async with anyio.create_task_group() as group:
+        group.start_soon(lambda: anyio.to_thread.run_sync(job, abandon_on_cancel=True))
+
+
+STARTS = {
+    "wrap_future": wrapped,
+    "gathered wrap_future": lambda job: asyncio.gather(wrapped(job), asyncio.sleep(60)),
+    "AnyIO": anyio.to_thread.run_sync,
+    "AnyIO in its task group": in_a_task_group,
+    "a library's thread": Database,
+    "a library's thread in wait_for": lambda job: asyncio.wait_for(Database(job), 60),
+    "a library's thread in a generator": lambda job: anext(Database(job).rows()),
+    "the handler's own thread": own_thread,
+}
+
+
+@pytest.mark.parametrize("start", STARTS.values(), ids=STARTS)
+def test_a_handler_that_waits_for_a_thread_is_in_doubt_after_its_timeout(jms, until, release, start):
+    ran = []
+
+    async def handle(delivery):
+        await start(lambda: (ran.append(delivery.attempt), release.wait(60)))
+
+    run(jms, worker_of("async", handle, timeout=100, retry=3), "a")
+    until(lambda: ran)
+    jms.clock.advance(101)
+    assert ([one.reason for one in jms.in_doubt], ran) == (["timeout"], [1])
+
+
+async def after_finished_jobs(job):
+    await anyio.to_thread.run_sync(int)
+    await wrapped(int)
+    await asyncio.to_thread(job)
+    await asyncio.sleep(60)
+
+
+async def receives(job):
+    async with aio.connect("embedded:thread-jobs") as connection:
+        consumer = await (await connection.create_session()).create_consumer("empty")
+        job()
+        await consumer.receive()
+
+
+@pytest.mark.parametrize("handle", [after_finished_jobs, lambda job: Database(job).idles(), receives])
+def test_other_waits_leave_no_job(release, handle):
+    async def main():
+        started, loop = asyncio.Event(), asyncio.get_running_loop()
+
+        def job():
+            loop.call_soon_threadsafe(started.set)
+            if handle not in (after_finished_jobs, receives):
+                release.wait(60)
+
+        with tracking_thread_jobs(loop, None) as jobs:
+            task = asyncio.create_task(handle(job))
+        await started.wait()
+        async with asyncio.timeout(30):
+            while jobs.are_running():
+                await asyncio.sleep(0.001)
+        assert task.cancel()
+        await asyncio.wait([task])
+
+    asyncio.run(main())
+
+
+def test_a_name_lookup_is_no_job():
+    async def main():
+        loop = asyncio.get_running_loop()
+        loop.set_default_executor(pool := ThreadPoolExecutor(1))
+        pool.submit((busy := threading.Event()).wait, 30)
+        with tracking_thread_jobs(loop, None) as jobs:
+            lookup = asyncio.create_task(loop.getaddrinfo("127.0.0.1", 0))
+        await asyncio.sleep(0)
+        running = jobs.are_running()
+        busy.set()
+        await lookup
+        return running
+
+    assert not asyncio.run(main())
