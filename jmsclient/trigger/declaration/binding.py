@@ -282,10 +282,11 @@ def _argument(hint: Any, annotation: Any, name: str, function: Callable[..., Any
     convert = converter(hint)
     if convert is None:
         kinds = {_of_a_list: "list[…] of Message, Delivery", _of_a_set: "Delivery, or list[…] of Message"}
+        expected = kinds.get(each, "Message, Delivery, HistoryTransaction")
         has = "is not annotated" if annotation is None else f"is annotated {annotation!r}"
         has += " (for a method, decorate the bound method)" if name == "self" and annotation is None else ""
         raise ConfigurationError(
-            f"handler {_name(function)}: parameter {name!r} {has}; expected "
-            f"{kinds.get(each, 'Message, Delivery, HistoryTransaction')}, str, bytes, dict, a dataclass, a msgspec Struct or a pydantic model"
+            f"handler {_name(function)}: parameter {name!r} {has}; expected {expected}, "
+            "str, bytes, dict, a dataclass, a msgspec Struct or a pydantic model"
         )
     return body_argument(convert)

@@ -1,9 +1,9 @@
 """Finds the work that an async handler has left on other threads, because it goes on after the handler is cancelled.
 
-There are two ways to await a thread. `asyncio.wrap_future`, and with it `run_in_executor`, `to_thread` and asgiref, has a future that
-tells when the job ends. A library with threads of its own, such as AnyIO or aiosqlite, has none, so the sign is that the waiting
-coroutine holds the thread. asyncio has no hook for either, so two methods of the loop are wrapped. The wrappers change no call, and
-look only at those made in a tracked context.
+There are two ways to await a thread. `asyncio.wrap_future`, and with it `run_in_executor`, `to_thread` and asgiref, has a future
+that tells when the job ends. A library with threads of its own, such as AnyIO or aiosqlite, has none, so the sign is that the
+waiting coroutine holds the thread. asyncio has no hook for either, so two methods of the loop are wrapped. The wrappers change no
+call, and look only at those made in a tracked context.
 """
 
 from __future__ import annotations
