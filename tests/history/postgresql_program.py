@@ -30,40 +30,66 @@ def postgresql_programs() -> Path | None:
 
 
 class PostgresqlProgram:
-    """One server process without a password. Durability is off by default: what is killed in these tests is whoever uses it."""
+    """One server process without a password. Durability is off by default: what is killed in these tests is whoever uses it.
 
-    def __init__(self, programs: Path, *, fsync: str = "off") -> None:
+    With `copy_of`, it starts from a base backup of that server: as a standby if `mode` is "standby", with a point-in-time recovery
+    if it is "recovery", and otherwise as after a crash.
+    """
+
+    def __init__(self, programs: Path, *, fsync: str = "off", copy_of: PostgresqlProgram | None = None, mode: str = "") -> None:
         self.port = free_port()
         self._programs = programs
         self._folder = Path(tempfile.mkdtemp(prefix="postgresql-"))
         self._user = self._someone()
         os.chown(self._folder, self._user.pw_uid, self._user.pw_gid)
         data = self._folder / "data"
-        self._run("initdb", "-D", str(data), "-A", "trust", "-U", "test", "-E", "UTF8", "--locale=C", "--no-sync")
-        with (self._folder / "log.txt").open("wb") as log:
-            options = {"listen_addresses": "127.0.0.1", "unix_socket_directories": str(self._folder), "fsync": fsync}
-            settings = [part for name, value in options.items() for part in ("-c", f"{name}={value}")]
-            self.process = subprocess.Popen(
-                [str(programs / "postgres"), "-D", str(data), "-p", str(self.port), *settings],
-                stdout=log,
-                stderr=log,
-                cwd=self._folder,
-                **self._as_user(),
-            )
-        self._wait()
+        options = {"listen_addresses": "127.0.0.1", "unix_socket_directories": str(self._folder), "fsync": fsync}
+        if copy_of is None:
+            self.run("initdb", "-D", str(data), "-A", "trust", "-U", "test", "-E", "UTF8", "--locale=C", "--no-sync")
+        else:
+            self.run("pg_basebackup", "-D", str(data), "-d", copy_of.url, "--checkpoint=fast", "--no-sync", "--no-manifest")
+            if mode:
+                (data / f"{mode}.signal").touch()
+                source = f"primary_conninfo = '{copy_of.url}'" if mode == "standby" else "restore_command = 'false'"
+                with (data / "postgresql.auto.conf").open("a") as settings_file:
+                    print(source, file=settings_file)
+        settings = [part for name, value in options.items() for part in ("-c", f"{name}={value}")]
+        self._command = [str(programs / "postgres"), "-D", str(data), "-p", str(self.port), *settings]
+        self.start()
+        if mode == "recovery":
+            until(lambda: self.execute("SELECT pg_is_in_recovery()") == [(False,)])
+            self.configure("synchronous_standby_names", "")
 
     @property
     def url(self) -> str:
         return f"postgresql://test@127.0.0.1:{self.port}/postgres"
 
+    def copy(self, mode: str = "") -> PostgresqlProgram:
+        return PostgresqlProgram(self._programs, copy_of=self, mode=mode)
+
+    def execute(self, statement: str) -> list[tuple]:
+        with psycopg.connect(self.url, autocommit=True, connect_timeout=10) as connection:
+            cursor = connection.execute(statement)
+            return cursor.fetchall() if cursor.description else []
+
+    def configure(self, name: str, value: str) -> None:
+        self.execute(f"ALTER SYSTEM SET {name} = '{value}'")
+        self.execute("SELECT pg_reload_conf()")
+        until(lambda: self.execute(f"SHOW {name}") == [(value,)])
+
+    def promote(self) -> None:
+        """Make a standby the primary, which waits for no standby of its own."""
+        self.configure("synchronous_standby_names", "")
+        assert self.execute("SELECT pg_promote()") == [(True,)]
+
     @contextlib.contextmanager
-    def behind_pgbouncer(self, program: str) -> Iterator[str]:
-        """Run PgBouncer in transaction mode in front of this server, and yield its URL."""
+    def behind_pgbouncer(self, program: str, server_port: int | None = None) -> Iterator[str]:
+        """Run PgBouncer in transaction mode in front of this server, or of a proxy at `server_port`, and yield its URL."""
         port, settings = free_port(), self._folder / "pgbouncer.ini"
         settings.write_text(
-            f"[databases]\npostgres = host=127.0.0.1 port={self.port} user=test\n"
+            f"[databases]\npostgres = host=127.0.0.1 port={server_port or self.port} user=test\n"
             f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n"
-            "auth_type = any\npool_mode = transaction\nserver_round_robin = 1\n"
+            "auth_type = any\npool_mode = transaction\nserver_round_robin = 1\nserver_login_retry = 0\n"
         )
 
         def listens() -> bool:
@@ -77,13 +103,23 @@ class PostgresqlProgram:
             finally:
                 process.kill()
 
-    def crash_and_restart(self) -> None:
-        """Stop without a checkpoint, and recover on the same port."""
+    def start(self) -> None:
+        with (self._folder / "log.txt").open("ab") as log:
+            self.process = subprocess.Popen(self._command, stdout=log, stderr=log, cwd=self._folder, **self._as_user())
+        self._wait()
+
+    def shut_down(self) -> None:
+        self.process.send_signal(signal.SIGINT)  # a fast shutdown
+        self.process.wait(20)
+
+    def crash(self) -> None:
+        """Stop without a checkpoint."""
         self.process.send_signal(signal.SIGQUIT)
         self.process.wait(20)
-        with (self._folder / "log.txt").open("ab") as log:
-            self.process = subprocess.Popen(self.process.args, stdout=log, stderr=log, cwd=self._folder, **self._as_user())
-        self._wait()
+
+    def crash_and_restart(self) -> None:
+        self.crash()
+        self.start()
 
     def pause(self) -> None:
         self._signal_all(signal.SIGSTOP)
@@ -92,9 +128,9 @@ class PostgresqlProgram:
         self._signal_all(signal.SIGCONT)
 
     def stop(self) -> None:
-        self.go_on()
-        self.process.send_signal(signal.SIGINT)  # a fast shutdown
-        self.process.wait(20)
+        if self.process.poll() is None:
+            self.go_on()
+            self.shut_down()
         shutil.rmtree(self._folder, ignore_errors=True)
 
     def _signal_all(self, number: signal.Signals) -> None:
@@ -117,7 +153,7 @@ class PostgresqlProgram:
     def _as_user(self) -> dict[str, int]:
         return {"user": self._user.pw_uid, "group": self._user.pw_gid} if os.getuid() == 0 else {}
 
-    def _run(self, program: str, *arguments: str) -> None:
+    def run(self, program: str, *arguments: str) -> None:
         done = subprocess.run(
             [str(self._programs / program), *arguments],
             capture_output=True,
