@@ -69,7 +69,7 @@ docs: $(STAMP)  ## build the documentation in docs/_build/html; warnings are err
 bench: $(STAMP)  ## run the benchmarks, print speed ratios and write bench.jsonl
 	$(BIN)/python tests/benchmarks/bench.py $(ARGS)
 
-chaos: $(STAMP)  ## run two chained triggers through failovers of RabbitMQ, Artemis and Redis
+chaos: $(STAMP)  ## run two chained triggers through failovers of RabbitMQ, Artemis, Redis and PostgreSQL
 	$(BIN)/python -m tests.chaos $(ARGS)
 
 simulate: SCHEDULES ?= 1000000

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from .scenes import CLUSTERS, SCENES, play, running
 
-RESUME_LIMIT = 5.0
+RESUME_LIMITS = dict.fromkeys(SCENES, 5.0) | {"postgresql": 10.0}
 HEADER = "| Scene | Orders | Lost | Run twice | In Doubt | Dead-lettered | Paused | Resumed after |"
 
 
@@ -35,10 +35,10 @@ def main() -> int:
                 result = play(scenes[name], cluster, root / kind, workers=3, warm_up=5)
                 counts = f"{result.orders:,} | {result.lost} | {result.run_twice} | {result.in_doubt} | {result.dead_lettered}"
                 print(f"| {kind}:{name} | {counts} | {result.paused:.1f} s | {result.resumed:.1f} s |", flush=True)
-                if not result.clean or result.resumed > RESUME_LIMIT:
+                if not result.clean or result.resumed > RESUME_LIMITS[kind]:
                     failed.append(f"{kind}:{name}")
     if failed:
-        print(f"\nFailed: {', '.join(failed)}. Expected counts of 0, and work to resume within {RESUME_LIMIT:g} s.")
+        print(f"\nFailed: {', '.join(failed)}. Expected counts of 0, and work to resume within 5 s (PostgreSQL: 10 s).")
     elif not arguments.keep:
         shutil.rmtree(root)
     return 1 if failed else 0

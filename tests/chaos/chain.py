@@ -23,7 +23,7 @@ from ..brokers.launching import mortal
 
 TRIGGERS = ("orders", "invoices")
 QUEUES = (*TRIGGERS, "receipts")
-BATCH, BATCH_INTERVAL = 5, 0.1
+BATCH_INTERVAL = 0.1
 TIMEOUT = 90.0
 
 
@@ -47,6 +47,8 @@ class Result:
 class Chain:
     """The sender and the workers, as a context manager. Logs go to `folder`."""
 
+    BATCH = 5
+
     def __init__(self, folder: Path, url: str, history: str, workers: int) -> None:
         self._url, self._history = url, history
         self._prefix = f"chaos-{secrets.token_hex(4)}"
@@ -55,6 +57,7 @@ class Chain:
         self._sender = threading.Thread(target=self._send, daemon=True)
         self._stopping = threading.Event()
         self._confirmed = 0
+        self._receipts: set[int] = set()
         self._recovered_at = time.time()
         self._recoveries: list[float] = []
 
@@ -65,9 +68,8 @@ class Chain:
         with ExitStack() as stack:
             for log in self._logs:
                 log.touch()
-                program = [sys.executable, Path(__file__).with_name("worker.py"), self._url, self._history, self._prefix, log]
                 with log.with_suffix(".log").open("wb") as output:
-                    self._workers.append(stack.enter_context(subprocess.Popen([*mortal(), *program], stderr=output)))
+                    self._workers.append(stack.enter_context(subprocess.Popen([*mortal(), *self._command(log)], stderr=output)))
                 stack.callback(self._workers[-1].kill)
             self._sender.start()
             stack.callback(self._stop_sending)
@@ -77,6 +79,13 @@ class Chain:
 
     def __exit__(self, *_: object) -> None:
         self._running.close()
+
+    def _command(self, log: Path) -> list[object]:
+        return [sys.executable, Path(__file__).with_name("worker.py"), self._url, self._history, self._prefix, log]
+
+    def _runs(self) -> Counter[tuple[str, int]]:
+        """Return how often each trigger's handler took effect for each order."""
+        return Counter((kind, number) for log in self._logs for kind, number, _ in _records(log) if kind in TRIGGERS)
 
     def accepts_sends(self, url: str) -> bool:
         """Return whether a new connection gets a message confirmed on each queue."""
@@ -102,6 +111,25 @@ class Chain:
                 self._recoveries += [later - earlier for earlier, later in pairwise([start, *runs])]
         self._recovered_at = time.time()
 
+    def catch_up(self) -> float:
+        """Wait for the receipts of all orders and of the next two batches. Record the seconds as a recovery, and return them."""
+        started = time.time()
+        assert not self._missing_receipts(self._confirmed + 2 * self.BATCH), f"an order is stuck\n{self.output()}"
+        self._recoveries.append(time.time() - started)
+        return self._recoveries[-1]
+
+    def _missing_receipts(self, orders: int) -> set[int]:
+        """Wait for the receipts of this many orders, and return the numbers of those that did not arrive."""
+        with jmsclient.connect(self._url) as connection:
+            receipts = connection.create_session().create_consumer(f"{self._prefix}.receipts")
+            connection.start()
+            missing, deadline = set(range(orders)) - self._receipts, time.monotonic() + TIMEOUT
+            while missing and time.monotonic() < deadline:
+                if (receipt := receipts.receive(timeout=1)) is not None:
+                    self._receipts.add(receipt.body.get("number"))
+                    missing.discard(receipt.body.get("number"))
+        return missing
+
     def _first_success(self, probe: Callable[[], object]) -> float:
         """Return when `probe` first succeeded. Probes overlap, because one that starts too early may hang for seconds."""
         times: list[float] = []
@@ -116,7 +144,7 @@ class Chain:
 
     def wait_for_work(self) -> float:
         """Wait until each trigger of each worker has handled an order sent from now on, and return when the last one did."""
-        first = self._confirmed + BATCH
+        first = self._confirmed + self.BATCH
 
         def times() -> list[float]:
             return [
@@ -142,16 +170,14 @@ class Chain:
         """Stop sending, collect the receipts and count the outcomes."""
         self.wait_for_work()
         self._stop_sending()
-        missing = set(range(self._confirmed))
+        missing = self._missing_receipts(self._confirmed)
         with jmsclient.connect(self._url) as connection, open_history(self._history) as history:
-            session = connection.create_session()
-            receipts, dead_letters = session.create_consumer(f"{self._prefix}.receipts"), session.create_consumer("DLQ")
+            dead_letters = connection.create_session().create_consumer("DLQ")
             connection.start()
-            while missing and (receipt := receipts.receive(timeout=TIMEOUT / 2)) is not None:
-                missing.discard(receipt.body.get("number"))
             dead_lettered = sum(1 for _ in iter(lambda: dead_letters.receive(timeout=1), None))
             in_doubt = sum(self._prefix in parked.trigger for parked in history.in_doubt())
-        runs = Counter((kind, number) for log in self._logs for kind, number, _ in _records(log) if kind in TRIGGERS)
+        runs = self._runs()
+        missing |= {number for number in range(self._confirmed) for trigger in TRIGGERS if not runs[trigger, number]}
         return Result(
             orders=self._confirmed,
             lost=len(missing),
@@ -178,9 +204,9 @@ class Chain:
     def _send_batches(self, session: jmsclient.Session) -> None:
         producer = session.create_producer(f"{self._prefix}.orders", send_timeout=2.0)
         while not self._stopping.wait(BATCH_INTERVAL):
-            numbers = [*range(self._confirmed, self._confirmed + BATCH), max(0, self._confirmed - 100)]
+            numbers = [*range(self._confirmed, self._confirmed + self.BATCH), max(0, self._confirmed - 100)]
             producer.send_many(jmsclient.Message({"number": one}, properties={"uuid": str(one)}) for one in numbers)
-            self._confirmed += BATCH
+            self._confirmed += self.BATCH
 
     def _stop_sending(self) -> None:
         self._stopping.set()

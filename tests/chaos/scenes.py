@@ -11,11 +11,15 @@ from pathlib import Path
 
 import redis
 
+import jmsclient
+
 from ..brokers.artemis_pair import ArtemisPair
 from ..brokers.rabbitmq42 import RabbitMQ42, RabbitMQCluster
 from ..history.redis_program import RedisProgram
 from ..history.redis_sentinel import SentinelGroup
+from . import postgresql
 from .chain import Chain, Result
+from .transaction_chain import TransactionChain
 
 IDLE_TIMEOUT = 5
 """Seconds after which a client detects a frozen broker."""
@@ -111,11 +115,18 @@ def _has_replica(server):
     return False
 
 
-CLUSTERS = {"rabbitmq": RabbitMQCluster, "artemis": ArtemisPair, "redis": SentinelGroup}
+CLUSTERS = {"rabbitmq": RabbitMQCluster, "artemis": ArtemisPair, "redis": SentinelGroup, "postgresql": postgresql.PostgresqlPair}
 SCENES = {
     "rabbitmq": {"kill": kill_node, "freeze": freeze_node, "rolling-restart": restart_nodes, "home-node": restart_home_node},
     "artemis": {"kill": kill_primary, "freeze": freeze_primary, "rolling-restart": restart_pair},
     "redis": {"planned": switch_master, "kill": kill_master, "freeze": freeze_master},
+    "postgresql": {
+        "crash": postgresql.crash,
+        "outage": postgresql.outage,
+        "silence": postgresql.silence_each_statement,
+        "read-only": postgresql.reach_standby,
+        "promotion": postgresql.promote_standby,
+    },
 }
 
 
@@ -132,7 +143,12 @@ def running(server) -> Iterator:
 def play(scene, cluster, folder: Path, *, workers: int, warm_up: float) -> Result:
     """Run the chain through one scene. A single server supplies the part that the cluster does not: the broker or the history."""
     with ExitStack() as stack:
-        if isinstance(cluster, SentinelGroup):
+        chain_class = Chain
+        if isinstance(cluster, postgresql.PostgresqlPair):
+            url, history = f"embedded:{scene.__name__}?store={folder / scene.__name__}.db&attach=yes", cluster.url
+            stack.enter_context(jmsclient.connect(url))  # this process holds the store, and the workers attach to it
+            chain_class = TransactionChain
+        elif isinstance(cluster, SentinelGroup):
             url = stack.enter_context(running(RabbitMQ42(folder / scene.__name__, schedulers=1))).url
             history = f"{cluster.url}?confirm=replicas(1)"
         else:
@@ -141,7 +157,7 @@ def play(scene, cluster, folder: Path, *, workers: int, warm_up: float) -> Resul
             server = RedisProgram(folder)
             stack.callback(server.stop)
             history = server.url
-        chain = stack.enter_context(Chain(folder, url, history, workers))
+        chain = stack.enter_context(chain_class(folder, url, history, workers))
         time.sleep(warm_up)
         scene(chain, cluster)
         return chain.finish()

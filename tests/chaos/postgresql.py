@@ -1,0 +1,100 @@
+"""A PostgreSQL primary with a synchronous standby, and the faults that it undergoes."""
+
+from __future__ import annotations
+
+import re
+import time
+from contextlib import ExitStack
+from pathlib import Path
+
+from ..brokers.launching import NotAvailable
+from ..history.postgresql_program import PostgresqlProgram, postgresql_programs
+from ..history.postgresql_proxy import PostgresqlProxy
+
+OUTAGE = 90.0
+STEP_TIMEOUT = 15.0
+"""Seconds after which a statement counts as one that a running worker does not repeat."""
+
+
+class PostgresqlPair:
+    """Workers reach both servers through `proxy`. `folder` is for the logs."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self._running = ExitStack()
+
+    def prepare(self) -> None:
+        if postgresql_programs() is None:
+            raise NotAvailable("PostgreSQL is not installed")
+        self.folder.mkdir(exist_ok=True)
+
+    def start(self) -> None:
+        self.primary = PostgresqlProgram(postgresql_programs())
+        self._running.callback(self.primary.stop)
+        self.standby = self.primary.copy("standby")
+        self._running.callback(self.standby.stop)
+        self.standby.configure("wal_retrieve_retry_interval", "500ms")  # commits wait until it has reconnected
+        self.primary.configure("synchronous_standby_names", "*")
+        self.proxy = self._running.enter_context(PostgresqlProxy(self.primary.port))
+        self.url = self.proxy.url
+
+    def stop(self) -> None:
+        self._running.close()
+
+
+def crash(chain, pair):
+    for _ in range(3):
+        pair.primary.crash_and_restart()
+        _recover(chain)
+
+
+def outage(chain, pair):
+    pair.primary.shut_down()
+    time.sleep(OUTAGE)
+    pair.primary.start()
+    _recover(chain)
+
+
+def silence_each_statement(chain, pair):
+    """Lose the reply to each statement that the workers repeat, and also each COMMIT itself. The server is never told."""
+    pair.proxy.steps.clear()
+    time.sleep(STEP_TIMEOUT)
+    steps = list(pair.proxy.steps)
+    faults = [(step, True) for step in steps] + [(step, False) for step in steps if step.statement == "COMMIT"]
+    report = []
+    for step, delivered in faults:
+        silence = pair.proxy.silence(step, delivered=delivered)
+        if silence.began.wait(STEP_TIMEOUT):
+            report.append(f"{chain.catch_up():.1f} s, {'reply' if delivered else 'request'} lost: {step}\n")
+            (pair.folder / "silence.txt").write_text("".join(report))
+            chain.wait(silence.given_up.is_set, f"a worker still waits for {step}")
+    assert len(report) >= 0.9 * len(faults), f"only {len(report)} of {len(faults)} statements were repeated"
+
+
+def reach_standby(chain, pair):
+    """Send the workers to the standby. Each must show the standstill and its cause, and log it once per trigger and outbox."""
+    start = [len(log) for log in chain.logs()]
+    pair.proxy.switch(pair.standby.port)
+    chain.wait(lambda: all("read-only" in body for body in chain.get("/readyz")), "readiness does not name the cause")
+    for metrics in chain.get("/metrics"):
+        seconds = re.findall(r'^jmsclient_standstill_seconds\{cause="(?:history|outbox)".*\} (\S+)$', metrics, re.MULTILINE)
+        assert max(map(float, seconds)) > 10, metrics
+    for log, offset in zip(chain.logs(), start, strict=True):
+        assert "read-only" in log[offset:], log
+    pair.proxy.switch(pair.primary.port)
+    _recover(chain)
+    chain.wait(lambda: all(body.strip() == "ready" for body in chain.get("/readyz")), "a worker stays unready")
+
+
+def promote_standby(chain, pair):
+    """This scene comes last, because it leaves one server."""
+    pair.primary.crash()
+    pair.standby.promote()
+    pair.proxy.switch(pair.standby.port)
+    _recover(chain)
+
+
+def _recover(chain):
+    """Wait for work to resume on a database that has just returned. None of these faults may look like a loss."""
+    chain.recover(lambda: True)
+    assert not any("may have lost" in log for log in chain.logs()), chain.output()
