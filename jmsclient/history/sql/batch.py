@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from dataclasses import replace
 from itertools import compress, groupby
@@ -37,11 +38,16 @@ class EntryBatch:
         self._statements: list[str] = []
         self._values: list[Any] = []
 
-    def exchange(self, commands: Sequence[Command], first: Sequence[str] = ()) -> list[Reply]:
-        """Apply commands in order and store their outgoing messages. PostgreSQL runs `first` in the first round trip."""
+    def exchange(self, commands: Sequence[Command], first: Sequence[str] = (), since_loss: float = math.inf) -> list[Reply]:
+        """Apply commands in order and store their outgoing messages. PostgreSQL runs `first` in the first round trip.
+        A claim is cautious if the database may have lost entries less than its `history_ttl` ago (TR-53)."""
         replies: list[Reply | None] = [None] * len(commands)
-        if len(commands) == 1 and isinstance(claim := commands[0], Claim) and not claim.decided:
+        cautious = [since_loss < one.history_ttl and isinstance(one, Claim) for one in commands]
+        if not all(cast("Claim", one).undeterred for one in compress(commands, cautious)):
+            postgresql.lock(self._connection, self._namespace, commands, first)  # the shortcuts would claim any id without an entry
+        elif len(commands) == 1 and isinstance(claim := commands[0], Claim) and not claim.decided:
             if reply := shortcuts.claim_new(self._connection, self._key(claim), claim, self._times, first):
+                reply.cautious = cautious[0]
                 return [reply]
         elif not self._sqlite:
             offset = self._times.ahead()
@@ -51,13 +57,16 @@ class EntryBatch:
             remaining = {index: self._key(commands[index]) for index, done in enumerate(changed) if not done}
             now = self._load(list(remaining.values()))
             for index, key in remaining.items():
-                replies[index], changed[index] = self._apply(key, commands[index], now)
+                replies[index], changed[index] = self._apply(key, commands[index], now, cautious[index])
             if self._statements:
                 run_script(self._connection, self._statements, self._values)
         sending = [one for one in compress(commands, changed) if isinstance(one, Complete) and one.outgoing]
         for trigger, completions in groupby(sending, lambda one: one.trigger):
             self._outbox.add(self._connection, trigger, [message for one in completions for message in one.outgoing])
-        return cast("list[Reply]", replies)
+        answered = cast("list[Reply]", replies)
+        for reply in compress(answered, cautious):
+            reply.cautious = True
+        return answered
 
     def complete(self, completion: Complete, first: Sequence[str]) -> bool:
         """Run the statements `first` and apply a completion. Return False if another owner holds the entry."""
@@ -87,10 +96,10 @@ class EntryBatch:
             self._rows.update(postgresql.read(self._connection, [*keys, *map(tables.renewal_key, keys)]))
         return self._times.now(self._connection)
 
-    def _apply(self, key: Key, command: Command, now: float) -> tuple[Reply, bool]:
+    def _apply(self, key: Key, command: Command, now: float, cautious: bool) -> tuple[Reply, bool]:
         """Return the command's reply, and whether it changed the entry."""
         before = self._read(key, now)
-        after, reply = apply(before, command, now)
+        after, reply = apply(before, command, now, cautious=cautious)
         if after is before:
             return reply, False
         if isinstance(command, Renew) and after is not None and (key, command.token) in self._in_snapshot:

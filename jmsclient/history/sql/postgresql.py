@@ -54,9 +54,8 @@ def lock_and_upsert(
     for command in commands:
         if counts[command.id] == 1 and (shared := _shared_values(command)):  # commands for one id must run in order
             batches.setdefault(shared, []).append(command)
-    locks = [escape(f"{namespace}\x1f{command.trigger}\x1f{command.source}\x1f{command.id}") for command in commands]
     records = [_record(namespace, shared, batch) for shared, batch in batches.items()]
-    rows = run_script(connection, [*first, _LOCK, _UPSERT], (_to_json(locks), clock_offset, _to_json(records)))
+    rows = run_script(connection, [*first, _LOCK, _UPSERT], (_lock_names(namespace, commands), clock_offset, _to_json(records)))
     written = {row[0]: row for row in rows}
     return [
         Reply(True, None, command.token, row[1], row[2]) if (row := written.get(escape(command.id))) else None
@@ -64,10 +63,19 @@ def lock_and_upsert(
     ]
 
 
+def lock(connection: Any, namespace: str, commands: Sequence[Command], first: Sequence[str]) -> None:
+    """Run the statements `first` and lock all entries, in one round trip."""
+    run_script(connection, [*first, _LOCK], (_lock_names(namespace, commands),))
+
+
 def read(connection: Any, keys: Sequence[Key]) -> dict[Key, Stored]:
     """Return the stored entries of these keys, including expired ones."""
     rows = run_script(connection, [_READ], (_to_json([list(map(escape, key)) for key in keys]),))
     return {keys[row[0] - 1]: from_row(row[1:]) for row in rows}
+
+
+def _lock_names(namespace: str, commands: Sequence[Command]) -> str:
+    return _to_json([escape(f"{namespace}\x1f{command.trigger}\x1f{command.source}\x1f{command.id}") for command in commands])
 
 
 def _shared_values(command: Command) -> tuple[Any, ...] | None:

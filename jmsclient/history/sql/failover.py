@@ -1,0 +1,210 @@
+"""Notices that a PostgreSQL history has failed over or was restored, and may have lost entries (TR-53).
+
+There are two kinds of evidence. Any process can compare the server with the history's mark (`marks.py`). A process that was running
+at the time also checks that its latest completions still exist, which catches a copied data directory and a stale mark.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import threading
+import time
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
+from dataclasses import replace
+from typing import Any, NamedTuple
+
+from jmsclient.errors import HistoryUnavailableError
+from jmsclient.events import emit
+from jmsclient.history.entries import Claim, Command, Complete, Reply, State
+from jmsclient.history.failures import driver_error, sqlstate
+from jmsclient.history.sql import postgresql
+from jmsclient.history.sql.drivers import run
+from jmsclient.history.sql.marks import LOCK, ServerMark, ServerState, read_backup_time, read_mark, write_mark
+
+CHECK_INTERVAL = 1.0
+UNSUPPORTED_CHECK_INTERVAL = 60.0
+REPORT_FOR = 86400.0
+"""Seconds after a loss during which a starting process reports it: the default `history_ttl`."""
+_UNSUPPORTED = ("0A", "42", "55000", "XX")
+"""SQLSTATE prefixes with which a server refuses a feature, a function or a privilege."""
+
+
+class _Witness(NamedTuple):
+    """A completion that this process has committed, and the monotonic time until which its entry must exist."""
+
+    completion: Complete
+    valid_until: float
+
+
+class _Finding(NamedTuple):
+    """The server's time and state, and the mark that applies. `is_stored` is False if that mark has yet to be written."""
+
+    now: float
+    server: ServerState
+    mark: ServerMark
+    is_stored: bool
+
+
+class FailoverDetector:
+    """Records and reports the losses of one history. Thread-safe.
+
+    `transaction` lends a connection in a transaction of its own, and `shown` returns the history's name for events.
+    """
+
+    def __init__(self, namespace: str, transaction: Callable[[], AbstractContextManager[Any]], shown: Callable[[], str]) -> None:
+        self.enabled = False
+        """Whether the database is known to be PostgreSQL."""
+        self.lost_at: float | None = None
+        """Identifies the latest loss. None if a check is pending."""
+        self._namespace = namespace
+        self._transaction = transaction
+        self._shown = shown
+        self._checking = threading.Lock()  # held for a whole check; only checks change the fields below, except the last two
+        self._supported = True
+        self._known: _Finding | None = None
+        self._cautious_since = -math.inf  # monotonic
+        self._witnesses: tuple[_Witness, ...] = ()
+        self._latest: tuple[_Witness, ...] = ()
+        self._check_at = -math.inf
+
+    def watch(self) -> None:
+        """Check the server if that is due and no other thread is doing it. Raises HistoryUnavailableError."""
+        if self.enabled and time.monotonic() >= self._check_at and self._checking.acquire(blocking=False):
+            try:
+                self._check(trust=False)
+            finally:
+                self._checking.release()
+
+    def trust(self) -> bool:
+        """End cautious mode, and return whether there was a loss to dismiss. Raises HistoryUnavailableError."""
+        with self._checking:
+            return self.enabled and self._check(trust=True)
+
+    def since_loss(self, connection: Any, commands: Sequence[Command], first: Sequence[str]) -> float:
+        """Return the seconds since the latest loss that was not dismissed, or infinity.
+
+        If a claim depends on the answer, the server is asked in the claim's own transaction, after the statements `first`, so that
+        no failover can come between the two.
+        """
+        decisive = self.enabled and self._supported and any(isinstance(one, Claim) and not one.undeterred for one in commands)
+        if not decisive or (found := self._inspect(connection, first)) is None:
+            return time.monotonic() - self._cautious_since
+        if found.mark.lost_at != self.lost_at:
+            self.lost_at, self._check_at = None, -math.inf
+        return math.inf if found.mark.trusted else found.now - found.mark.lost_at
+
+    def committed(self, commands: Sequence[Command], replies: Sequence[Reply]) -> None:
+        """Remember the last completion of a committed group."""
+        for command, reply in zip(reversed(commands), reversed(replies), strict=True):
+            if isinstance(command, Complete) and reply.done:
+                return self.completed(command)
+        return None
+
+    def completed(self, completion: Complete | None) -> None:
+        """Remember a committed completion."""
+        if completion is not None:
+            self._latest = (_Witness(completion, time.monotonic() + 0.9 * completion.history_ttl),)
+
+    def _check(self, *, trust: bool) -> bool:
+        """Bring the mark up to date and report a new loss. Return whether the history was cautious."""
+        # If this check fails, the next one needs these witnesses, although completions on a new server may replace `_latest`.
+        latest = self._latest
+        self._witnesses += tuple(one for one in latest if one not in self._witnesses)
+        try:
+            with self._transaction() as connection:
+                found, was_cautious = self._update(connection, trust=trust)
+        except HistoryUnavailableError as error:
+            if trust or not _is_unsupported(error):
+                raise
+            self._report_unsupported(error)
+            self._witnesses, self._check_at = latest, time.monotonic() + UNSUPPORTED_CHECK_INTERVAL
+            return False
+        self._supported, self._check_at = True, time.monotonic() + CHECK_INTERVAL
+        if found is not None:
+            self._witnesses = latest
+            self._adopt(found)
+        return was_cautious
+
+    def _update(self, connection: Any, *, trust: bool) -> tuple[_Finding | None, bool]:
+        found = self._inspect(connection)
+        if found is not None and (trust or not found.is_stored):
+            run(connection, LOCK)
+            found = self._inspect(connection)  # another process may have written the mark meanwhile
+        if found is None:
+            if trust:
+                raise HistoryUnavailableError(f"history {self._shown()} is a read-only standby; connect to the primary")
+            return None, False
+        was_cautious = not found.mark.trusted
+        if trust and was_cautious:
+            found = found._replace(mark=replace(found.mark, number=found.mark.number + 1, trusted=True), is_stored=False)
+        if not found.is_stored:
+            write_mark(connection, found.mark)
+        return found, was_cautious
+
+    def _inspect(self, connection: Any, first: Sequence[str] = ()) -> _Finding | None:
+        """Compare the server with the stored mark and with this process's own writes. Return None on a standby."""
+        known = self._known
+        now, server, mark = read_mark(connection, first)
+        if server.timeline is None:
+            return None
+        changed = known is None or known.server != server
+        # Processes may differ in their durability. The weakest has the last word, so they do not overwrite each other forever.
+        outdated = mark is None or (mark.server != server and (changed or server.durability < mark.server.durability))
+        backup_at = read_backup_time(connection) if outdated else None
+        previous = mark or (known and known.mark)
+        cause = previous.loss_on(server, backup_at) if previous else None
+        if cause is None and changed and known is not None and (mark is None or mark.lost_at <= known.mark.lost_at):
+            cause = "was restored or emptied" if self._has_lost_witness(connection) else None
+        if mark is not None and cause is None and not outdated:
+            return _Finding(now, server, mark, is_stored=True)
+        mark = mark or ServerMark(number=0, server=server, written_at=now, backup_at=None)
+        mark = replace(mark, number=mark.number + 1, server=server, written_at=now, backup_at=backup_at)
+        if cause is not None:
+            mark = replace(mark, lost_at=now, cause=cause, trusted=False)
+        return _Finding(now, server, mark, is_stored=False)
+
+    def _has_lost_witness(self, connection: Any) -> bool:
+        now = time.monotonic()
+        completions = [one.completion for one in (*self._witnesses, *self._latest) if now < one.valid_until]
+        tokens = {(self._namespace, one.trigger, one.source, one.id): one.token for one in completions}
+        stored = postgresql.read(connection, list(tokens))
+        return any(
+            key not in stored or (stored[key].state, stored[key].token) == (State.PROCESSING, token)
+            for key, token in tokens.items()
+        )
+
+    def _adopt(self, found: _Finding) -> None:
+        known, mark, age = self._known, found.mark, found.now - found.mark.lost_at
+        is_new = age < REPORT_FOR if known is None else mark.lost_at != known.mark.lost_at
+        if is_new:  # the loss explains any missing witness
+            self._witnesses = self._latest = ()
+        self._cautious_since = -math.inf if mark.trusted else time.monotonic() - age
+        self._known, self.lost_at = found, mark.lost_at
+        if is_new and not mark.trusted:
+            text = (
+                f"history {self._shown()} {mark.cause}, and may have lost entries, parked messages and unsent outbox messages. "
+                "Until history_ttl has passed, redelivered messages with no entry are In Doubt or go to the resolver, "
+                "unless their handler takes a HistoryTransaction. If nothing was lost, run: jmsclient history trust URL"
+            )
+            emit("history", "history_lost", text, level=logging.WARNING, history=self._shown(), reason="changed")
+
+    def _report_unsupported(self, error: HistoryUnavailableError) -> None:
+        if self._supported:
+            self._supported = False
+            text = (
+                f"history {self._shown()}: a failover or restore that loses entries cannot be detected ({_first_line(error)}); "
+                "the role needs SELECT and INSERT on jmsclient_clock, and EXECUTE on PostgreSQL's system information functions"
+            )
+            emit("history", "history_loss_undetectable", text, level=logging.WARNING, history=self._shown())
+
+
+def _is_unsupported(error: HistoryUnavailableError) -> bool:
+    """Return whether only the check was refused, so that the history can work without it."""
+    code = sqlstate(driver_error(error.__cause__ or error)) or ""
+    return code.startswith(_UNSUPPORTED) and "jmsclient_entries" not in _first_line(error)
+
+
+def _first_line(error: HistoryUnavailableError) -> str:
+    return str(driver_error(error.__cause__ or error)).partition("\n")[0]

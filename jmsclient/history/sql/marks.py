@@ -1,0 +1,127 @@
+"""The marks that record which PostgreSQL server a history was last used on, and the rule that tells a loss from them (TR-53).
+
+Marks are rows of `jmsclient_clock`, which every release creates and only SQLite needs for its time. The row with the highest
+`clock_offset` is the current mark, and its `boot_id` holds JSON. Rows are only inserted, because the table has no primary key, and
+PostgreSQL refuses to update or delete such rows if a publication covers them.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass, fields
+from typing import Any
+
+from jmsclient.history.sql.drivers import run, run_script
+
+NOWHERE, ON_DISK, ON_STANDBYS = range(3)
+"""Where a transaction is stored when its commit returns."""
+NO_LOSS = 0.0
+LOCK = "SELECT pg_advisory_xact_lock(5065)"
+# Every role may call these functions.
+_READ = """SELECT date_part('epoch', clock_timestamp()), clock_offset, boot_id,
+        concat_ws('/', system_identifier, (SELECT oid FROM pg_database WHERE datname = current_database()), entries::oid),
+        CASE WHEN NOT pg_is_in_recovery() THEN left(pg_walfile_name(pg_current_wal_lsn()), 8) END,
+        date_part('epoch', pg_postmaster_start_time()), pg_last_wal_replay_lsn()::text, pg_relation_filenode(entries)::bigint,
+        current_setting('synchronous_commit'), current_setting('synchronous_standby_names'),
+        ARRAY(SELECT pid FROM pg_stat_get_wal_senders() ORDER BY pid)
+    FROM CAST('jmsclient_entries' AS regclass) AS entries, pg_control_system() LEFT JOIN (
+        SELECT * FROM jmsclient_clock WHERE left(boot_id, 1) = '{' ORDER BY clock_offset DESC LIMIT 1) AS mark ON true"""
+_MAY_READ_LABEL = "SELECT has_function_privilege('pg_stat_file(text, boolean)', 'EXECUTE')"
+_READ_LABEL = "SELECT coalesce(date_part('epoch', (pg_stat_file('backup_label.old', true)).modification), 0)"
+_WRITE = "INSERT INTO jmsclient_clock (clock_offset, boot_id) VALUES (?, ?)"
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class ServerState:
+    """What a connection can find out about its server. Times are the server's, in seconds since the epoch."""
+
+    database: str
+    """Identifies the cluster, the database and the table of entries. Restoring a dump changes it."""
+    timeline: str | None
+    """Changes with a promotion or a point-in-time recovery. None on a standby."""
+    started_at: float
+    recovered_to: str | None
+    """The log position at which the last recovery ended, or None after a clean start."""
+    table_file: int
+    """Changes when the table is truncated or rewritten."""
+    durability: int
+    standbys: list[int]
+    """The processes that serve the synchronous standbys, so that a standby that reconnects gets a new mark."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class ServerMark:
+    """The state of the server at `written_at`, and the history's latest loss."""
+
+    number: float
+    server: ServerState
+    written_at: float
+    backup_at: float | None
+    """When the base backup that the server started from was written: 0 if there was none, None if that is unknown."""
+    lost_at: float = NO_LOSS
+    cause: str = ""
+    trusted: bool = True
+    """False from a loss until `history trust`."""
+
+    def loss_on(self, server: ServerState, backup_at: float | None) -> str | None:
+        """Return how a server that holds this mark may have lost entries, or None if nothing suggests that it has."""
+        before = self.server
+        if server.database != before.database:
+            return "was restored from a dump, copied or recreated"
+        if server.timeline != before.timeline:
+            # A mark that is newer than the server reached it by replication, so it was one of the standbys that commits waited for.
+            was_synchronous = before.durability == ON_STANDBYS and self.written_at >= server.started_at
+            return None if was_synchronous else "failed over or was recovered to an earlier time"
+        if None not in (backup_at, self.backup_at) and backup_at not in (0, self.backup_at):
+            return "was restored from a base backup"
+        if before.durability == NOWHERE and server.recovered_to not in (None, before.recovered_to):
+            return "crashed with synchronous_commit off"
+        return None
+
+
+def read_mark(connection: Any, first: Sequence[str] = ()) -> tuple[float, ServerState, ServerMark | None]:
+    """Run the statements `first`, and return the server's time, its state and the current mark."""
+    [row] = run_script(connection, [*first, _READ])
+    now, number, text, database, timeline, started_at, recovered_to, table_file, commit_mode, names, standbys = row
+    durability = _durability(commit_mode, names, len(standbys))
+    server = ServerState(
+        database=database,
+        timeline=timeline,
+        started_at=started_at,
+        recovered_to=recovered_to,
+        table_file=table_file,
+        durability=durability,
+        standbys=standbys if durability == ON_STANDBYS else [],
+    )
+    if text is None:
+        return now, server, None
+    stored = json.loads(text)
+    stored |= {"number": number, "server": ServerState(**_known_fields(ServerState, stored["server"]))}
+    return now, server, ServerMark(**_known_fields(ServerMark, stored))
+
+
+def write_mark(connection: Any, mark: ServerMark) -> None:
+    """Make this the current mark. The transaction must have taken `LOCK` before it read the previous one."""
+    stored = asdict(mark)
+    run(connection, _WRITE, (stored.pop("number"), json.dumps(stored)))
+
+
+def read_backup_time(connection: Any) -> float | None:
+    """Return the server's `ServerMark.backup_at`, which only a privileged role can read."""
+    return run(connection, _READ_LABEL).rows[0][0] if run(connection, _MAY_READ_LABEL).rows[0][0] else None
+
+
+def _durability(commit_mode: str, standby_names: str, standbys: int) -> int:
+    """Return ON_STANDBYS only if commits wait for every standby, because any of them could be promoted."""
+    if commit_mode == "off":
+        return NOWHERE
+    count = re.match(r"(?i)\s*(?:any|first)?\s*(\d+)\s*\(", standby_names)
+    awaited = int(count[1]) if count else 1
+    return ON_STANDBYS if commit_mode != "local" and standby_names.strip() and standbys <= awaited else ON_DISK
+
+
+def _known_fields(kind: type, stored: dict[str, Any]) -> dict[str, Any]:
+    """Leave out fields that a later release has added."""
+    return {field.name: stored[field.name] for field in fields(kind)}
