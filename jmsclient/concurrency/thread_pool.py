@@ -21,8 +21,9 @@ _logger = logger_of("background")
 class ThreadPool:
     """Makes calls on threads of its own, whose names begin with `name`. Thread-safe."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, max_threads: float = MAX_THREADS) -> None:
         self._name = name
+        self._max_threads = max_threads
         self._queue: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._lock = threading.Lock()  # guards the three below
         self._unfinished = 0
@@ -37,7 +38,7 @@ class ThreadPool:
         """Have a call made soon, on another thread."""
         with self._lock:
             self._unfinished += 1
-            if len(self._threads) < min(self._unfinished, MAX_THREADS):
+            if len(self._threads) < min(self._unfinished, self._max_threads):
                 self._made += 1
                 thread = threading.Thread(target=self._run, name=f"{self._name}-{self._made}", daemon=True)
                 self._threads.add(thread)

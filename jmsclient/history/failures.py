@@ -7,6 +7,9 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Iterator
+
 from jmsclient.errors import HistoryDataError, HistorySetupError, HistoryUnavailableError
 
 # Prefixes of PostgreSQL's SQLSTATE, SQLite's error name, or the text of a Redis error.
@@ -31,21 +34,62 @@ _SETUP = (
     "Authentication required",
     "this user has no permissions",
 )
+_WRITE_OUTAGE = (
+    "25006",  # read-only, as a standby is
+    "53100",  # a full disk
+    "58030",  # an I/O error
+    "canceling statement due to conflict with recovery",
+    "SQLITE_FULL",
+    "SQLITE_IOERR",
+    "SQLITE_READONLY",
+)
+# A refused login has no SQLSTATE in psycopg. The last two texts are timeouts of psycopg's and SQLAlchemy's pools.
+_EXHAUSTED = re.compile(
+    "too many (clients|connections)|connection slots are reserved|no more connections allowed"
+    "|couldn't get a connection|QueuePool limit",
+    re.IGNORECASE,
+)
 _WRAPAROUND = "database is not accepting commands"
 """PostgreSQL's protection against transaction id wraparound is an outage, but has the code of an oversized row."""
+
+
+class DatabaseDisconnectedError(HistoryUnavailableError):
+    """The connection to the history's database was lost, or was given up because the server did not respond."""
+
+
+class ConnectionsExhaustedError(HistoryUnavailableError):
+    """The history's database, or a pool in front of it, has no free connection."""
 
 
 def history_error(text: str, cause: BaseException) -> HistoryUnavailableError:
     """Return an error with this text, of the kind that a driver's error stands for."""
     error = driver_error(cause)
-    signs = [sqlstate(error) or "", getattr(error, "sqlite_errorname", None) or ""]
-    if not str(error)[:1].isdigit():
-        signs.append(str(error))
-    if isinstance(error, UnicodeEncodeError) or (any(sign.startswith(_DATA) for sign in signs) and _WRAPAROUND not in str(error)):
+    if isinstance(error, UnicodeEncodeError) or (_matches(error, _DATA) and _WRAPAROUND not in str(error)):
         return HistoryDataError(text)
-    if any(sign.startswith(_SETUP) for sign in signs):
-        return HistorySetupError(text)
-    return HistoryUnavailableError(text)
+    return HistorySetupError(text) if _matches(error, _SETUP) else HistoryUnavailableError(text)
+
+
+def is_write_outage(error: BaseException) -> bool:
+    """Return whether a driver's error says that the database accepts no writes at present."""
+    return _matches(error, _WRITE_OUTAGE)
+
+
+def is_exhausted(error: BaseException) -> bool:
+    """Return whether a connection attempt has failed because all connections are in use."""
+    return _EXHAUSTED.search(str(error)) is not None
+
+
+def causes(error: BaseException) -> Iterator[BaseException]:
+    """Yield an error and those that led to it, including the members of exception groups."""
+    pending, seen = [error], set()
+    while pending:
+        if id(error := pending.pop()) not in seen:
+            seen.add(id(error))
+            yield error
+            if (cause := error.__cause__ or error.__context__) is not None:
+                pending.append(cause)
+            if isinstance(error, BaseExceptionGroup):
+                pending += error.exceptions
 
 
 def driver_error(error: BaseException) -> BaseException:
@@ -56,3 +100,9 @@ def driver_error(error: BaseException) -> BaseException:
 def sqlstate(error: BaseException) -> str | None:
     """Return PostgreSQL's code of a psycopg or psycopg2 error."""
     return getattr(error, "sqlstate", None) or getattr(error, "pgcode", None)
+
+
+def _matches(error: BaseException, prefixes: tuple[str, ...]) -> bool:
+    text = str(error)
+    signs = (sqlstate(error), getattr(error, "sqlite_errorname", None), None if text[:1].isdigit() else text)
+    return any(sign.startswith(prefixes) for sign in signs if sign)

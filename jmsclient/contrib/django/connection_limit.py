@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import random
-import re
 import threading
 import time
 from collections.abc import Callable
@@ -14,17 +13,13 @@ from typing import Any
 from django import db
 
 from jmsclient.events import emit
+from jmsclient.history.failures import is_exhausted
 
 MAX_CONNECTED_CALLS = 20
 """The async calls of one worker that may hold connections at once. Connections from Django's pool have its limit instead."""
 RETRY_INTERVAL = 0.5
 QUIET_TIME = 60.0
 """Seconds without a refused connection after which the next one is logged."""
-# A refused login has no SQLSTATE in psycopg. The last text is that of a timeout in Django's pool.
-_EXHAUSTED = re.compile(
-    "too many (clients|connections)|connection slots are reserved|no more connections allowed|couldn't get a connection",
-    re.IGNORECASE,
-)
 
 
 class ConnectionLimit:
@@ -82,7 +77,7 @@ class CallConnections:
             try:
                 return connect(parameters)
             except connection.Database.OperationalError as error:
-                if not _EXHAUSTED.search(str(error)):
+                if not is_exhausted(error):
                     raise
                 self._limit.report_exhausted(connection.alias, error)
             self._ended.wait(RETRY_INTERVAL * random.random())  # noqa: S311  spreads the attempts

@@ -12,8 +12,12 @@ from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django import db
 from django.db.backends.signals import connection_created
 
-from jmsclient import HandlerCall, Middleware
+from jmsclient import HandlerCall, HistoryUnavailableError, Middleware
 from jmsclient.contrib.django.connection_limit import CallConnections, ConnectionLimit
+from jmsclient.contrib.django.database import time_limit
+from jmsclient.history.sql.watchdog import Watchdog
+
+PING_TIMEOUT = 3.0
 
 
 class ConnectionMiddleware(Middleware):
@@ -21,6 +25,7 @@ class ConnectionMiddleware(Middleware):
 
     def __init__(self) -> None:
         self._limit = ConnectionLimit()
+        self._watchdog = Watchdog()
         self._lock = threading.Lock()  # guards the attributes below
         self._running = False
         self._owners: dict[Any, threading.Thread] = {}
@@ -42,17 +47,18 @@ class ConnectionMiddleware(Middleware):
             with self._lock:
                 self._running = False
                 self._close_unused()
+            self._watchdog.close()
 
     @contextmanager
     def _plain_call(self) -> Iterator[None]:
         with self._lock:
             self._idle.difference_update(db.connections.all(initialized_only=True))
         db.reset_queries()
-        _close_stale(ping=True)  # even without CONN_HEALTH_CHECKS, because a stale connection would dead-letter the message
+        _close_stale(self._watchdog, ping=True)  # even without CONN_HEALTH_CHECKS: a stale connection would fail the message
         try:
             yield
         finally:
-            _close_stale(ping=False)
+            _close_stale(self._watchdog, ping=False)
             with self._lock:
                 if self._running:
                     self._idle.update(self._owners.keys() & db.connections.all(initialized_only=True))
@@ -89,9 +95,12 @@ async def _async_call(limit: ConnectionLimit) -> AsyncIterator[None]:
             await asyncio.shield(sync_to_async(connections.close)())  # a cancellation must not leak the slot
 
 
-def _close_stale(*, ping: bool) -> None:
+def _close_stale(watchdog: Watchdog, *, ping: bool) -> None:
     for connection in db.connections.all(initialized_only=True):
-        with suppress(db.Error):  # Django discards the connection even if closing it fails
+        # Django discards the connection even if closing it fails.
+        with suppress(db.Error, HistoryUnavailableError), time_limit(connection, watchdog, PING_TIMEOUT):
             connection.close_if_unusable_or_obsolete()
-            if ping and connection.connection is not None and not connection.health_check_enabled and not connection.is_usable():
-                connection.close()
+            if ping and connection.connection is not None:
+                connection.health_check_done = True  # Django's own check has no time limit
+                if not connection.is_usable():
+                    connection.close()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from typing import Any
 
 from django import db
@@ -13,6 +13,16 @@ from jmsclient import outbox
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError, IllegalStateError
 from jmsclient.events import logger_of
 from jmsclient.history import Complete, HistoryTransaction, SqlHistory, sql_tables
+from jmsclient.history.failures import (
+    ConnectionsExhaustedError,
+    DatabaseDisconnectedError,
+    causes,
+    is_exhausted,
+    is_write_outage,
+    sqlstate,
+)
+from jmsclient.history.sql.drivers import is_lost
+from jmsclient.history.sql.watchdog import Watchdog
 
 VENDORS = ("postgresql", "sqlite")
 CONNECT_TIMEOUT = 2
@@ -64,11 +74,10 @@ class DjangoDatabase:
         """Open a driver connection. It bypasses Django's pool, so that busy handlers cannot delay lease renewals."""
         wrapper = connections.create_connection(self._alias)
         options = {key: value for key, value in wrapper.settings_dict["OPTIONS"].items() if key != "pool"}
-        if wrapper.vendor == "postgresql":
-            options.setdefault("connect_timeout", CONNECT_TIMEOUT)
         wrapper.settings_dict = {**wrapper.settings_dict, "OPTIONS": options}
         try:
-            wrapper.ensure_connection()
+            with _connect_timeout(wrapper):
+                wrapper.ensure_connection()
             self._migrated = self._migrated or "jmsclient_entries" in wrapper.introspection.table_names()
             if not self._migrated:
                 raise ConfigurationError(f"database {self._alias!r} has no jmsclient tables; run manage.py migrate")
@@ -80,28 +89,63 @@ class DjangoDatabase:
     @contextmanager
     def transaction(self, history: SqlHistory, completion: Complete | None) -> Iterator[HistoryTransaction]:
         """Run a handler in `atomic()` and record its completion there, as `DocumentHistory.transaction` specifies."""
-        history.prepare()
         connection = connections[self._alias]
-        driver_connection = None
+        with history.lent_transaction(self._atomic, completion):
+            yield HistoryTransaction(connection)
+            if connection.needs_rollback:  # atomic() would discard the completion without raising
+                raise IllegalStateError(
+                    "the handler returned, but its transaction is marked for rollback; catch database errors outside "
+                    "a nested atomic() block, and raise instead of calling set_rollback()"
+                )
+
+    @contextmanager
+    def _atomic(self, watchdog: Watchdog, limit: float) -> Iterator[Any]:
+        """Run the block in `atomic()`, and lend it the driver's connection. Beginning and ending each take at most `limit` seconds.
+
+        Raises HistoryUnavailableError if an outage or a conflict ends the transaction.
+        """
+        connection = connections[self._alias]
+        raw = None
         committed: list[bool] = []
         try:
-            with _begin(connection):
-                driver_connection = connection.connection
-                connection.on_commit(lambda: committed.append(True))
-                with history.transaction_on(driver_connection, completion):
-                    yield HistoryTransaction(connection)
-                    if connection.needs_rollback:  # atomic() would discard the completion without raising
-                        raise IllegalStateError(
-                            "the handler returned, but its transaction is marked for rollback; catch database errors outside "
-                            "a nested atomic() block, and raise instead of calling set_rollback()"
-                        )
+            with _connect_timeout(connection), ExitStack() as ending:  # Django also connects after a failed rollback
+                with time_limit(connection, watchdog, limit):
+                    block = _begin(connection)
+                with block:
+                    raw = connection.connection
+                    connection.on_commit(lambda: committed.append(True))
+                    connection.on_commit(ending.close)  # the handler's callbacks have no time limit
+                    try:
+                        yield raw
+                    finally:
+                        ending.enter_context(time_limit(connection, watchdog, limit))
         except Exception as error:
             if committed:
                 logger.exception("an on_commit callback failed; its message stays completed")
-            elif _database_failed(error, driver_connection):
-                raise HistoryUnavailableError(f"database {self._alias!r}: {type(error).__name__}: {error}") from error
-            else:
+                return
+            if any(map(is_write_outage, causes(error))):  # a new connection may reach the new primary
+                with suppress(db.Error):
+                    connection.close()
+            if (kind := _kind_of_failure(error, raw)) is None:
                 raise
+            raise kind(f"database {self._alias!r}: {type(error).__name__}: {error}") from error
+
+
+def time_limit(connection: Any, watchdog: Watchdog, seconds: float) -> AbstractContextManager[None]:
+    """Limit the block's calls on a Django connection to PostgreSQL."""
+    return watchdog.limit_current(lambda: connection.connection, seconds) if connection.vendor == "postgresql" else nullcontext()
+
+
+@contextmanager
+def _connect_timeout(connection: Any) -> Iterator[None]:
+    """Give PostgreSQL's connection attempts in the block a time limit, unless the settings have one."""
+    settings = connection.settings_dict
+    if connection.vendor == "postgresql":
+        connection.settings_dict = {**settings, "OPTIONS": {"connect_timeout": CONNECT_TIMEOUT, **settings["OPTIONS"]}}
+    try:
+        yield
+    finally:
+        connection.settings_dict = settings
 
 
 def _begin(connection: Any) -> ExitStack:
@@ -120,13 +164,14 @@ def _begin(connection: Any) -> ExitStack:
     return block
 
 
-def _database_failed(error: Exception, driver_connection: Any) -> bool:
-    """Return whether an outage or a conflict ended the transaction, so that the message should be redelivered."""
-    if driver_connection is None:
-        return isinstance(error, db.Error)
-    cause = error.__cause__
-    return bool(
-        getattr(driver_connection, "closed", False)
-        or getattr(cause, "sqlstate", getattr(cause, "pgcode", None)) in _CONFLICTS
-        or getattr(cause, "sqlite_errorname", "").startswith("SQLITE_BUSY")
-    )
+def _kind_of_failure(error: Exception, raw: Any) -> type[HistoryUnavailableError] | None:
+    """Return the history's error for an outage or a conflict that Django has reported. `raw` is None before the transaction."""
+    if isinstance(error, HistoryUnavailableError):
+        return None
+    if raw is None and isinstance(error, db.Error):
+        return ConnectionsExhaustedError if is_exhausted(error) else HistoryUnavailableError
+    if is_lost(raw):
+        return DatabaseDisconnectedError
+    cause = error.__cause__ or error
+    conflict = sqlstate(cause) in _CONFLICTS or getattr(cause, "sqlite_errorname", "").startswith("SQLITE_BUSY")
+    return HistoryUnavailableError if conflict or (isinstance(error, db.Error) and is_write_outage(cause)) else None

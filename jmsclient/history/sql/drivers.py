@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from functools import lru_cache
 from typing import Any
 
-from jmsclient.errors import ConfigurationError, IllegalStateError
-from jmsclient.history.failures import driver_error, history_error, sqlstate
+from jmsclient.errors import ConfigurationError, HistoryUnavailableError, IllegalStateError, in_words
+from jmsclient.history.failures import DatabaseDisconnectedError, causes, driver_error, history_error, is_write_outage, sqlstate
 
 DRIVERS = {"sqlite3": "sqlite", "psycopg": "postgresql", "psycopg2": "postgresql"}
 EXPECTED = "a SQLAlchemy Engine, or a function that returns a sqlite3 or psycopg connection"
@@ -20,6 +20,14 @@ MARK = "jmsclient_handler"
 RELEASE_MARK = f"RELEASE SAVEPOINT {MARK}"
 NO_SAVEPOINT = ("3B001", "25P01")
 """What PostgreSQL says where there is none of that name, or no transaction."""
+ABORTED = "25P02"
+ACTIVE, IN_TRANSACTION, IN_FAILED_TRANSACTION = 1, 2, 3
+"""libpq's transaction states."""
+_PSYCOPG2_BROKEN = 2
+ENDED = (
+    "the handler committed or rolled back the history's transaction, so its work and the history "
+    "entry could not be committed together; to roll back, raise an exception instead"
+)
 NO_TABLE = "42P01"
 GONE = (
     "; the history tables do not exist: create them with jmsclient.history.sql_tables.schema, or pass create=True. "
@@ -40,13 +48,14 @@ class Result:
 def driver_of(connection: Any) -> str:
     """`sqlite3`, `psycopg` or `psycopg2`: of a DB-API connection, or of the one below a SQLAlchemy Connection. Raises
     ConfigurationError."""
-    if name := _driver_name(below(connection).__class__):
+    if name := driver_name(below(connection).__class__):
         return name
     raise ConfigurationError(f"an SQL history on {type(connection).__module__}.{type(connection).__name__}: expected {EXPECTED}")
 
 
 @lru_cache(maxsize=32)
-def _driver_name(connection_class: type) -> str | None:
+def driver_name(connection_class: type) -> str | None:
+    """Return the supported driver that a class of connections belongs to, or None."""
     packages = (base.__module__.partition(".")[0] for base in connection_class.__mro__)
     return next((name for name in packages if name in DRIVERS), None)
 
@@ -136,38 +145,70 @@ def atomic(connection: Any) -> Iterator[None]:
     run(connection, "COMMIT")
 
 
-def mark(connection: Any) -> bool:
-    """Set a savepoint, so that `RELEASE_MARK` fails if the transaction has ended and the driver has begun another.
+def mark(connection: Any, label: str, first: Sequence[str]) -> bool:
+    """Set a savepoint, so that `RELEASE_MARK` fails if the transaction has ended and the driver has begun another. PostgreSQL
+    also runs `first`, and appends `label` to its `application_name` for this transaction.
+
     Return whether the transaction works on a snapshot, and so cannot write a row that changes after its first query."""
     if driver_of(connection) == "sqlite3":
         run(connection, f"SAVEPOINT {MARK}")
         return False
-    [(level,)] = run_script(connection, [f"SAVEPOINT {MARK}", "SHOW transaction_isolation"])
+    name = (below(connection).info.parameter_status("application_name") or "").encode("ascii", "replace").decode()
+    script = [*first, "SET LOCAL application_name = ?", f"SAVEPOINT {MARK}", "SHOW transaction_isolation"]
+    [(level,)] = run_script(connection, script, (f"{name[: 62 - len(label)]} {label}".lstrip(),))  # a name has at most 63 bytes
     return level in ("repeatable read", "serializable")
 
 
 @contextmanager
 def checking_mark(connection: Any) -> Iterator[None]:
-    """Raise IllegalStateError if `RELEASE_MARK` fails in the block because the marked transaction has ended."""
+    """Raise IllegalStateError if `RELEASE_MARK` fails in the block because the handler has ended or aborted the transaction."""
     try:
         yield
     except errors_of(connection) as error:
         raw = driver_error(error)
         if sqlstate(raw) in NO_SAVEPOINT or "no such savepoint" in str(raw):
+            raise IllegalStateError(ENDED) from error
+        if sqlstate(raw) == ABORTED:
             raise IllegalStateError(
-                "the handler committed or rolled back the history's transaction, so its work and the history "
-                "entry could not be committed together; to roll back, raise an exception instead"
+                "the handler caught a database error and returned, but the error has aborted its transaction; "
+                "run a statement that may fail inside a savepoint"
             ) from error
         raise
+
+
+@contextmanager
+def handler_errors(raw: Any) -> Iterator[None]:
+    """Raise HistoryUnavailableError if an outage of the history's database has hit the handler in the block, however the handler
+    or its ORM has wrapped the error, and even if it has swallowed a lost connection."""
+    try:
+        yield
+    except Exception as error:
+        text = f"the history's database: {type(error).__name__}: {in_words(error)}"
+        if is_lost(raw):
+            raise DatabaseDisconnectedError(text) from error
+        if any(isinstance(one, errors_of(raw)[0]) and is_write_outage(one) for one in causes(error)):
+            raise HistoryUnavailableError(text) from error
+        raise
+    if is_lost(raw):
+        raise DatabaseDisconnectedError("the history's database: the handler's connection was lost")
+    if getattr(raw, "closed", False):  # as by psycopg's `with connection:`
+        raise IllegalStateError(ENDED)
+
+
+def is_lost(raw: Any) -> bool:
+    """Return whether a driver connection has failed, as opposed to being open or closed by its user."""
+    return bool(getattr(raw, "broken", False) or getattr(raw, "closed", 0) == _PSYCOPG2_BROKEN)
 
 
 @contextmanager
 def history_errors(connection: Any) -> Iterator[None]:
     """Turn the driver's errors in the block into the history's."""
     errors: tuple[type[BaseException], ...] = (*errors_of(connection), UnicodeEncodeError)
+    driver_connection = below(connection)
     try:
         yield
     except errors as error:
         raw = driver_error(error)
         gone = "jmsclient_" in str(raw) and (sqlstate(raw) == NO_TABLE or "no such table" in str(raw))
-        raise history_error(f"the history's database: {type(error).__name__}: {error}{GONE if gone else ''}", error) from error
+        text = f"the history's database: {type(error).__name__}: {error}{GONE if gone else ''}"
+        raise (DatabaseDisconnectedError(text) if is_lost(driver_connection) else history_error(text, error)) from error

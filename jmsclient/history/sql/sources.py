@@ -3,19 +3,36 @@
 from __future__ import annotations
 
 import contextlib
+import contextvars
+import math
 import os
+import random
+import sqlite3
 import sys
+import time
 from abc import ABC, abstractmethod
-from collections import deque
 from collections.abc import Callable, Iterator
+from concurrent import futures
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
+from jmsclient.concurrency.thread_pool import ThreadPool
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError
-from jmsclient.history.failures import driver_error
-from jmsclient.history.sql.drivers import EXPECTED, below, driver_of, errors_of, history_errors, run
+from jmsclient.history.failures import (
+    ConnectionsExhaustedError,
+    DatabaseDisconnectedError,
+    causes,
+    driver_error,
+    is_exhausted,
+    is_write_outage,
+)
+from jmsclient.history.sql.drivers import ACTIVE, EXPECTED, below, driver_name, driver_of, errors_of, history_errors, run
 from jmsclient.history.sql.sqlite_pool import SqlitePool
+from jmsclient.history.sql.watchdog import TICK, Watchdog
 
+IDLE_TIMEOUT = 5.0
+"""Seconds after which an unused PostgreSQL connection is closed, long before a firewall would forget it."""
 _WAS_AUTOCOMMIT = "jmsclient_was_autocommit"
 
 
@@ -26,32 +43,116 @@ def _connect_error(error: Exception) -> HistoryUnavailableError:
     quotes_input = type(error).__name__ == "ProgrammingError" or any(mark in text for mark in ("=", "@", "://"))
     if quotes_input:
         text = f"{type(error).__name__} (its text may contain a password and is hidden); check the connection string"
-    failure = HistoryUnavailableError(f"cannot connect to the history's database: {text}")
+    kind = ConnectionsExhaustedError if is_exhausted(error) else HistoryUnavailableError
+    failure = kind(f"cannot connect to the history's database: {text}")
     failure.__cause__ = None if quotes_input else error
     return failure
 
 
 class SqlSource(ABC):
-    """Connections for transactions. Thread-safe; a transaction belongs to the thread that began it."""
+    """Connections for transactions. Thread-safe; a transaction belongs to the thread that began it.
+
+    Connecting, committing and rolling back each take at most `limit` seconds.
+    """
+
+    def __init__(self, watchdog: Watchdog, limit: float) -> None:
+        self._watchdog = watchdog
+        self._limit = limit
+        self._process = os.getpid()
+        self._connectors = _connector_pool()
+        self._handlers: set[Any] = set()
+        """The connections that handlers are using."""
 
     @contextmanager
-    def transaction(self, *, wait: float | None = None, writes: bool = True, flush: bool = True) -> Iterator[Any]:
+    def transaction(
+        self, *, for_handler: bool = False, wait: float | None = None, writes: bool = True, flush: bool = True
+    ) -> Iterator[Any]:
         """A connection in a transaction of its own, which is committed at the end and rolled back by an exception. SQLite's write
         lock is waited for `wait` seconds (None: as the connection has it). Raises HistoryUnavailableError where the database fails;
         what the block raises passes. Without `flush`, SQLite may commit without waiting for the disk."""
-        connection = self._connect()
-        whole = False
+        connection = self._connect(for_handler)
+        raw = below(connection)
         try:
-            with history_errors(connection):
+            if for_handler:
+                self._handlers.add(connection)
+            with self._watchdog.limit(raw, self._limit), history_errors(connection):
                 self._begin(connection)
-                if driver_of(connection) == "sqlite3":
-                    self._begin_sqlite(below(connection), wait, writes, flush)
+                if driver_of(raw) == "sqlite3":
+                    self._begin_sqlite(raw, wait, writes, flush)
             yield connection
-            with history_errors(connection):
+            with self._watchdog.limit(raw, self._limit), history_errors(connection):
                 self._commit(connection)
-            whole = True
+        except BaseException as error:
+            self._roll_back(connection, raw, error)
+            raise
+        else:
+            self._release(connection)
         finally:
-            self._end(connection, whole)
+            self._handlers.discard(connection)
+
+    def close(self) -> None:
+        """Let go of what waits for the next transaction."""
+        self._connectors.end(TICK)
+
+    def _connect(self, for_handler: bool) -> Any:
+        """Return a connection. If the server has no more, wait for one within the time limit.
+
+        Handlers leave an idle connection to the history, which could otherwise not renew their leases on a full server.
+        """
+        if self._process != os.getpid():
+            self._forked()
+        waited = 0.0
+        while (connection := self._take(leave_one=for_handler and bool(self._handlers or not waited))) is None:
+            try:
+                if (connection := self._open_in_time()) is not None:
+                    break
+            except ConnectionsExhaustedError:
+                if waited >= self._limit / 2:
+                    raise
+                time.sleep(pause := 0.02 + waited * random.random())  # noqa: S311  spreads the attempts
+                waited += pause
+        return connection
+
+    def _forked(self) -> None:
+        self._process, self._connectors = os.getpid(), _connector_pool()
+
+    def _open_in_time(self) -> Any | None:
+        """Run `_open` on another thread, because neither the application's function nor its engine can be interrupted."""
+        attempt: futures.Future[Any] = futures.Future()
+        context = contextvars.copy_context()
+
+        def connect() -> None:
+            try:
+                attempt.set_result(context.run(self._open))
+            except BaseException as error:  # noqa: BLE001  passed to the caller
+                attempt.set_exception(error)
+
+        self._connectors.make(connect)
+        try:
+            return attempt.result(self._limit)
+        except BaseException as error:
+            attempt.add_done_callback(self._release_late)
+            if isinstance(error, TimeoutError):
+                text = f"cannot connect to the history's database: no connection within {self._limit:g} s"
+                raise DatabaseDisconnectedError(text) from None
+            raise
+
+    def _release_late(self, attempt: futures.Future[Any]) -> None:
+        if attempt.exception() is None and attempt.result() is not None:
+            self._release(attempt.result())
+
+    def _roll_back(self, connection: Any, raw: Any, error: BaseException) -> None:
+        # A rollback would wait for ever for a stream of rows that the handler has left unfinished.
+        streaming = driver_of(raw) != "sqlite3" and not raw.closed and raw.info.transaction_status == ACTIVE
+        try:
+            if not streaming:
+                with self._watchdog.limit(raw, self._limit):
+                    for one in dict.fromkeys((connection, raw)):  # an AUTOCOMMIT engine may skip its own rollback
+                        with contextlib.suppress(*errors_of(connection)):
+                            one.rollback()
+        finally:
+            # After a write outage, a new connection may reach the new primary.
+            self._discard(connection, raw, reusable=not streaming and not any(map(is_write_outage, causes(error))))
 
     def _begin_sqlite(self, raw: Any, wait: float | None, writes: bool, flush: bool) -> None:
         """Take the write lock at once, because SQLite does not wait for it in a transaction that has already read."""
@@ -65,11 +166,12 @@ class SqlSource(ABC):
             raw.execute(f"PRAGMA busy_timeout = {int(wait * 1000)}")
 
     @abstractmethod
-    def close(self) -> None:
-        """Let go of what waits for the next transaction."""
+    def _take(self, *, leave_one: bool) -> Any | None:
+        """Return a connection for which no server has to respond, or None."""
 
     @abstractmethod
-    def _connect(self) -> Any: ...
+    def _open(self) -> Any | None:
+        """Return a connection for another thread, or None if `_take` has one now."""
 
     @abstractmethod
     def _begin(self, connection: Any) -> None: ...
@@ -78,47 +180,72 @@ class SqlSource(ABC):
     def _commit(self, connection: Any) -> None: ...
 
     @abstractmethod
-    def _end(self, connection: Any, whole: bool) -> None:
-        """Keep it for the next, if it is `whole`; else roll back and let it go."""
+    def _release(self, connection: Any) -> None:
+        """Keep a connection for the next transaction."""
+
+    @abstractmethod
+    def _discard(self, connection: Any, raw: Any, *, reusable: bool) -> None:
+        """Dispose of a connection whose transaction has failed."""
+
+
+def _connector_pool() -> ThreadPool:
+    return ThreadPool("jmsclient-history-connect", math.inf)  # attempts that hang must not delay the next one
 
 
 class DriverSource(SqlSource):
     """Reuses the connections that `connect` opens: PostgreSQL's on any thread, SQLite's on their own thread."""
 
-    def __init__(self, connect: Callable[[], Any]) -> None:
+    def __init__(self, connect: Callable[[], Any], watchdog: Watchdog, limit: float) -> None:
+        super().__init__(watchdog, limit)
         self._make = connect
-        self._idle: deque[Any] = deque()
+        self._idle: dict[Any, int] = {}
+        """Each idle connection and the timer that closes it. The newest is reused first, so that spare ones expire."""
         self._sqlite = SqlitePool()
+        self._is_sqlite = _opens_sqlite(connect)
         self._closed = False
-        self._process = os.getpid()
 
     def close(self) -> None:
         self._closed = True
         self._sqlite.close()
         self._close_idle()
+        super().close()
 
-    def _close_idle(self) -> None:
-        with contextlib.suppress(IndexError):
-            while True:
-                self._close(self._idle.pop())
+    def _forked(self) -> None:
+        super()._forked()
+        self._idle = {}  # they are the parent's
 
     def _configure_sqlite(self, raw: Any, wait: float | None, flush: bool) -> None:
         if not self._sqlite.configure(raw, wait, flush):
             super()._configure_sqlite(raw, wait, flush)
 
-    def _connect(self) -> Any:
-        if self._process != os.getpid():  # a fork's child: the parent's connections are the parent's
-            self._idle, self._process = deque(), os.getpid()
-        if (connection := self._sqlite.take()) is not None:
-            return connection
-        with contextlib.suppress(IndexError):
-            return self._idle.pop()
+    def _take(self, *, leave_one: bool) -> Any | None:
+        if self._is_sqlite:
+            return self._sqlite.take() or self._call()
+        return None if leave_one and len(self._idle) < 2 else self._take_idle()
+
+    def _take_idle(self) -> Any | None:
+        try:
+            connection, timer = self._idle.popitem()
+        except KeyError:
+            return None
+        self._watchdog.cancel(timer)
+        return connection
+
+    def _open(self) -> Any | None:
+        connection = self._call()
+        if self._is_sqlite:  # only the thread that has opened it may use it
+            self._close(connection)
+            return None
+        return connection
+
+    def _call(self) -> Any:
         try:
             connection = self._make()
         except Exception as error:  # noqa: BLE001  the application's own call, which knows no error of ours
             raise _connect_error(error)  # noqa: B904  it sets the cause
-        if driver_of(connection) != "sqlite3":
-            with history_errors(connection):
+        self._is_sqlite = driver_of(connection) == "sqlite3"
+        if not self._is_sqlite:
+            with self._watchdog.limit(connection, self._limit), history_errors(connection):
                 connection.commit()  # the function may have run setup queries, after which no isolation level can be set
         return connection
 
@@ -132,40 +259,72 @@ class DriverSource(SqlSource):
         else:
             connection.commit()
 
-    def _end(self, connection: Any, whole: bool) -> None:
-        if driver_of(connection) == "sqlite3":
-            if self._sqlite.release(connection, reusable=whole):
-                return
-        elif whole:
-            self._idle.append(connection)
+    def _release(self, connection: Any) -> None:
+        if not self._is_sqlite:
+            self._keep(connection)
             if self._closed:
                 self._close_idle()
+        elif not self._sqlite.release(connection, reusable=True):
+            self._close(connection)
+
+    def _keep(self, connection: Any) -> None:
+        self._idle[connection] = self._watchdog.after(IDLE_TIMEOUT, partial(self._expire, connection))
+
+    def _expire(self, connection: Any) -> None:
+        if self._idle.pop(connection, None) is None:
             return
-        elif connection.closed:  # after a server restart, each idle connection would fail one more call
+        if self._handlers and not self._idle:  # a waiting handler would take its place on a full server
+            self._keep(connection)
+        else:
+            self._close(connection)
+
+    def _discard(self, connection: Any, raw: Any, *, reusable: bool) -> None:
+        if getattr(raw, "closed", False) or not reusable:  # after a restart or failover, each would fail one more call
             self._close_idle()
-        if not whole:
-            with contextlib.suppress(*errors_of(connection)):
-                connection.rollback()
-        self._close(connection)
+        if not self._sqlite.release(connection, reusable=False):
+            self._close(connection)
+
+    def _close_idle(self) -> None:
+        while (connection := self._take_idle()) is not None:
+            self._close(connection)
 
     def _close(self, connection: Any) -> None:
         with contextlib.suppress(*errors_of(connection)):
             connection.close()
 
 
+def _opens_sqlite(connect: Any) -> bool:
+    """Return whether a function evidently opens SQLite connections. If not, its first connection tells."""
+    function = getattr(connect, "func", connect)
+    if isinstance(function, type):
+        return driver_name(function) == "sqlite3"
+    return function is sqlite3.connect or not {"psycopg", "psycopg2"} & sys.modules.keys()
+
+
 class EngineSource(SqlSource):
     """Connections of a SQLAlchemy Engine, from the engine's pool."""
 
-    def __init__(self, engine: Any) -> None:
+    def __init__(self, engine: Any, watchdog: Watchdog, limit: float) -> None:
+        super().__init__(watchdog, limit)
         self._engine = engine
 
-    def close(self) -> None:
-        """The engine is the application's."""
+    def _take(self, *, leave_one: bool) -> Any | None:
+        return self._open() if self._engine.dialect.name == "sqlite" else None
 
-    def _connect(self) -> Any:
+    def _open_in_time(self) -> Any | None:
+        pool = self._engine.pool
+        had_idle = hasattr(pool, "checkedin") and pool.checkedin()
+        try:
+            return super()._open_in_time()
+        except DatabaseDisconnectedError:
+            if had_idle and self._engine.pool is pool and getattr(pool, "_pre_ping", False):
+                self._engine.dispose()  # `pool_pre_ping` hangs on a forgotten connection, and would on each of the others
+            raise
+
+    def _open(self) -> Any:
         try:
             connection = self._engine.connect()
-        except sys.modules["sqlalchemy.exc"].SQLAlchemyError as error:
+        except Exception as error:  # noqa: BLE001  also from the application's creator or event listeners
             raise _connect_error(error)  # noqa: B904  it sets the cause
         driver_of(connection)
         return connection
@@ -180,21 +339,24 @@ class EngineSource(SqlSource):
     def _commit(self, connection: Any) -> None:
         connection.commit()
 
-    def _end(self, connection: Any, whole: bool) -> None:
+    def _release(self, connection: Any) -> None:
         with contextlib.suppress(*errors_of(connection)), contextlib.closing(connection):
-            raw = below(connection)
-            if not whole:
-                raw.rollback()  # an AUTOCOMMIT engine may skip its own rollback
-            if connection.info.pop(_WAS_AUTOCOMMIT, False):
-                raw.autocommit = True
+            if not connection.invalidated and connection.info.pop(_WAS_AUTOCOMMIT, False):
+                below(connection).autocommit = True
+
+    def _discard(self, connection: Any, raw: Any, *, reusable: bool) -> None:
+        """If the connection was lost, the rollback has made SQLAlchemy replace all connections of its pool."""
+        if not connection.closed and driver_of(raw) != "sqlite3" and (raw.closed or not reusable):
+            connection.invalidate()
+        self._release(connection)
 
 
-def open_source(source: Any) -> SqlSource:
+def open_source(source: Any, watchdog: Watchdog, limit: float) -> SqlSource:
     """Raises ConfigurationError for what gives no connections."""
     if hasattr(source, "sync_engine"):
         raise ConfigurationError("SqlHistory cannot use an AsyncEngine; pass an Engine from sqlalchemy.create_engine")
     if hasattr(source, "dialect") and hasattr(source, "connect"):
-        return EngineSource(source)
+        return EngineSource(source, watchdog, limit)
     if callable(source):
-        return DriverSource(source)
+        return DriverSource(source, watchdog, limit)
     raise ConfigurationError(f"SqlHistory(<{type(source).__name__}>): expected {EXPECTED}; pass a URL to open_history")

@@ -6,35 +6,63 @@ counts as New, and a late owner rolls back. Handlers need not use the transactio
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+import logging
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any
+from uuid import uuid4
 
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.concurrency.daemon import call_on_daemon
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError, LeaseLostError
+from jmsclient.events import emit
 from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory, HistoryTransaction, ParkedMessage, Sent, stored_id
 from jmsclient.history.entries import Alike, Claim, Command, Complete, Entry, Reply
+from jmsclient.history.failures import ConnectionsExhaustedError, DatabaseDisconnectedError
 from jmsclient.history.sql import notices, tables
 from jmsclient.history.sql.batch import EntryBatch
-from jmsclient.history.sql.drivers import RELEASE_MARK, atomic, checking_mark, driver_of, history_errors, mark, run
+from jmsclient.history.sql.drivers import (
+    RELEASE_MARK,
+    atomic,
+    below,
+    checking_mark,
+    driver_of,
+    handler_errors,
+    history_errors,
+    mark,
+    run,
+)
+from jmsclient.history.sql.monitor import TransactionMonitor, label_of, terminate
 from jmsclient.history.sql.outbox import SqlOutbox
 from jmsclient.history.sql.postgresql import NO_FLUSH
 from jmsclient.history.sql.rows import Key, list_namespaces, parked_of
 from jmsclient.history.sql.sources import open_source
-from jmsclient.history.sql.watchdog import Watchdog
+from jmsclient.history.sql.watchdog import TICK, Watchdog
 from jmsclient.history.sweeper import Sweeper
 from jmsclient.system.boot_clock import BootClock
 
 SWEPT_AT_ONCE = 500
 """Rows that a sweep deletes before it lets others write."""
 ALL = 2**31 - 1
+MAX_OWN_CONNECTIONS = 8
+"""The history's own calls at one time. Without a limit, a stall of the database would open a connection per trigger."""
+DEFAULT_LEASE = 30.0
+QUIET_TIME = 60.0
+"""Seconds without a shortage of connections after which the next one is logged."""
+# A call gets its time limit once more for each of these amounts of outgoing messages.
+MESSAGES_PER_LIMIT = 2000
+BYTES_PER_LIMIT = 4 << 20
 APART = (
     "SqlHistory: each connection opens a separate database, as with sqlite:///:memory:, so entries would not be shared; "
     "connect to a file, or use history='memory:', which lasts only as long as the process"
 )
+
+Lender = Callable[[Watchdog, float], AbstractContextManager[Any]]
+"""Lends a connection in a transaction that ends with the block. Beginning and ending each take at most the given seconds."""
 
 
 class SqlHistory(DocumentHistory):
@@ -65,7 +93,11 @@ class SqlHistory(DocumentHistory):
         operation_timeout: float = OPERATION_TIMEOUT,
     ) -> None:
         self.namespace = namespace
-        self._source = open_source(source)
+        self._watchdog = Watchdog()
+        self._limit = operation_timeout + tables.MARGIN
+        self._source = open_source(source, self._watchdog, self._limit)
+        self._own_connections = threading.Semaphore(MAX_OWN_CONNECTIONS)
+        self._shortage_over_at = 0.0
         self._times = tables.Times(clock or BootClock())
         self._create = create
         self._timeout = operation_timeout
@@ -77,10 +109,12 @@ class SqlHistory(DocumentHistory):
         self._in_snapshot: set[tuple[Key, str]] = set()
         """Key and token of each claim whose handler runs at REPEATABLE READ or SERIALIZABLE."""
         self._transactional_triggers: set[str] = set()
+        self._leases: dict[str, float | None] = {}
+        """The lease of each trigger's latest claim."""
+        self._is_postgresql = False
         writing, reading = partial(self._with_notices, writes=True), partial(self._with_notices, writes=False)
         self.notices = notices.SqlNoticeBoard(namespace, writing=writing, reading=reading, now=self._times.now)
         self.outbox: SqlOutbox = SqlOutbox(namespace, writing=self._own, reading=self._reading, now=self._times.now, create=create)
-        self._watchdog = Watchdog(SYSTEM_CLOCK)
         self._sweeper = Sweeper(SYSTEM_CLOCK, self.purge_expired)
 
     # -- the contract -------------------------------------------------------------------------------------------------
@@ -89,15 +123,12 @@ class SqlHistory(DocumentHistory):
         if not commands:
             return []
         self.prepare()
-        self._check_open()
         flush = not all(map(self._is_expendable, commands))
         setup = tables.setup(self._timeout)
-        with (
-            self._source.transaction(wait=self._timeout, flush=flush) as connection,
-            self._watchdog.limit(connection, self._timeout + 1.0),
-            history_errors(connection),
-        ):
+        with self._connection(self._limit_for(commands), flush=flush) as connection:
             replies = self._batch(connection).exchange(commands, [setup] if flush else [setup, NO_FLUSH])
+        if self._is_postgresql:
+            self._claimed(commands, replies)
         self._sweeper.watch(min(command.history_ttl for command in commands))
         return replies
 
@@ -147,17 +178,23 @@ class SqlHistory(DocumentHistory):
     def close(self) -> None:
         self._closed = True
         self._sweeper.close()
-        self._watchdog.close()
         self._source.close()
+        self._watchdog.close()
 
     # -- in the handler's transaction ---------------------------------------------------------------------------------
 
     @contextmanager
     def transaction(self, completion: Complete | None) -> Iterator[HistoryTransaction]:
-        self.prepare()
-        self._check_open()
-        with self._source.transaction() as connection, self.transaction_on(connection, completion) as transaction:
+        with self.lent_transaction(lambda *_: self._source.transaction(for_handler=True), completion) as transaction:
             yield transaction
+
+    @contextmanager
+    def lent_transaction(self, lend: Lender, completion: Complete | None) -> Iterator[HistoryTransaction]:
+        """Do what `transaction` does, on a framework's connection (not for applications)."""
+        self.prepare()
+        block, connection, handling = self._begin(lend, completion)
+        with block, handling:
+            yield HistoryTransaction(connection)
 
     @contextmanager
     def transaction_on(self, connection: Any, completion: Complete | None) -> Iterator[HistoryTransaction]:
@@ -176,19 +213,59 @@ class SqlHistory(DocumentHistory):
             HistoryUnavailableError: The database failed, or the history is closed.
         """
         self._check_open()
-        with history_errors(connection):
-            snapshot = mark(connection)
+        with self._mark(connection, completion, commit_within=self._lease_of(completion)):
+            yield HistoryTransaction(connection)
+
+    def _begin(self, lend: Lender, completion: Complete | None) -> tuple[ExitStack, Any, AbstractContextManager[None]]:
+        """Begin a handler's transaction. Wait while the server has no free connection, and replace dead ones for up to a lease.
+
+        Returns the context manager that ends the transaction, its connection, and the result of `_mark`.
+        """
+        give_up = time.monotonic() + self._lease_of(completion)
+        while True:
+            self._check_open()
+            try:
+                with ExitStack() as block:
+                    connection = block.enter_context(lend(self._watchdog, self._limit))
+                    handling = self._mark(connection, completion, commit_within=self._limit)
+                    return block.pop_all(), connection, handling
+            except ConnectionsExhaustedError as error:
+                self._report_shortage(error)
+            except DatabaseDisconnectedError:
+                if time.monotonic() >= give_up:
+                    raise
+            time.sleep(TICK)
+
+    def _mark(self, connection: Any, completion: Complete | None, *, commit_within: float) -> AbstractContextManager[None]:
+        """Prepare an open transaction for a handler, and return the context manager to run the handler in."""
+        raw, monitor = below(connection), None
+        label = label_of(self._key(completion) if completion else [uuid4().hex]) if driver_of(raw) != "sqlite3" else ""
+        if driver_of(raw) == "psycopg":
+            lease = self._lease_of(completion)
+            monitor = TransactionMonitor(raw, label, lease=lease, limit=self._limit, watchdog=self._watchdog, reading=self._reading)
+        with self._watchdog.limit(raw, self._limit), history_errors(connection):
+            snapshot = mark(connection, label, [monitor.idle_timeout] if monitor else [])
+        return self._handling(connection, completion, snapshot, monitor, commit_within)
+
+    @contextmanager
+    def _handling(
+        self, connection: Any, completion: Complete | None, snapshot: bool, monitor: TransactionMonitor | None, commit_within: float
+    ) -> Iterator[None]:
+        """Run the handler in the block, and then write its completion. That locks the entry until the commit."""
+        raw = below(connection)
+        first = [RELEASE_MARK] if driver_of(raw) == "sqlite3" else [RELEASE_MARK, tables.idle_timeout(commit_within)]
         # On a snapshot, renewals go to a separate row. If they changed the entry's row, a handler that outlasts one renewal could
         # never commit. A takeover does change that row, so it still rolls the handler back.
         claims = {(self._key(completion), completion.token)} if completion and snapshot else set()
         self._in_snapshot.update(claims)
         try:
-            yield HistoryTransaction(connection)
-            with history_errors(connection), checking_mark(connection):
+            with handler_errors(raw), monitor.watching() if monitor else nullcontext():
+                yield
+            with self._watchdog.limit(raw, self._limit_for([completion])), history_errors(connection), checking_mark(connection):
                 if completion is None:
                     run(connection, RELEASE_MARK)
                 else:
-                    self._complete(connection, completion, RELEASE_MARK)
+                    self._complete(connection, completion, *first)
                     self._transactional_triggers.add(completion.trigger)
         finally:
             self._in_snapshot.difference_update(claims)
@@ -239,6 +316,32 @@ class SqlHistory(DocumentHistory):
 
     def _batch(self, connection: Any) -> EntryBatch:
         return EntryBatch(connection, self.namespace, self._times, self.outbox, self._in_snapshot)
+
+    def _claimed(self, commands: Sequence[Command], replies: Sequence[Reply]) -> None:
+        """Note the claims' leases, and end the transactions of earlier runs, whose locks the next run would wait for."""
+        labels = []
+        for command, reply in zip(commands, replies, strict=True):
+            if isinstance(command, Claim):
+                self._leases[command.trigger] = command.lease
+                if command.take_over and reply.done and reply.attempt > 1:
+                    labels.append(label_of(self._key(command)))
+        if labels:
+            with suppress(HistoryUnavailableError), self._reading() as connection:  # their idle timeout remains
+                terminate(connection, labels)
+
+    def _lease_of(self, completion: Complete | None) -> float:
+        return (self._leases.get(completion.trigger) if completion else None) or DEFAULT_LEASE
+
+    def _limit_for(self, commands: Iterable[Command | None]) -> float:
+        """Return the seconds that these commands may take."""
+        sizes = [len(message.envelope) for one in commands if isinstance(one, Complete) for message in one.outgoing]
+        return self._limit * (1 + len(sizes) // MESSAGES_PER_LIMIT + sum(sizes) // BYTES_PER_LIMIT)
+
+    def _report_shortage(self, error: Exception) -> None:
+        now = time.monotonic()
+        is_new, self._shortage_over_at = now >= self._shortage_over_at, now + QUIET_TIME
+        if is_new:
+            emit("history", "connections_exhausted", f"handlers wait for a free connection: {error}", level=logging.WARNING)
 
     def _is_expendable(self, command: Command) -> bool:
         """Return whether a power failure may lose this command. That holds for the claim of a handler that runs in a transaction:
@@ -291,6 +394,7 @@ class SqlHistory(DocumentHistory):
         with self._within(writes=True) as connection:
             if self._create and tables.missing(connection):
                 tables.create(connection)
+            self._is_postgresql = driver_of(connection) != "sqlite3"
             self._to_be_seen = tables.may_be_of_one_connection(connection)
             self._times.now(connection)
         if self._to_be_seen and not self._seen_elsewhere():
@@ -312,14 +416,27 @@ class SqlHistory(DocumentHistory):
 
     @contextmanager
     def _within(self, *, writes: bool) -> Iterator[Any]:
-        self._check_open()
-        with (
-            self._source.transaction(wait=self._timeout, writes=writes) as connection,
-            self._watchdog.limit(connection, self._timeout + 1.0),
-            history_errors(connection),
-        ):
+        with self._connection(self._limit, writes=writes) as connection:
             tables.limit(connection, self._timeout)
             yield connection
+
+    @contextmanager
+    def _connection(self, limit: float, *, writes: bool = True, flush: bool = True) -> Iterator[Any]:
+        """Lend a connection in a transaction of the history's own, for `limit` seconds."""
+        self._check_open()
+        counted = self._is_postgresql
+        if counted and not self._own_connections.acquire(timeout=self._limit):
+            raise HistoryUnavailableError(f"the history's database: all connections were busy for {self._limit:g} s")
+        try:
+            with (
+                self._source.transaction(wait=self._timeout, writes=writes, flush=flush) as connection,
+                self._watchdog.limit(below(connection), limit),
+                history_errors(connection),
+            ):
+                yield connection
+        finally:
+            if counted:
+                self._own_connections.release()
 
     def _check_open(self) -> None:
         if self._closed:

@@ -16,6 +16,8 @@ from jmsclient.history.sql.rows import COLUMNS, Key
 from jmsclient.system.boot_clock import BootClock
 
 NAMES = ("jmsclient_entries", "jmsclient_entries_expire", "jmsclient_parked", "jmsclient_clock")
+MARGIN = 1.0
+"""Seconds that client and server wait beyond a statement's time limit before each takes the other for dead."""
 _KEY = "namespace = ? AND trigger_id = ? AND source = ? AND id = ?"
 _NAMES = f"namespace, trigger_id, source, id, {COLUMNS}"
 _UPDATES = ", ".join(f"{name} = excluded.{name}" for name in COLUMNS.split(", "))
@@ -155,7 +157,12 @@ def limit(connection: Any, seconds: float) -> None:
 
 def setup(seconds: float) -> str:
     """Return the PostgreSQL statements that `limit` runs."""
-    return _SETUP.format(max(1, int(seconds * 1000)))
+    return f"{_SETUP.format(max(1, int(seconds * 1000)))}; {idle_timeout(seconds + MARGIN)}"
+
+
+def idle_timeout(seconds: float) -> str:
+    """Return the statement that has PostgreSQL end this transaction, and free its locks, if the client falls silent. 0 is never."""
+    return f"SET LOCAL idle_in_transaction_session_timeout = {int(min(seconds * 1000, 2**31 - 1))}"
 
 
 def take_turns(connection: Any, keys: Iterable[Key]) -> None:

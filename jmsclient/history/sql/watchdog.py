@@ -1,74 +1,95 @@
-"""Ends a hung database call by closing its socket (TR-49). Each history starts one thread on demand."""
+"""Ends a hung database call by shutting its socket down (TR-49), and runs the other timers of a SQL history.
+
+It sends no cancel request, because that makes a COMMIT that waits for a synchronous standby succeed without replication.
+"""
 
 from __future__ import annotations
 
-import contextlib
 import itertools
 import socket
 import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
+import time
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from typing import Any
 
-from jmsclient.clock import Clock
-from jmsclient.history.sql.drivers import below, driver_of
+from jmsclient.clock import SYSTEM_CLOCK
+from jmsclient.history.failures import DatabaseDisconnectedError
+from jmsclient.history.sql.drivers import driver_of
+
+TICK = 0.5
+"""The thread's longest sleep. No timer is shorter, so setting one never has to wake the thread."""
 
 
 class Watchdog:
-    """Thread-safe."""
+    """Runs timers on a thread that exists while any is set. Thread-safe."""
 
-    def __init__(self, clock: Clock) -> None:
-        self._clock = clock
-        self._bell = clock.bell()
-        self._lock = threading.Lock()  # guards _calls and the start of the thread; held without I/O but the shutdown of a socket
-        self._calls: dict[int, tuple[float, int]] = {}
-        self._wake_at: float | None = None
+    def __init__(self) -> None:
+        self._bell = SYSTEM_CLOCK.bell()
         self._numbers = itertools.count()
+        self._lock = threading.RLock()  # guards the fields below; held while an action runs, so that `cancel` waits for it
+        self._timers: dict[int, tuple[float, Callable[[], object]]] = {}
         self._thread: threading.Thread | None = None
-        self._closed = False
 
-    @contextmanager
-    def limit(self, connection: Any, seconds: float) -> Iterator[None]:
-        """What is waited for on this connection inside the block fails after so many seconds. SQLite needs no server."""
-        if driver_of(connection) == "sqlite3":
-            yield
-            return
+    def after(self, seconds: float, action: Callable[[], object]) -> int:
+        """Schedule an action that neither blocks nor raises, and return its number for `cancel`."""
         number = next(self._numbers)
         with self._lock:
-            due = self._clock.monotonic() + seconds
-            sleeps_too_long = self._wake_at is None or due < self._wake_at
-            self._calls[number] = (due, below(connection).fileno())
             if self._thread is None or not self._thread.is_alive():
+                self._timers.clear()  # after a fork, they concern the parent's sockets
                 self._thread = threading.Thread(target=self._run, name="jmsclient-history-watchdog", daemon=True)
                 self._thread.start()
-        if sleeps_too_long:
-            self._bell.ring()
+            self._timers[number] = (time.monotonic() + seconds, action)
+        return number
+
+    def cancel(self, number: int) -> bool:
+        """Remove a timer. Return False if its action has run."""
+        with self._lock:
+            return self._timers.pop(number, None) is not None
+
+    def limit(self, raw: Any, seconds: float) -> AbstractContextManager[None]:
+        """Limit the block's calls on a driver connection, like `limit_current`. SQLite has no server to wait for."""
+        return nullcontext() if driver_of(raw) == "sqlite3" else self.limit_current(lambda: raw, seconds)
+
+    @contextmanager
+    def limit_current(self, raw: Callable[[], Any], seconds: float) -> Iterator[None]:
+        """After `seconds` in the block, disconnect the driver connection that `raw` returns then.
+
+        Raises DatabaseDisconnectedError if that makes the block fail.
+        """
+        timer = self.after(seconds, lambda: disconnect(raw()))
         try:
             yield
+        except Exception as error:
+            if self.cancel(timer):
+                raise
+            raise DatabaseDisconnectedError(f"the history's database did not respond within {seconds:g} s") from error
         finally:
-            with self._lock:
-                self._calls.pop(number, None)
+            self.cancel(timer)
 
     def close(self) -> None:
-        """End the thread. Idempotent."""
-        self._closed = True
-        self._bell.ring()
-        thread = self._thread
+        """End the thread now, unless a call still needs it. Idempotent."""
+        with self._lock:
+            thread = None if self._timers else self._thread
         if thread is not None and thread is not threading.current_thread():
-            thread.join(timeout=5.0)
+            self._bell.ring()
+            thread.join(timeout=TICK)
 
     def _run(self) -> None:
-        while not self._closed:
+        pause = TICK
+        while True:
+            self._bell.wait(pause)
             with self._lock:
-                now = self._clock.monotonic()
-                for number in [number for number, (due, _) in self._calls.items() if due <= now]:
-                    _, file = self._calls.pop(number)
-                    _shut(file)
-                earliest = self._wake_at = min((due for due, _ in self._calls.values()), default=None)
-            self._bell.wait(None if earliest is None else max(0.0, earliest - now))
+                now = time.monotonic()
+                for number in [number for number, (due, _) in self._timers.items() if due <= now]:
+                    self._timers.pop(number)[1]()
+                if not self._timers:
+                    self._thread = None
+                    return
+                pause = min(TICK, *(due - now for due, _ in self._timers.values()))
 
 
-def _shut(file: int) -> None:
-    """The lock is held, so the call has not ended and the file is still its socket."""
-    with contextlib.suppress(OSError), socket.socket(fileno=socket.dup(file)) as one:
-        one.shutdown(socket.SHUT_RDWR)
+def disconnect(raw: Any) -> None:
+    """Make every call on a driver connection fail, from any thread. Does nothing if it is closed or has no socket."""
+    with suppress(Exception), socket.socket(fileno=socket.dup(raw.fileno())) as duplicate:
+        duplicate.shutdown(socket.SHUT_RDWR)

@@ -1,0 +1,162 @@
+# ruff: noqa: S608  statements are built from constants
+"""Tells a slow handler's PostgreSQL transaction from one whose worker or connection is dead (TR-49).
+
+- The server ends a transaction that stays idle for a lease, which frees a dead worker's locks. A live worker pings instead.
+- A handler's statement has no time limit. If its response is overdue, the worker asks the server whether it is still running.
+- A worker that takes a message over ends the transactions of its earlier runs, which can no longer commit.
+
+A transaction is found by a label in its `application_name`. Unlike a process id or TCP keepalives, that works behind PgBouncer,
+and unlike a query, setting it does not take the handler's snapshot.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import sys
+import threading
+import time
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from typing import Any
+
+from jmsclient.errors import HistoryUnavailableError
+from jmsclient.history.sql.drivers import ACTIVE, IN_FAILED_TRANSACTION, IN_TRANSACTION, run
+from jmsclient.history.sql.notices import Transaction
+from jmsclient.history.sql.tables import idle_timeout
+from jmsclient.history.sql.watchdog import TICK, Watchdog, disconnect
+
+UNREACHABLE_TIMEOUT = 60.0
+"""Seconds that a handler waits for its statement while the server cannot be asked about it."""
+_LABELLED = "FROM pg_stat_activity WHERE datname = current_database() AND right(application_name, 26) = ANY (?)"
+_IS_WORKING = f"SELECT 1 {_LABELLED} AND wait_event_type IS DISTINCT FROM 'Client'"
+_TERMINATE = f"SELECT pg_terminate_backend(pid) {_LABELLED} AND usename = session_user"
+_STREAMS = ("_stream_send_gen", "_start_copy_gen")
+"""The generators with which psycopg begins `stream` and `copy`."""
+
+Steps = Generator[Any, Any, Any]
+
+
+def label_of(key: Sequence[str]) -> str:
+    """Return the label of a message's transactions, which has 26 characters."""
+    return "jmsclient:" + hashlib.blake2b(ascii(key).encode(), digest_size=8).hexdigest()
+
+
+def terminate(connection: Any, labels: list[str]) -> None:
+    """End the transactions that have these labels."""
+    run(connection, _TERMINATE, (labels,))
+
+
+class TransactionMonitor:
+    """Watches one transaction on a psycopg connection. Only a slow one gets a thread.
+
+    `reading` lends another connection, and `limit` is the time in seconds within which a live server responds.
+    """
+
+    def __init__(self, raw: Any, label: str, *, lease: float, limit: float, watchdog: Watchdog, reading: Transaction) -> None:
+        self._raw = raw
+        self._label = label
+        self._lease = lease
+        self._limit = limit
+        self._watchdog = watchdog
+        self._reading = reading
+        self._wait = raw.wait
+        self.idle_timeout = idle_timeout(lease + limit)
+        """The statement with which the transaction must begin."""
+        self._silent_since: float | None = None
+        """While the handler waits for the server: when data last moved."""
+        self._lock = threading.Lock()  # held while the monitor uses the connection, so that it never does after the handler
+        self._watching = True
+
+    @contextmanager
+    def watching(self) -> Iterator[None]:
+        """Watch the transaction while the block runs the handler."""
+        timer = self._watchdog.after(TICK, self._start)
+        # All of psycopg's I/O goes through `wait`. The connection's status cannot tell a handler that waits for the server from
+        # one that is slow to read its rows.
+        self._raw.wait = lambda steps, *more, **options: self._wait(self._tracked(steps), *more, **options)
+        try:
+            yield
+        finally:
+            self._watchdog.cancel(timer)
+            vars(self._raw).pop("wait", None)
+            with self._lock:
+                self._watching = False
+
+    def _tracked(self, steps: Steps) -> Steps:
+        """Relay one of psycopg's I/O generators, which is resumed with a true value whenever the socket is ready."""
+        pgconn = self._raw.pgconn
+        if getattr(steps, "__name__", "") in _STREAMS and pgconn.transaction_status == IN_TRANSACTION:
+            # The server may finish sending and be idle long before the handler has read all rows, and no ping fits in between.
+            steps = self._without_idle_timeout(steps)
+        try:
+            wanted = next(steps)
+            self._silent_since = time.monotonic()
+            while True:
+                if ready := (yield wanted):
+                    self._silent_since = time.monotonic()
+                wanted = steps.send(ready)
+        except StopIteration as end:
+            return end.value
+        finally:
+            self._silent_since = None
+
+    def _without_idle_timeout(self, steps: Steps) -> Steps:
+        """Lift the timeout until the next ping, and then run `steps`."""
+        if not self._raw.pgconn.pipeline_status:
+            yield from self._execute(idle_timeout(0))
+        return (yield from steps)
+
+    def _execute(self, statement: str) -> Steps:
+        self._raw.pgconn.send_query(statement.encode())
+        yield from sys.modules["psycopg.generators"].execute(self._raw.pgconn)
+
+    def _start(self) -> None:
+        with suppress(RuntimeError):  # the interpreter is exiting
+            threading.Thread(target=self._run, name="jmsclient-history-monitor", daemon=True).start()
+
+    def _run(self) -> None:
+        pinged_at = confirmed_at = time.monotonic()
+        while self._watching:
+            now, since = time.monotonic(), self._silent_since
+            if since is None:
+                if now >= pinged_at + self._lease / 4 and self._ping():
+                    pinged_at = now
+            elif now >= (last_sign := max(since, confirmed_at)) + self._limit:
+                try:
+                    alive = self._is_alive(since)
+                    confirmed_at = now
+                except HistoryUnavailableError:
+                    alive = now < last_sign + max(self._lease, UNREACHABLE_TIMEOUT)
+                with self._lock:
+                    if not alive and self._watching and self._silent_since == since:
+                        disconnect(self._raw)
+            time.sleep(TICK)
+
+    def _is_alive(self, silent_since: float) -> bool:
+        """Return whether the server is running the handler's statement, or its response has arrived by now."""
+        if self._raw.closed or not self._raw.info.parameter_status("application_name").endswith(self._label):
+            return True  # the handler has replaced the label
+        for _ in range(2):
+            with self._reading() as connection:
+                if run(connection, _IS_WORKING, ([self._label],)).rows:
+                    return True
+            time.sleep(TICK)
+        return self._silent_since != silent_since
+
+    def _ping(self) -> bool:
+        """Restart the server's idle timer. Return False if the handler is using the connection."""
+        raw, pgconn = self._raw, self._raw.pgconn
+        # After an error, the handler's next statement fails too.
+        with self._lock, suppress(HistoryUnavailableError, OSError, sys.modules["psycopg"].Error):
+            if not (self._watching and raw.lock.acquire(blocking=False)):
+                return False
+            try:
+                if pgconn.pipeline_status:  # a query would consume the handler's results, but any message stops the timer
+                    pgconn.send_flush_request()
+                    pgconn.flush()
+                elif (status := pgconn.transaction_status) != ACTIVE:
+                    with self._watchdog.limit(raw, max(self._limit, self._lease / 4)):
+                        self._wait(self._execute("" if status == IN_FAILED_TRANSACTION else self.idle_timeout))
+            finally:
+                raw.lock.release()
+        return True
