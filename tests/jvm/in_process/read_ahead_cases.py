@@ -9,7 +9,7 @@ from queue import SimpleQueue
 import pytest
 
 import jmsclient
-from jmsclient import Message, Worker
+from jmsclient import AcknowledgeMode, Message, Worker
 from jmsclient_jvm.receivers.streaming import StreamingReceiver
 
 URL = os.environ["JVM_URL"]
@@ -63,8 +63,29 @@ def test_every_message_arrives_once_and_in_order(session, queue, persistent):
     fill(session, queue, persistent)
     with session.create_consumer(ahead(queue)) as consumer:
         assert [consumer.receive(TIMEOUT).text for _ in TEXTS] == TEXTS
-        assert "in batches" in consumer.read_ahead.explain()
     assert remaining(session, queue) == []
+
+
+def test_explain_names_the_path_in_use(session, queue):
+    with session.create_consumer(ahead(queue)) as consumer:
+        for count, persistent, path in (
+            (1, (), "acknowledged in batches"),
+            (1, ("0",), "one by one"),
+            (110, (), "acknowledged in"),
+        ):
+            fill(session, queue, persistent, count)
+            assert [consumer.receive(TIMEOUT).text for _ in range(count)] == TEXTS[:count]
+            assert path in consumer.read_ahead.explain()
+
+
+def test_messages_that_arrive_as_a_poll_ends_keep_their_order(queue):
+    """Each unsettled message has its own session, and Artemis's client may fetch a second one into it (RA-6)."""
+    with jmsclient.connect(URL + "&poll_interval=0.003") as connection:
+        consumer = connection.create_session(AcknowledgeMode.INDIVIDUAL).create_consumer(queue, prefetch=COUNT)
+        producer = connection.create_session().create_producer(queue)
+        for start in range(0, COUNT, 3):
+            producer.send_many(sent := TEXTS[start : start + 3])
+            assert [consumer.receive(TIMEOUT).text for _ in sent] == sent
 
 
 def test_closing_returns_the_persistent_messages_and_no_taken_one(session, queue):
