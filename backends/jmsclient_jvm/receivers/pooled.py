@@ -165,8 +165,8 @@ class PooledReceiver(PollingReceiver):
         self.resume()
 
     def _close_idle(self) -> None:
-        while self._close_free(time.monotonic() - IDLE_TIMEOUT):
-            pass
+        if idle := list(iter(partial(self._remove_free, time.monotonic() - IDLE_TIMEOUT), None)):
+            idle[0].executor.post(partial(self._close_extra, idle))  # not between polls: a close may take seconds
         if len(self._slots) > 1:
             self.executor.post_later(IDLE_TIMEOUT, self._close_idle)
 
@@ -174,19 +174,22 @@ class PooledReceiver(PollingReceiver):
         self.executor.post(self._shrink)
 
     def _shrink(self) -> None:
-        if self._context.sessions.is_short:
-            self._close_free(time.monotonic())
+        if self._context.sessions.is_short and (slot := self._remove_free(time.monotonic())):
+            self._close_extra([slot])
 
-    def _close_free(self, idle_since: float) -> bool:
-        """Close one session that has been free since that time, unless it is the last. Return whether there was one."""
+    def _remove_free(self, idle_since: float) -> ConsumerSlot | None:
+        """Remove and return a session that has been free since that time, unless it is the last."""
         with self._lock:
             if self.is_disposed or len(self._slots) == 1 or not self._free or self._free[0].idle_since > idle_since:
-                return False
+                return None
             slot = self._free.pop(0)
             self._slots.remove(slot)
-        slot.close()
-        self._context.sessions.extra_closed(self._request_shrink)
-        return True
+        return slot
+
+    def _close_extra(self, slots: list[ConsumerSlot]) -> None:
+        for slot in slots:
+            slot.close()
+            self._context.sessions.extra_closed(self._request_shrink)
 
     def _occupy(self, slot: ConsumerSlot, count: int = 1) -> None:
         if not slot.is_transacted:
