@@ -108,7 +108,7 @@ class JvmSession(TransportSession):
 
     @waits
     def rollback(self, *, redelivery_delay: float, deadline: float | None) -> WaitSteps[None]:
-        yield from self._executor.submit(self._open_transaction().rollback).wait_in_steps(deadline, "the rollback")
+        yield from self._executor.submit(self._open_transaction().undo).wait_in_steps(deadline, "the rollback")
 
     def unsubscribe(self, name: str, deadline: float | None) -> None:
         self._check_open()

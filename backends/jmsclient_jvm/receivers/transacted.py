@@ -21,7 +21,7 @@ SHARED_POLL_MILLISECONDS = 10
 
 
 class Transaction:
-    """Ensures that a commit consumes only accepted messages. `commit` and `rollback` run on the slot's executor."""
+    """Ensures that a commit consumes only accepted messages. `commit`, `rollback` and `undo` run on the slot's executor."""
 
     def __init__(self, slot: Slot) -> None:
         self.slot = slot
@@ -71,6 +71,12 @@ class Transaction:
         for receiver in self.receivers:
             receiver.close_idle_consumer()
         self.resume()
+
+    def undo(self) -> None:
+        """Roll back on request, unless that would only return unsettled messages, which a trigger may retry or dead-letter."""
+        work = self.slot.work
+        if work.has_accepts or work.has_releases or work.has_sends or not work.unsettled:
+            self.rollback()
 
     def resume(self) -> None:
         """Let all receivers poll again. Callable from any thread."""

@@ -85,7 +85,7 @@ def test_a_failed_commit_repeats_no_handler_and_keeps_the_connection(manager, se
 
 @pytest.mark.parametrize("transacted", [False, True])
 def test_at_a_session_limit_handlers_still_send_and_nothing_is_backed_out(manager, heard, transacted):
-    worker, counts = Worker(URL, history="memory:"), []
+    worker, counts = Worker(URL), []
     manager.maxSessions.set(manager.openSessions.get() + 6)
 
     @worker.trigger("ORDERS", concurrency=16, transacted=transacted)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from jmsclient import Message, MessageKind, Worker
+from jmsclient import Delivery, Message, MessageKind, Retry, TransientError, Worker
 
 from .fixtures import URL, put, wait_until
 
@@ -23,6 +23,24 @@ def test_a_worker_drops_duplicates_and_survives_a_broken_connection(manager, ses
         put("ORDERS", "3".encode("cp500"), CodedCharSetId=500)
         wait_until(lambda: "3" in done)
     assert sorted(done) == ["1", "2", "3"]
+
+
+@pytest.mark.parametrize("concurrency", [1, 4])
+def test_a_transacted_handler_that_raises_is_retried_in_place_or_dead_lettered_once(manager, concurrency):
+    worker, runs = Worker(URL), []
+
+    @worker.trigger("ORDERS", transacted=True, concurrency=concurrency, retry=Retry(1, first=0.01))
+    def book(order: str, delivery: Delivery):
+        runs.append(order)
+        delivery.send("BOOKED", order)
+        if runs.count(order) == 1:
+            raise {"busy": TransientError, "bad": ValueError}[order](order)
+
+    put("ORDERS", "bad")
+    put("ORDERS", "busy")
+    with worker:
+        wait_until(lambda: manager.depth("BOOKED") and manager.depth("DLQ"))
+    assert (sorted(runs), [manager.depth(queue) for queue in ("ORDERS", "BOOKED", "DLQ")]) == (["bad", "busy", "busy"], [0, 1, 1])
 
 
 @pytest.mark.parametrize("message", [Message("tea"), Message(b"\0\1"), Message({"cups": 2}, kind=MessageKind.MAP)])
