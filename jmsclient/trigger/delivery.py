@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from _thread import get_ident
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Self, Unpack
 
@@ -37,6 +38,7 @@ RETURNED = (
     "the handler of this message has returned; "
     "to send from a thread or task that outlives it, use a producer of your own connection"
 )
+TOO_LATE = f"send: {RETURNED}; an on_commit callback can send only if the handler takes a HistoryTransaction"
 
 
 class Delivery:
@@ -46,6 +48,7 @@ class Delivery:
         "_gathered",
         "_reply_rule",
         "_returned",
+        "after_commit",
         "attempt",
         "delivery_count",
         "failure",
@@ -88,6 +91,8 @@ class Delivery:
         self.transaction: HistoryTransaction | None = None
         """The handler's `HistoryTransaction`, or None."""
         self.lent_session: Session | AsyncSession | None = None
+        self.after_commit: tuple[int, Callable[[PendingMessage], None]] | None = None
+        """While a `HistoryTransaction` commits (not for applications): its thread, and what takes the sends of its callbacks."""
         self._gathered: list[PendingMessage | None] = []
         """What was sent before the handler returned, then None, which its return appends: one order of sends and return that
         all threads agree on, without a lock."""
@@ -193,6 +198,8 @@ class Delivery:
     ) -> None:
         """Queue a message to be sent after the handler returns. Never blocks. If the handler raises, nothing is sent.
 
+        An `on_commit` callback of a Django `HistoryTransaction` may call this too, but a crash after the commit loses that message.
+
         Args:
             destination: A queue name, a URI or a destination.
             body: A body or a `Message`. Later changes to it are not sent.
@@ -213,8 +220,7 @@ class Delivery:
             MessageFormatError: No message can carry the body or a property.
             IllegalStateError: The handler has returned. A send that races with the return is either queued or raises.
         """
-        if self._returned:
-            raise self._too_late()
+        late = self._late_sender() if self._returned else None
         message = (
             overridden(body, properties, correlation_id, reply_to, type, content_type, content_encoding)
             if isinstance(body, Message) and kind is None
@@ -242,9 +248,12 @@ class Delivery:
             time_to_live=time_to_live,
             delivery_delay=delivery_delay,
         )
+        if late is not None:
+            late(gathered)
+            return
         self._gathered.append(gathered)
         if self._came_late(gathered):
-            raise self._too_late()
+            raise IllegalStateError(TOO_LATE)
 
     def reply(self, body: object, *, rule: ReplyRule | None = None, **arguments: Unpack[SendArguments]) -> None:
         """Send a reply to the message's `reply_to` after the handler returns, as `send` does.
@@ -263,13 +272,12 @@ class Delivery:
         destination, arguments = prepare_reply(self.message, body, arguments, rule or self._reply_rule)
         self.send(destination, body, **arguments)
 
-    def _too_late(self) -> IllegalStateError:
-        if self.transaction is None:
-            return IllegalStateError(f"send: {RETURNED}")
-        return IllegalStateError(
-            "send: the handler of this message has returned, so the message is not sent; call delivery.send() or outbox.send() "
-            "in the handler itself, not in an on_commit callback or another thread (with outbox=True it is sent after the commit)"
-        )
+    def _late_sender(self) -> Callable[[PendingMessage], None]:
+        """Return what takes a send after the handler's return. Raises IllegalStateError outside a commit callback."""
+        thread, send = self.after_commit or (None, None)
+        if send is None or thread != get_ident():
+            raise IllegalStateError(TOO_LATE)
+        return send
 
     def _came_late(self, gathered: PendingMessage) -> bool:
         """The handler returned while this was sent, and before it."""

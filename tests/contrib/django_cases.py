@@ -60,6 +60,21 @@ if "PGDATABASE" in os.environ:
     FIRST_CALLS["deadlocks"] = (lambda: execute("DO 'BEGIN RAISE deadlock_detected; END'"), 2, None)
 
 
+@pytest.mark.parametrize("settings", [{}, {"outbox": True}, {"outbox": True, "non_persistent": "bypass"}], ids=str)
+def test_an_on_commit_callback_sends_unless_the_transaction_is_rolled_back(jms, worker, settings):
+    @worker.trigger("in", **settings)
+    def handle(cents: str, delivery: Delivery, atomic: HistoryTransaction):
+        transaction.on_commit(lambda: delivery.send("out", f"committed {cents}"))
+        Order.objects.create(cents=cents)
+        delivery.send("out", f"created {cents}")
+
+    jms.run(worker)
+    for cents in ("-1", "5"):
+        jms.send("in", cents, persistent=False)
+    assert [one.body for one in jms.sent("out")] == ["created 5", "committed 5"]
+    assert len(jms.dead_letters) == 1
+
+
 @pytest.mark.parametrize(("action", "call_count", "error"), FIRST_CALLS.values(), ids=FIRST_CALLS)
 def test_writes_and_sends_commit_with_the_history(jms, worker, action, call_count, error):
     calls = []

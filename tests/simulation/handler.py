@@ -112,9 +112,10 @@ class Handler:
             current_call.get().runs = call.runs
         if hasattr(given, "transaction"):
             given.transaction.connection.append(call)
-        for delivery, run in zip(deliveries, call.runs, strict=False) if not hasattr(given, "session") else ():
-            for queue, message in self._outgoing([run]):
-                delivery.send(queue, message)
+        if self._drawn.on_commit:
+            call.on_commit = functools.partial(self._send, deliveries, call.runs)
+        elif not hasattr(given, "session"):
+            self._send(deliveries, call.runs)
         world.reach("handler", worker, *(run.name for run in call.runs))
         try:
             yield call
@@ -129,6 +130,11 @@ class Handler:
             for run in call.runs:
                 run.ended = world.scheduler.now
         self._end(call, deliveries, given)
+
+    def _send(self, deliveries: list[Delivery], runs: list[Run]) -> None:
+        for delivery, run in zip(deliveries, runs, strict=False):
+            for queue, message in self._outgoing([run]):
+                delivery.send(queue, message)
 
     def _begin(self, order: Order) -> Run:
         scheduler = self._world.scheduler

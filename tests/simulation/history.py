@@ -132,6 +132,11 @@ class SimulatedHistory(DocumentHistory):
             raise ConstraintError
         if not self._ask(commit, locks_entry=True):
             raise LeaseLostError("another owner holds the entry")
+        for call in calls:
+            try:
+                call.on_commit()
+            except Exception:  # of send middleware, which Django would log
+                call.orders[0].suppressed = True
 
     def lookup_many(self, trigger: str, ids: Iterable[tuple[str, str]]) -> list[Entry | None]:
         return self._ask(lambda: self._server.store.lookup_many(trigger, ids))

@@ -100,6 +100,7 @@ class Findings:
             or (drawn.in_doubt == "acknowledge" and self.may_be_doubted(order))
             or (drawn.on_max_deliveries == "acknowledge" and self.deployment.broker.deliveries[order.name] > drawn.max_deliveries)
             or (drawn.source == "topic" and closed)
+            or (drawn.on_commit and any(run.committed for run in order.runs) and bool(self.faults & (CLOSING | DELAYING)))
             or (drawn.read_ahead and not order.persistent and (closed or order.has_failed or cannot_commit))
         )
 

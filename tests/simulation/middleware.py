@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -24,6 +24,7 @@ class Call:
 
     orders: list[Order]
     runs: list[Run] = field(default_factory=list)
+    on_commit: Callable[[], None] = lambda: None
 
     def fail(self) -> None:
         for order in self.orders:

@@ -53,6 +53,7 @@ FEATURES: dict[str, tuple[float, Any, tuple[Any, ...]]] = {
     "parameter": (0.5, None, ("body", "message only", "session", "session", "transaction", "transaction", "transaction")),
     "sends": (0.4, 1, (3,)),
     "oversized": (0.15, 0.0, (0.25,)),
+    "on_commit": (0.3, False, (True,)),
     "abandoned": (0.05, "ask", ("retry",)),
     "body_check": (0.1, False, (True,)),
     "on_max_deliveries": (0.3, "dead_letter", ("acknowledge",)),
@@ -65,7 +66,7 @@ FEATURES: dict[str, tuple[float, Any, tuple[Any, ...]]] = {
 }
 """The probability that a schedule uses a feature, the value without it (None keeps that of `COMMON`), and the values with it.
 Few schedules have each, because many features at once would hide each other's bugs. `sends` counts the messages per queue, and
-`oversized` is the share of runs whose messages the broker refuses for good."""
+`oversized` is the share of runs whose messages the broker refuses for good. With `on_commit`, a commit callback sends them."""
 
 EXEMPT = {
     "name": "It is only a key in the history, and every schedule sets it.",
@@ -132,4 +133,5 @@ def _fit_handler(drawn: SimpleNamespace) -> None:
         drawn.outputs = drawn.outputs or 1  # only its messages show whether a transaction has committed
     if drawn.outbox or drawn.parameter in ("session", "transaction") or not drawn.outputs:
         drawn.oversized = 0.0
+    drawn.on_commit &= drawn.parameter == "transaction"
     drawn.commits = drawn.transacted or drawn.parameter == "transaction"

@@ -89,6 +89,10 @@ class AsyncHandlerTransaction(HandlerTransaction):
         self._state.lent = False
         self._unanswered = self._state.begin_sends()
 
+    def waits(self) -> bool:
+        """Once the handler has ended, its call waits only for the sends that it left under way."""
+        return self._state is not None and not self._state.lent
+
     def wait_for_sends(self) -> None:
         state = self._state  # each call has a time limit of its own, for as long as its loop runs
         while state is not None and not state.ordered.last.done() and state.calls.loop.is_running():

@@ -13,7 +13,6 @@ import inspect
 from _thread import get_ident
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Any
 
@@ -36,14 +35,22 @@ from jmsclient.trigger.execution.tasks import HandlerLoop
 from jmsclient.trigger.execution.threads import HandlerThreads
 from jmsclient.trigger.execution.timeouts import HandlerTimeout
 from jmsclient.trigger.execution.transaction import HandlerTransaction, recording
-from jmsclient.trigger.state.call_record import COMMITTED, COMMITTING, RETURNED, RUNNING, CallPhase, CallRecord, TimedCallRecord
+from jmsclient.trigger.state.call_record import (
+    ABANDONED,
+    COMMITTED,
+    COMMITTING,
+    RETURNED,
+    RUNNING,
+    CallPhase,
+    CallRecord,
+    SharedCallRecord,
+)
 from jmsclient.trigger.state.history_client import unclaimed_completion
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 Send = Callable[[CallRecord, Sequence[WorkItem]], None]
 """Takes the outgoing messages of a call. It may block only inside a broker or history transaction."""
 Arguments = MessageArguments | BatchArguments
-NOTHING: AbstractContextManager[None] = nullcontext()
 
 
 class HandlerExecutor:
@@ -84,7 +91,7 @@ class HandlerExecutor:
         self._handler_is_async = is_async(declaration.function)
         self._wraps_async = wraps_async(declaration.function)
         self._timeout = timeout
-        self._new_record = CallRecord if timeout is None else TimedCallRecord
+        self._new_record = CallRecord if timeout is None and transaction is None else SharedCallRecord
         self._records = declaration.same_transaction
         self._resolver_is_async = declaration.resolver is not None and is_async(declaration.resolver)
         name, number = declaration.name, declaration.concurrency
@@ -252,12 +259,12 @@ class HandlerExecutor:
             if arguments is None:
                 return
             if self._records and isinstance(item, WorkItem):
-                with self._recording(item, delivery=arguments.values[-1]):
-                    self._call_and_send(call, arguments)
+                self._call_in_transaction(item, arguments)
             else:
                 self._call_and_send(call, arguments)
         except BaseException as error:  # noqa: BLE001  whatever application code raises is the result of the call
-            if self._fail(call, error) and self._transaction is not None:  # an abandoned call no longer has the transaction
+            self._fail(call, error)
+            if self._transaction is not None and call.state is not ABANDONED:  # which no longer has the transaction
                 self._transaction.failed(error)
 
     def _resolve(self, call: ResolverCall) -> None:
@@ -353,16 +360,15 @@ class HandlerExecutor:
             transaction.commit(works)
             call.advance(COMMITTED)
 
-    def _fail(self, call: CallRecord, error: BaseException) -> bool:
+    def _fail(self, call: CallRecord, error: BaseException) -> None:
         """Fail the call. A transaction that is lost before its commit is no error of the handler, although that may raise it."""
         lost = self._transaction is not None and self._transaction.has_failed(error)
-        return call.fail(error, CallPhase.TRANSACTION if lost else None)
+        call.fail(error, CallPhase.TRANSACTION if lost else None)
 
-    def _recording(self, work: WorkItem, delivery: Delivery) -> AbstractContextManager[None]:
-        """The history's transaction, where the handler asks for it (TR-36)."""
-        declaration = self._declaration
-        if declaration.history is None:
-            return NOTHING
+    def _call_in_transaction(self, work: WorkItem, arguments: Arguments) -> None:
+        """Call a handler inside the history's transaction (TR-36), whose commit callbacks may still send."""
+        declaration, call, delivery = self._declaration, work.call, arguments.values[-1]
+        assert declaration.history is not None
         completion = unclaimed_completion(declaration, work) if declaration.outbox else None
         if work.claimed:
             assert work.id is not None
@@ -375,7 +381,14 @@ class HandlerExecutor:
                 outcome="done",
                 history_ttl=declaration.history_ttl,
             )
-        return recording(declaration.history, work, delivery, completion)
+        try:
+            with recording(declaration.history, work, delivery, completion):
+                self._call_and_send(call, arguments)
+                delivery.after_commit = get_ident(), lambda pending: call.send_after_commit(self._prepare(work.token, pending))
+        finally:
+            delivery.after_commit = None
+        if call.sequel is not None:
+            self._send(call.sequel, work.works)
 
     def _delivery(self, work: WorkItem, session: Session | AsyncSession | None) -> Delivery:
         delivery = Delivery(

@@ -110,6 +110,9 @@ class Publisher:
         """Send from inside a history transaction, which must not stay open for a whole outage.
 
         Raises SendInDoubtError, or the broker's error if it refuses all messages permanently."""
+        if call.is_sequel:  # the transaction has ended
+            self.send_later(call, works)
+            return
         publication, done = self._publication(call), self._clock.bell()
         call.advance(SENDING)
         self.queue.submit([publication], lambda _: done.ring())
@@ -157,6 +160,7 @@ class Publisher:
     def _publication(self, call: CallRecord) -> Publication:
         """Start the send spans in the handler's context. The send queue ends them."""
         publication = Publication(call.outgoing)
+        publication.doubted = call.is_sequel  # a refusal parks it, because the handler's work has committed
         if (tracer := instruments.tracer) is not None:
             for part in publication.parts:
                 part.span = tracer.sending(self._transport.peer, part.destination)

@@ -105,7 +105,7 @@ def _unrecorded(error: BaseException) -> BaseException:
 
 
 class RolledBackError(IllegalStateError):
-    """The handler asked for a rollback: its message comes again, as a planned redelivery (TR-46)."""
+    """The handler or a refused send of its batch asks for a rollback, which is followed by a planned redelivery (TR-46)."""
 
 
 class BorrowedConnection(Connection):
@@ -257,6 +257,18 @@ class HandlerTransaction:
     def take_back(self) -> None:
         """The handler has ended, or is not called after all."""
         self.session.take_back(self._clock.deadline(self._timeout))
+
+    def waits(self) -> bool:
+        """Return whether a running call is inside its session, and not in the handler's own code."""
+        return bool(self.session.inside)
+
+    def is_disconnected(self) -> bool:
+        """Return whether the broker is unavailable, so that the open transaction can never commit."""
+        try:
+            self._connection.transport.ready(self._clock.monotonic())
+        except JmsClientError:
+            return True
+        return False
 
     def has_failed(self, error: BaseException) -> bool:
         """Return whether an error that the handler raised may be that of its session, which has lost the transaction."""

@@ -197,6 +197,8 @@ class Pipeline:
             claim_batcher=self._claim_batcher,
             deferred=self._deferred,
             policy_runner=self._policy_runner,
+            failure_policy=self._duplicate_policy.failure_policy,
+            transaction=transaction,
             suspension=self._suspension,
             wind_down=WindDown(context, in_flight, self._deferred, self._suspension, self.durations),
             capabilities=capabilities,
@@ -338,6 +340,8 @@ class Pipeline:
                 if not self.step():
                     return False
             if not self._over:
+                if self._shutdown.roll_back_waiting_call():
+                    self._outage.exchange(self._clock.monotonic())
                 self._in_flight.settle()
         except BaseException as error:  # noqa: BLE001  kept in `error`, which stop() reports
             self._broken(error)
@@ -545,7 +549,11 @@ class Pipeline:
         for item in items:
             if isinstance(item, ResolverCall) or (call := item.call).error is not None:
                 others.append(item)
-            elif call.publication is not None:
+                continue
+            if call.sequel is not None:
+                call = call.sequel
+                self._duplicate_policy.failure_policy.send_policy.continue_after_commit(item.works[0], call)
+            if call.publication is not None:
                 sending.append(item)
             else:
                 if call.state is not RECORDED:

@@ -14,17 +14,20 @@ from dataclasses import dataclass
 
 from jmsclient.concurrency.event_loops import LAST_MOMENT
 from jmsclient.destination import ReadAheadClosePolicy
-from jmsclient.errors import JmsClientError
+from jmsclient.errors import JmsClientError, TransactionRolledBackError
 from jmsclient.events import emit, emit_messages
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import RELEASE, RETRY, Arrival
 from jmsclient.trigger.execution.executor import HandlerExecutor
+from jmsclient.trigger.execution.transaction import HandlerTransaction
 from jmsclient.trigger.pipeline.claims import ClaimBatcher
 from jmsclient.trigger.pipeline.deferred import Deferred
 from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
 from jmsclient.trigger.pipeline.sends import PendingSends
 from jmsclient.trigger.pipeline.suspension import Suspension
 from jmsclient.trigger.pipeline.wind_down import WindDown
+from jmsclient.trigger.policies.failures import FailurePolicy
+from jmsclient.trigger.state.call_record import RETURNED, RUNNING, SENDING, CallPhase, SharedCallRecord
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
@@ -32,6 +35,7 @@ from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 GRACE = 30.0
 """Seconds that handlers have when a trigger stops, where nobody said how many."""
 CLOSE_TIMEOUT = 5.0
+STOPPED_WAITING = "the trigger stopped waiting for the broker before the commit"
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -72,6 +76,8 @@ class Shutdown:
         claim_batcher: ClaimBatcher,
         deferred: Deferred,
         policy_runner: PolicyRunner,
+        failure_policy: FailurePolicy,
+        transaction: HandlerTransaction | None,
         suspension: Suspension,
         wind_down: WindDown,
         capabilities: Callable[[], Capabilities],
@@ -86,6 +92,8 @@ class Shutdown:
         self._claim_batcher = claim_batcher
         self._deferred = deferred
         self._policy_runner = policy_runner
+        self._failure_policy = failure_policy
+        self._transaction = transaction
         self._suspension = suspension
         self._wind_down = wind_down
         self._capabilities = capabilities
@@ -204,9 +212,33 @@ class Shutdown:
         """Release a message whose handler or resolver was cancelled at the end of the grace period or by the application."""
         if self.asked:
             self._unfinished += 1
+        transaction, phase = self._transaction, work.call.failed_in
+        if transaction is not None and (phase is CallPhase.SEND or (phase is CallPhase.HANDLER and transaction.is_disconnected())):
+            self._roll_back(work, TransactionRolledBackError(STOPPED_WAITING))
+            return
         why = "at the end of the grace period" if self.grace_is_over else "by the application"
         self._in_flight.tell("cancelled", work, logging.WARNING, f"was cancelled {why} and is released to the broker")
         self._in_flight.give_back(work, RETRY)
+
+    def roll_back_waiting_call(self) -> bool:
+        """At the end: fail a transacted call that waits for the broker and has not begun its commit. Return whether there is one.
+
+        Its messages are New when they come back, as after any rollback. A handler that is busy with its own work stays In Doubt."""
+        if self._transaction is None:
+            return False
+        waiting = (RETURNED, SENDING, RUNNING) if self._transaction.waits() else (RETURNED, SENDING)
+        works = [work for work in self._in_flight.running.values() if work.call.state in waiting]
+        error = TransactionRolledBackError(STOPPED_WAITING)
+        call = works[0].call if works else None  # a transacted lane has one at a time
+        if not isinstance(call, SharedCallRecord) or not call.fail_before_commit(error):
+            return False
+        self._unfinished += len(works)
+        for work in works:
+            self._roll_back(work, error)
+        return True
+
+    def _roll_back(self, work: WorkItem, error: TransactionRolledBackError) -> None:
+        self._policy_runner.begin(work, self._failure_policy.handler_failed(work, error))
 
     def give_back_all(self, ready: Iterable[WorkItem | ResolverCall]) -> None:
         """The last word on every delivery this pipeline still has, whatever ended it (TR-66). Those that still run are left to

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 
+from jmsclient.history.contract import stored_id
 from jmsclient.history.entries import Decide, State
 from jmsclient.transport.contract import RETRY
 from jmsclient.trigger.policies.disposal import IN_DOUBT, Disposal
@@ -29,6 +30,7 @@ class SendPolicy:
         self._declaration = context.declaration
         self._tell = in_flight.tell
         self._disposal = disposal
+        self._warned = False
 
     def unconfirmed(self, work: WorkItem, error: SendInDoubtError) -> PolicySteps:
         """Apply the trigger's In Doubt policy at once. The resolver is not asked: it would only find that the handler ran."""
@@ -36,7 +38,9 @@ class SendPolicy:
             self._tell(REASON, work, logging.ERROR, f"is rolled back, because its send was not confirmed ({error})", error=error)
             return (yield from self._disposal.redeliver(work, error, reason=REASON))
         outgoing = [(one.destination, one.content) for one in work.call.outgoing_of(work.token) if not one.confirmed]
-        policy = self._declaration.policy if work.parked is None else "park"
+        policy = self._declaration.policy if work.parked is None and not work.call.is_sequel else "park"
+        if work.call.is_sequel and work.id is not None:  # the message's own entry is completed, and takes no copy
+            work.id = stored_id(f"{work.id}#{work.token}")
         withdrawn = isinstance(error, SendWithdrawnError)
         if withdrawn and policy == "park":
             self._tell("send_postponed", work, logging.WARNING, f"ran, and the next worker sends its messages ({error})")
@@ -55,6 +59,14 @@ class SendPolicy:
         if policy == "acknowledge":
             return MarkCompleted(REASON)
         return (yield from self._disposal.dead_letter(work, IN_DOUBT + REASON, error))
+
+    def continue_after_commit(self, work: WorkItem, sequel: CallRecord) -> None:
+        """Go on with the sends of a commit callback, as for an unclaimed message: the commit has completed its entry."""
+        work.call, work.claimed, work.renew_at = sequel, False, None
+        if not self._warned:
+            self._warned = True
+            text = "sends from an on_commit callback, where a crash loses the send; call delivery.send() in the handler itself"
+            self._tell("send_after_commit", work, logging.WARNING, f"{text}, with outbox=True to send only after the commit")
 
     def send_again(self, work: WorkItem) -> PolicySteps:
         """Send the messages that are stored with a claimed copy, in place of running its handler."""

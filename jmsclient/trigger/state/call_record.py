@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from enum import StrEnum, auto
 from functools import cached_property
 from types import MappingProxyType
-from typing import Any
+from typing import Any, cast
 
 from jmsclient.errors import IllegalStateError
 from jmsclient.trigger.state.publication import OutgoingMessage, Publication
@@ -97,6 +97,9 @@ class CallRecord:
     """The send queue's position in `outgoing`, unless an outbox or a broker transaction takes the messages."""
     follows: tuple[str, str] | None = None
     """The id and source of the previous message of the batch whose sends are unconfirmed too, and have to go out first."""
+    sequel: CallRecord | None = None
+    """The sends of the transaction's commit callbacks. The pipeline goes on with this record once the call has ended."""
+    is_sequel = False
     thread: int = 0
     """The id of the thread that runs the handler, or its event loop."""
     task: Task[Any] | None = None
@@ -135,8 +138,15 @@ class CallRecord:
     def part_of(self, token: str) -> CallRecord:
         """Return a record of its own for one message of the call, in the same state."""
         part = CallRecord()
-        part.state, part.outgoing = self.state, self.outgoing_of(token)
+        part.state, part.is_sequel, part.outgoing = self.state, self.is_sequel, self.outgoing_of(token)
         return part
+
+    def send_after_commit(self, message: OutgoingMessage) -> None:
+        """Add a message to the sequel."""
+        if self.sequel is None:
+            self.sequel = CallRecord()
+            self.sequel.state, self.sequel.is_sequel, self.sequel.outgoing = RETURNED, True, []
+        cast("list[OutgoingMessage]", self.sequel.outgoing).append(message)
 
     @cached_property
     def _by_token(self) -> dict[str, list[OutgoingMessage]]:
@@ -146,8 +156,8 @@ class CallRecord:
         return grouped
 
 
-class TimedCallRecord(CallRecord):
-    """The record of a call that another thread may abandon. Exactly one of the handler's end and the timeout takes effect."""
+class SharedCallRecord(CallRecord):
+    """The record of a call that another thread may fail, at a timeout or a stop. That or the call's next step takes effect."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()  # guards changes of state
@@ -159,3 +169,8 @@ class TimedCallRecord(CallRecord):
     def fail(self, error: BaseException, phase: CallPhase | None = None, *, state: CallState = FAILED) -> bool:
         with self._lock:
             return super().fail(error, phase, state=state)
+
+    def fail_before_commit(self, error: BaseException) -> bool:
+        """Fail the call from another thread, so that it never commits. Return False if it has ended or begun its commit."""
+        with self._lock:
+            return self.state is not COMMITTING and super().fail(error, CallPhase.TRANSACTION)

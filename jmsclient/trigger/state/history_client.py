@@ -307,7 +307,7 @@ class HistoryCommands:
 
 def unclaimed_completion(declaration: Declaration, work: WorkItem) -> Complete:
     """Return a completion that stores the outgoing messages of an unclaimed message. Its entry makes repeating it harmless."""
-    token, ttl = work.token, declaration.history_ttl
+    token, ttl = f"{work.token}-sequel" if work.call.is_sequel else work.token, declaration.history_ttl
     return Complete(trigger=declaration.name, id=token, source="outbox", token=token, history_ttl=ttl, outgoing=work.outgoing)
 
 

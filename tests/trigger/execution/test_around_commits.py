@@ -1,0 +1,141 @@
+"""A stop before a broker transaction commits, and sends after a history transaction has committed (TR-36, TR-37)."""
+
+import sqlite3
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import pytest
+
+from jmsclient import Delivery, Session, Worker, aio, errors
+from jmsclient.history import HistoryTransaction, SqlHistory
+from jmsclient.trigger.pipeline import shutdown
+from jmsclient.trigger.state.parked_sends import outgoing_of
+
+from .test_handler_settings import release  # noqa: F401
+from .test_publisher import FULL, Q, raising, shop, unconfirmed  # noqa: F401
+
+# ruff: noqa: F811  the imported fixtures
+
+pytestmark = pytest.mark.timeout(120)
+
+
+def handlers(begin, release):
+    def plain(delivery: Delivery):
+        begin(delivery)
+        delivery.send("out", "invoice")
+
+    async def awaiting(delivery: Delivery):
+        plain(delivery)
+
+    def batch(deliveries: list[Delivery]):
+        plain(deliveries[0])
+
+    def session(delivery: Delivery, session: Session):
+        begin(delivery)
+        session.create_producer("out").send("invoice")
+
+    async def async_session(delivery: Delivery, session: aio.Session):
+        begin(delivery)
+        await (await session.create_producer("out")).send("invoice")
+
+    def busy(delivery: Delivery):
+        plain(delivery)
+        release.wait(60)
+
+    return locals()
+
+
+@pytest.mark.parametrize("kind", ["plain", "awaiting", "batch", "session", "async_session", "busy"])
+def test_a_stop_during_an_outage_leaves_in_doubt_only_a_handler_that_is_busy(shop, until, release, monkeypatch, kind):
+    monkeypatch.setattr(shutdown, "LAST_MOMENT", 1.0 if kind == "async_session" else 0.05)
+    backend, reruns = shop.backend, []
+
+    def begin(delivery):
+        if not reruns:
+            backend.refuse_connect(errors.ConnectionLostError("down"))
+            backend.lose_link()
+        reruns.append(delivery.rerun_after_rollback)
+
+    def worker():
+        made = Worker(f"failover:({backend.url})?max_reconnect_delay=0.05", history=shop.history)
+        made.trigger(Q, transacted=True, batch=2 if kind == "batch" else 1)(handlers(begin, release)[kind])
+        return made
+
+    def waits():
+        (work,) = pipeline._in_flight.running.values()
+        return kind in ("async_session", "busy") or work.call.state == "sending" or pipeline._shutdown._transaction.waits()
+
+    shop.order("order")
+    with worker() as first:
+        pipeline = first.triggers[Q].pipeline
+        until(lambda: reruns and waits())
+        first.stop(0)
+    entry = shop.history.lookup(Q, "m0", source="uuid")
+    assert entry.state.value == ("processing" if kind == "busy" else "retrying")
+    if kind != "busy":
+        backend.refuse_connect(None)
+        with worker():
+            until(shop.completed)
+        assert (reruns, shop.bodies("out")) == ([False, True], ["invoice"])
+
+
+@pytest.fixture
+def committing(shop, tmp_path, monkeypatch):
+    """Returns a worker whose history calls `callback(delivery)` after each commit, as Django calls those of `on_commit`."""
+    with SqlHistory(lambda: sqlite3.connect(tmp_path / "shop.db")) as history:
+        shop.history, real, callbacks = history, history.transaction, threading.local()
+
+        @contextmanager
+        def transaction(completion):
+            with real(completion) as opened:
+                yield opened
+            callbacks.latest()
+
+        def worker(callback, **settings):
+            def book(delivery: Delivery, transaction: HistoryTransaction):
+                shop.ran.append(delivery.message.body)
+                callbacks.latest = lambda: callback(delivery)
+
+            made = Worker(shop.backend.url, history=history)
+            made.trigger(Q, error_destination="DLQ", **settings)(book)
+            return made
+
+        monkeypatch.setattr(history, "transaction", transaction)
+        yield worker
+
+
+def invoice(delivery):
+    delivery.send("bad", delivery.message.body)
+
+
+def test_the_next_worker_sends_what_a_commit_callback_left_at_a_stop(shop, committing, until, events):
+    shop.fault = FULL
+    shop.order("a", "b")
+    with committing(invoice, concurrency=2) as worker:
+        until(lambda: shop.completed() == 2)
+        worker.stop(0.05)
+    shop.fault = None
+    with committing(invoice):
+        until(lambda: len(shop.bodies("bad")) == 2)
+    assert sorted(shop.ran) == sorted(shop.bodies("bad")) == ["a", "b"]
+    assert [event.name for event in events].count("send_after_commit") == 1
+
+
+@pytest.mark.parametrize("fault", [unconfirmed, raising(errors.InvalidDestinationError("missing"))])
+def test_an_unconfirmed_send_of_a_commit_callback_is_parked(shop, committing, until, fault):
+    shop.fault = fault
+    shop.order("a")
+    with committing(invoice, in_doubt="acknowledge"):
+        until(shop.history.in_doubt)
+    (parked,) = shop.history.in_doubt()
+    assert (parked.reason, [content.body() for _, content in outgoing_of(parked)]) == ("send_in_doubt", ["a"])
+
+
+def test_another_thread_cannot_send_during_the_commit(shop, committing, until):
+    results = []
+    shop.order("a")
+    with ThreadPoolExecutor(1) as pool, committing(lambda delivery: results.append(pool.submit(invoice, delivery).exception())):
+        until(lambda: results)
+    assert isinstance(results[0], errors.IllegalStateError)
+    assert shop.bodies("bad") == []
