@@ -281,7 +281,7 @@ def _argument(hint: Any, annotation: Any, name: str, function: Callable[..., Any
         return _the_transaction
     convert = converter(hint)
     if convert is None:
-        kinds = {_of_a_list: "list[…] of Message, Delivery", _of_a_set: "Delivery, or list[…] of Message"}
+        kinds: dict[object, str] = {_of_a_list: "list[…] of Message, Delivery", _of_a_set: "Delivery, or list[…] of Message"}
         expected = kinds.get(each, "Message, Delivery, HistoryTransaction")
         has = "is not annotated" if annotation is None else f"is annotated {annotation!r}"
         has += " (for a method, decorate the bound method)" if name == "self" and annotation is None else ""
