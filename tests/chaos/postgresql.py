@@ -10,6 +10,7 @@ from pathlib import Path
 from ..brokers.launching import NotAvailable
 from ..history.postgresql_program import PostgresqlProgram, postgresql_programs
 from ..history.postgresql_proxy import PostgresqlProxy
+from .chain import TRIGGERS
 
 OUTAGE = 90.0
 STEP_TIMEOUT = 15.0
@@ -72,7 +73,7 @@ def silence_each_statement(chain, pair):
 
 
 def reach_standby(chain, pair):
-    """Send the workers to the standby. Each must show the standstill and its cause, and log it once per trigger and outbox."""
+    """Send the workers to the standby. Each must show the standstill and its cause, and log it once per trigger."""
     start = [len(log) for log in chain.logs()]
     pair.proxy.switch(pair.standby.port)
     chain.wait(lambda: all("read-only" in body for body in chain.get("/readyz")), "readiness does not name the cause")
@@ -80,7 +81,11 @@ def reach_standby(chain, pair):
         seconds = re.findall(r'^jmsclient_standstill_seconds\{cause="(?:history|outbox)".*\} (\S+)$', metrics, re.MULTILINE)
         assert max(map(float, seconds)) > 10, metrics
     for log, offset in zip(chain.logs(), start, strict=True):
-        assert "read-only" in log[offset:], log
+        for trigger in TRIGGERS:
+            lines = [line for line in log[offset:].splitlines() if f".{trigger}'" in line and "': message " not in line]
+            assert sum("read-only" in line for line in lines) == 1, log
+            assert len(lines) <= 2, log  # the outage may begin with a lost connection
+        assert log[offset:].count("the outbox is unavailable") <= 2, log
     pair.proxy.switch(pair.primary.port)
     _recover(chain)
     chain.wait(lambda: all(body.strip() == "ready" for body in chain.get("/readyz")), "a worker stays unready")

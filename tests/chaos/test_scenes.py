@@ -1,9 +1,10 @@
-"""One short scene per cluster. `make chaos` runs all scenes and also checks the recovery times."""
+"""Short scenes for each cluster. `make chaos` runs all scenes and also checks the recovery times."""
 
 import pytest
 
 from ..brokers.launching import NotAvailable
 from ..conftest import unavailable
+from . import postgresql
 from .scenes import CLUSTERS, play, running, switch_master
 
 
@@ -15,7 +16,16 @@ def lose_first_node(chain, cluster):
 
 @pytest.mark.real
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(("kind", "scene"), [("rabbitmq", lose_first_node), ("artemis", lose_first_node), ("redis", switch_master)])
+@pytest.mark.parametrize(
+    ("kind", "scene"),
+    [
+        ("rabbitmq", lose_first_node),
+        ("artemis", lose_first_node),
+        ("redis", switch_master),
+        ("postgresql", postgresql.reach_standby),
+        ("postgresql", postgresql.promote_standby),
+    ],
+)
 def test_every_order_runs_once(tmp_path, kind, scene):
     try:
         with running(CLUSTERS[kind](tmp_path)) as cluster:
