@@ -15,6 +15,7 @@ from collections.abc import Callable
 from jmsclient.concurrency.standstill import Standstill
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.events import emit
+from jmsclient.history.failures import causes, is_write_outage
 from jmsclient.history.probe import probe_writes
 from jmsclient.transport.contract import RELEASE, RETRY
 from jmsclient.trigger.pipeline.suspension import Suspension
@@ -49,6 +50,7 @@ class Outage:
         self._policy = context.declaration.history_unavailable
         self._probe_at: float | None = None
         self._pause = FIRST_PROBE
+        self._refuses_writes = False
         self._unclaimed: list[WorkItem] = []
         self._record_until: dict[str, float] = {}
         """Until when it is tried for each message that ran, by token."""
@@ -99,8 +101,8 @@ class Outage:
     def _failed(self, error: HistoryUnavailableError) -> None:
         in_flight = self._in_flight
         self._counters.store_errors += 1
-        self._suspension.lane_group.history_standstills.setdefault(self, Standstill(self._clock, "")).cause = str(error)
         first = self._probe_at is None
+        self._note_cause(error, first)
         if first:
             self._pause = FIRST_PROBE
         self._probe_at = self._clock.monotonic() + self._pause
@@ -126,6 +128,16 @@ class Outage:
                 self.decide(work)
         if not self._declaration.needs_history:
             self._stop_waiting(self._clock.monotonic())
+
+    def _note_cause(self, error: HistoryUnavailableError, first: bool) -> None:
+        """Update the standstill. If an outage began with another error, such as a lost connection, log once that the database now
+        responds but accepts no writes, because that needs a different remedy."""
+        standstills = self._suspension.lane_group.history_standstills
+        standstills.setdefault(self, Standstill(self._clock, "")).cause = str(error)
+        if not self._refuses_writes and any(map(is_write_outage, causes(error))):
+            self._refuses_writes = True
+            if not first and next(iter(standstills.copy())) is self:  # one lane logs for all
+                self._tell("history_refuses_writes", f"the history responds, but accepts no writes ({error})", logging.WARNING)
 
     def _stop_waiting(self, now: float) -> None:
         """Settle the messages whose history writes are overdue, so that they do not block a trigger that runs on (TR-50).
@@ -161,7 +173,7 @@ class Outage:
                 self._in_flight.tell("completed_not_recorded", work, logging.ERROR, text)
 
     def _ended(self) -> None:
-        self._probe_at = None
+        self._probe_at, self._refuses_writes = None, False
         self._record_until.clear()
         self._suspension.lane_group.history_standstills.pop(self, None)
         if self._policy == "suspend":
