@@ -36,6 +36,7 @@ from jmsclient.history.sql.drivers import (
     mark,
     run,
 )
+from jmsclient.history.sql.failover import FailoverDetector
 from jmsclient.history.sql.monitor import TransactionMonitor, label_of, terminate
 from jmsclient.history.sql.outbox import SqlOutbox
 from jmsclient.history.sql.postgresql import NO_FLUSH
@@ -115,6 +116,7 @@ class SqlHistory(DocumentHistory):
         writing, reading = partial(self._with_notices, writes=True), partial(self._with_notices, writes=False)
         self.notices = notices.SqlNoticeBoard(namespace, writing=writing, reading=reading, now=self._times.now)
         self.outbox: SqlOutbox = SqlOutbox(namespace, writing=self._own, reading=self._reading, now=self._times.now, create=create)
+        self._failover = FailoverDetector(namespace, self._own, lambda: self.display_url or type(self).__name__)
         self._sweeper = Sweeper(SYSTEM_CLOCK, self.purge_expired)
 
     # -- the contract -------------------------------------------------------------------------------------------------
@@ -123,11 +125,13 @@ class SqlHistory(DocumentHistory):
         if not commands:
             return []
         self.prepare()
+        self._failover.watch()
         flush = not all(map(self._is_expendable, commands))
-        setup = tables.setup(self._timeout)
+        first = [tables.setup(self._timeout)] if flush else [tables.setup(self._timeout), NO_FLUSH]
         with self._connection(self._limit_for(commands), flush=flush) as connection:
-            replies = self._batch(connection).exchange(commands, [setup] if flush else [setup, NO_FLUSH])
+            replies = self._batch(connection).exchange(commands, first, self._failover.since_loss(connection, commands, first))
         if self._is_postgresql:
+            self._failover.committed(commands, replies)
             self._claimed(commands, replies)
         self._sweeper.watch(min(command.history_ttl for command in commands))
         return replies
@@ -145,6 +149,9 @@ class SqlHistory(DocumentHistory):
         return self._copies(tables.UNDECIDED, trigger, ALL)
 
     def decided(self, trigger: str | None = None, *, limit: int = 100) -> list[ParkedMessage]:
+        if trigger is not None:  # a trigger polls this even while it is idle
+            self.prepare()
+            self._failover.watch()
         return self._copies(tables.DECIDED, trigger, limit)
 
     def purge_expired(self) -> int:
@@ -171,6 +178,13 @@ class SqlHistory(DocumentHistory):
             (namespace, *_) = tables.kept_text(connection, (self.namespace, "", "", ""))
             return dict(map(tuple, run(connection, tables.STATES, (namespace, self._times.now(connection))).rows))
 
+    def trust(self, triggers: Iterable[str] = ()) -> bool:
+        self.prepare()
+        return self._failover.trust()
+
+    def lost_at(self, trigger: str) -> object:
+        return self._failover.lost_at
+
     def has_single_writer(self) -> bool:
         with self._within(writes=False) as connection:
             return driver_of(connection) == "sqlite3"
@@ -195,6 +209,7 @@ class SqlHistory(DocumentHistory):
         block, connection, handling = self._begin(lend, completion)
         with block, handling:
             yield HistoryTransaction(connection)
+        self._failover.completed(completion)
 
     @contextmanager
     def transaction_on(self, connection: Any, completion: Complete | None) -> Iterator[HistoryTransaction]:
@@ -394,7 +409,7 @@ class SqlHistory(DocumentHistory):
         with self._within(writes=True) as connection:
             if self._create and tables.missing(connection):
                 tables.create(connection)
-            self._is_postgresql = driver_of(connection) != "sqlite3"
+            self._is_postgresql = self._failover.enabled = driver_of(connection) != "sqlite3"
             self._to_be_seen = tables.may_be_of_one_connection(connection)
             self._times.now(connection)
         if self._to_be_seen and not self._seen_elsewhere():
@@ -447,5 +462,5 @@ def _shared_if_new(replies: list[Reply]) -> list[Reply]:
     """Replace equal replies about new ids with one object, so that the trigger handles their messages together."""
     fence = replies[0].fencing_token
     if len(replies) > 1 and all(one.done and not one.entry and one.fencing_token == fence and one.attempt == 1 for one in replies):
-        return [Reply(done=True, fencing_token=fence)] * len(replies)
+        return [Reply(done=True, fencing_token=fence, cautious=replies[0].cautious)] * len(replies)
     return replies
