@@ -14,6 +14,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 OWN = {
     "jmsclient/cli/demo.py",  # the journal of its own workers
+    "jmsclient/history/sql/marks.py",  # what this library wrote into a mark
     "jmsclient/history/sql/rows.py",  # what this library wrote into a row
     "jmsclient/supervisor/assignment.py",  # what the parent of this process wrote
     "jmsclient/system/polling.py",  # select on Windows, which has no poll and no limit on descriptor numbers
