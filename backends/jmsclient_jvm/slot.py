@@ -142,14 +142,16 @@ class PrefetchingSlot(ConsumerSlot):
         self._connection = context.connect_prefetching()
         try:
             super().__init__(context, mode, context.create_session(mode, self._connection))
+            self.acknowledges_individually = mode not in (TRANSACTED, AUTO, CLIENT)
+            if self.acknowledges_individually:
+                self._acknowledgements = context.profile.acknowledgement_transaction(self._session)
         except Exception:
             context.close_connection(self._connection)
             raise
-        self.acknowledges_individually = mode not in (TRANSACTED, AUTO, CLIENT)
 
     def commit(self) -> None:
         if self.acknowledges_individually:
-            self.context.profile.confirm_acknowledgements(self._session)
+            self._acknowledgements.commit()
         else:
             super().commit()
 

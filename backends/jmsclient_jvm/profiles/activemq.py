@@ -36,8 +36,8 @@ class ArtemisProfile(Profile):
     def prefetches(self, factory: Any) -> bool:
         return bool(factory.getConsumerWindowSize())
 
-    def confirm_acknowledgements(self, session: Any) -> None:
-        session.getClass().getMethod("getCoreSession").invoke(session).commit()  # the JMS interface hides it
+    def acknowledgement_transaction(self, session: Any) -> Any:
+        return session.getClass().getMethod("getCoreSession").invoke(session)  # the JMS interface hides it
 
     def error(self, exception: Any, text: str) -> JmsClientError | None:
         return ResourceAllocationError(text) if "SESSION_CREATION_REJECTED" in text else None

@@ -53,8 +53,9 @@ class Profile:
     def enable_prefetch(self, factory: Any) -> None:
         """Turn the client's prefetch on again after `configure`, for a connection that only reads ahead."""
 
-    def confirm_acknowledgements(self, session: Any) -> None:
-        """Wait until the broker has applied the acknowledgements of an `individual_acknowledge` session."""
+    def acknowledgement_transaction(self, session: Any) -> Any:
+        """Return the Java object whose `commit` confirms the acknowledgements of an `individual_acknowledge` session."""
+        return session
 
     def connected(self, connection: Any) -> None:
         """Adjust a new Java connection before its first session is created."""
