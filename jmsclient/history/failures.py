@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 from jmsclient.errors import HistoryDataError, HistorySetupError, HistoryUnavailableError
 
-# Prefixes of PostgreSQL's SQLSTATE, SQLite's error name, or the text of a Redis error.
+# Prefixes of PostgreSQL's SQLSTATE, SQLite's error name, or the text or class name of a Redis error.
 _DATA = (
     "22",  # an invalid value, or a character that the database's encoding lacks
     "23",  # a violated constraint, which a deferred one reports at COMMIT
@@ -32,7 +32,10 @@ _SETUP = (
     "no such column",
     "invalid username-password pair",
     "Authentication required",
-    "this user has no permissions",
+    "NoPermissionError",
+    "The user executing the script",
+    "ACL failure in script",
+    "DB index is out of range",
 )
 _WRITE_OUTAGE = (
     "25006",  # read-only, as a standby is
@@ -104,5 +107,5 @@ def sqlstate(error: BaseException) -> str | None:
 
 def _matches(error: BaseException, prefixes: tuple[str, ...]) -> bool:
     text = str(error)
-    signs = (sqlstate(error), getattr(error, "sqlite_errorname", None), None if text[:1].isdigit() else text)
+    signs = (sqlstate(error), getattr(error, "sqlite_errorname", None), type(error).__name__, None if text[:1].isdigit() else text)
     return any(sign.startswith(prefixes) for sign in signs if sign)

@@ -95,6 +95,13 @@ def test_with_pytest_django(request, database):
     assert re.search(r"= \d+ passed in ", output), output  # a test database that cannot be dropped would add a warning
 
 
+@pytest.mark.real
+def test_silent_connections(postgresql, monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", str(EXAMPLE.parents[1]))
+    options = ["-c", EXAMPLE / "pytest.ini", "-p", "no:cacheprovider", "--noconftest", "--tb=short"]
+    run(sys.executable, "-m", "pytest", *options, Path(__file__).with_name("django_silence.py"))
+
+
 def test_manage_py_migrates_and_runs_worker_processes():
     run(*MANAGE, "migrate")
     run(*MANAGE, "jmsclient", "send", "orders", '{"id": 1, "cents": 5}')

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 
 import redis
 
-from jmsclient.errors import ConfigurationError, HistoryUnavailableError
+from jmsclient.errors import ConfigurationError, HistoryDataError, HistoryUnavailableError
 from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory, ParkedMessage, Sent, new_token
 from jmsclient.history.entries import Alike, Command, Entry, Release, Reply
 from jmsclient.history.redis.durability import REDIRECTIONS, Confirming, Eviction, Loss, PersistenceCheck, unavailable
@@ -41,6 +41,8 @@ from jmsclient.history.redis.url import Confirm, parse_address
 
 READ_AT_ONCE = 100
 MARK_REFRESH_INTERVAL = 4.0
+MIN_VALUE_LIMIT, DEFAULT_VALUE_LIMIT = 1 << 20, 512 << 20
+"""The server's `proto-max-bulk-len`, in bytes."""
 
 T = TypeVar("T")
 
@@ -247,11 +249,11 @@ class RedisHistory(DocumentHistory):
 
     def _sent(self, asked: Sequence[Alike]) -> Sent:
         places, parts = self._parts(asked)
-        calls = self._call(lambda: self._send(parts))
+        calls = self._call_scripts(parts, lambda: self._send(parts))
 
         def replies() -> list[list[Reply]]:
             found: list[list[Reply]] = [[]] * len(asked)  # each is replaced: its position is in one part
-            for place, part, (times, *answers) in zip(places, parts, self._call(calls.answers), strict=True):
+            for place, part, (times, *answers) in zip(places, parts, self._call_scripts(parts, calls.answers), strict=True):
                 now, change, lost_at = times
                 self._record_mark(part.mark, change, lost_at)
                 start = 0
@@ -262,6 +264,24 @@ class RedisHistory(DocumentHistory):
             return found
 
         return Sent(replies, calls.abandon)
+
+    def _call_scripts(self, parts: Sequence[ScriptCall], ask: Callable[[], T]) -> T:
+        """Like `_call`. The server closes the connection on a value that is too large, which must not pass for an outage."""
+        try:
+            return self._call(ask)
+        except HistoryUnavailableError as error:
+            if isinstance(error.__cause__, redis.exceptions.ConnectionError):
+                for part in parts:
+                    self._check_size(part)
+            raise
+
+    def _check_size(self, part: ScriptCall) -> None:
+        size = max(len(value) for value in part.question("", b"", "", confirmation=0) if isinstance(value, bytes))
+        if size > MIN_VALUE_LIMIT:
+            (setting,) = self._ask(part.mark, [("CONFIG", "GET", "proto-max-bulk-len")])
+            limit = int(setting[1]) if isinstance(setting, list) and setting else DEFAULT_VALUE_LIMIT
+            if size > limit:
+                raise HistoryDataError(f"history {self._shown}: a value of {size} bytes exceeds proto-max-bulk-len, {limit}")
 
     def _parts(self, asked: Sequence[Alike]) -> tuple[list[Sequence[int]], list[ScriptCall]]:
         """Which commands belong together: all of them; on a cluster those of one trigger, whose keys are in one slot."""

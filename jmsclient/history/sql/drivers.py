@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from functools import lru_cache
 from typing import Any
 
-from jmsclient.errors import ConfigurationError, HistoryUnavailableError, IllegalStateError, in_words
+from jmsclient.errors import ConfigurationError, HistorySetupError, HistoryUnavailableError, IllegalStateError, in_words
 from jmsclient.history.failures import DatabaseDisconnectedError, causes, driver_error, history_error, is_write_outage, sqlstate
 
 DRIVERS = {"sqlite3": "sqlite", "psycopg": "postgresql", "psycopg2": "postgresql"}
@@ -177,9 +177,10 @@ def checking_mark(connection: Any) -> Iterator[None]:
 
 
 @contextmanager
-def handler_errors(raw: Any) -> Iterator[None]:
+def handler_errors(connection: Any) -> Iterator[None]:
     """Raise HistoryUnavailableError if an outage of the history's database has hit the handler in the block, however the handler
     or its ORM has wrapped the error, and even if it has swallowed a lost connection."""
+    raw = below(connection)
     try:
         yield
     except Exception as error:
@@ -191,8 +192,17 @@ def handler_errors(raw: Any) -> Iterator[None]:
         raise
     if is_lost(raw):
         raise DatabaseDisconnectedError("the history's database: the handler's connection was lost")
-    if getattr(raw, "closed", False):  # as by psycopg's `with connection:`
+    if getattr(raw, "closed", False) or getattr(connection, "closed", False):  # as by psycopg's `with connection:`
         raise IllegalStateError(ENDED)
+
+
+def check_encoding(connection: Any) -> None:
+    """Raise HistorySetupError if the driver would return text as bytes."""
+    if driver_of(connection) == "psycopg" and below(connection).info.encoding == "ascii":
+        raise HistorySetupError(
+            "the history's database: the connection's encoding is SQL_ASCII, in which psycopg cannot read text; "
+            "add client_encoding='UTF8' to the connection's settings"
+        )
 
 
 def is_lost(raw: Any) -> bool:

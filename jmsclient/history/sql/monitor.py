@@ -20,7 +20,7 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 from jmsclient.errors import HistoryUnavailableError
-from jmsclient.history.sql.drivers import ACTIVE, IN_FAILED_TRANSACTION, IN_TRANSACTION, run
+from jmsclient.history.sql.drivers import IN_FAILED_TRANSACTION, IN_TRANSACTION, run
 from jmsclient.history.sql.notices import Transaction
 from jmsclient.history.sql.tables import idle_timeout
 from jmsclient.history.sql.watchdog import TICK, Watchdog, disconnect
@@ -30,8 +30,9 @@ UNREACHABLE_TIMEOUT = 60.0
 _LABELLED = "FROM pg_stat_activity WHERE datname = current_database() AND right(application_name, 26) = ANY (?)"
 _IS_WORKING = f"SELECT 1 {_LABELLED} AND wait_event_type IS DISTINCT FROM 'Client'"
 _TERMINATE = f"SELECT pg_terminate_backend(pid) {_LABELLED} AND usename = session_user"
-_STREAMS = ("_stream_send_gen", "_start_copy_gen")
-"""The generators with which psycopg begins `stream` and `copy`."""
+_PACED_BY_HANDLER = ("_stream_send_gen", "_start_copy_gen", "_executemany_gen_pipeline")
+"""psycopg's generators for `stream`, `copy` and `executemany`. These keep the connection while the handler consumes or produces
+rows, so the server may be idle for long, and no ping fits in."""
 
 Steps = Generator[Any, Any, Any]
 
@@ -84,16 +85,14 @@ class TransactionMonitor:
 
     def _tracked(self, steps: Steps) -> Steps:
         """Relay one of psycopg's I/O generators, which is resumed with a true value whenever the socket is ready."""
-        pgconn = self._raw.pgconn
-        if getattr(steps, "__name__", "") in _STREAMS and pgconn.transaction_status == IN_TRANSACTION:
-            # The server may finish sending and be idle long before the handler has read all rows, and no ping fits in between.
+        if getattr(steps, "__name__", "") in _PACED_BY_HANDLER:
             steps = self._without_idle_timeout(steps)
         try:
             wanted = next(steps)
-            self._silent_since = time.monotonic()
             while True:
+                self._silent_since = self._silent_since or time.monotonic()
                 if ready := (yield wanted):
-                    self._silent_since = time.monotonic()
+                    self._silent_since = None
                 wanted = steps.send(ready)
         except StopIteration as end:
             return end.value
@@ -102,9 +101,16 @@ class TransactionMonitor:
 
     def _without_idle_timeout(self, steps: Steps) -> Steps:
         """Lift the timeout until the next ping, and then run `steps`."""
-        if not self._raw.pgconn.pipeline_status:
+        if self._raw.pgconn.pipeline_status:
+            self._stop_timer_in_pipeline()
+        elif self._raw.pgconn.transaction_status == IN_TRANSACTION:
             yield from self._execute(idle_timeout(0))
         return (yield from steps)
+
+    def _stop_timer_in_pipeline(self) -> None:
+        """A query would consume the handler's results, but any message stops the server's timer until the next sync."""
+        self._raw.pgconn.send_flush_request()
+        self._raw.pgconn.flush()
 
     def _execute(self, statement: str) -> Steps:
         self._raw.pgconn.send_query(statement.encode())
@@ -151,10 +157,9 @@ class TransactionMonitor:
             if not (self._watching and raw.lock.acquire(blocking=False)):
                 return False
             try:
-                if pgconn.pipeline_status:  # a query would consume the handler's results, but any message stops the timer
-                    pgconn.send_flush_request()
-                    pgconn.flush()
-                elif (status := pgconn.transaction_status) != ACTIVE:
+                if pgconn.pipeline_status:
+                    self._stop_timer_in_pipeline()
+                elif (status := pgconn.transaction_status) in (IN_TRANSACTION, IN_FAILED_TRANSACTION):
                     with self._watchdog.limit(raw, max(self._limit, self._lease / 4)):
                         self._wait(self._execute("" if status == IN_FAILED_TRANSACTION else self.idle_timeout))
             finally:

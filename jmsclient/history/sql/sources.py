@@ -142,6 +142,8 @@ class SqlSource(ABC):
             self._release(attempt.result())
 
     def _roll_back(self, connection: Any, raw: Any, error: BaseException) -> None:
+        if connection is not raw and connection.closed:  # the handler has returned it to the engine, and it may be in use again
+            return
         # A rollback would wait for ever for a stream of rows that the handler has left unfinished.
         streaming = driver_of(raw) != "sqlite3" and not raw.closed and raw.info.transaction_status == ACTIVE
         try:
@@ -346,7 +348,7 @@ class EngineSource(SqlSource):
 
     def _discard(self, connection: Any, raw: Any, *, reusable: bool) -> None:
         """If the connection was lost, the rollback has made SQLAlchemy replace all connections of its pool."""
-        if not connection.closed and driver_of(raw) != "sqlite3" and (raw.closed or not reusable):
+        if driver_of(raw) != "sqlite3" and (raw.closed or not reusable):
             connection.invalidate()
         self._release(connection)
 

@@ -1,0 +1,65 @@
+"""Django on PostgreSQL connections that fall silent. `test_django.py` runs these tests in a separate pytest process."""
+
+import os
+
+import pytest
+from django.db import connection
+from shop.models import Order
+
+from jmsclient import HistoryUnavailableError
+from jmsclient.contrib.django import DjangoHistory, DjangoWorker, connections
+from tests.history.firewall import Firewall
+
+pytestmark = pytest.mark.django_db(transaction=True)
+
+
+@pytest.fixture
+def firewall():
+    with Firewall(f"postgresql://{os.environ['PGHOST']}:{os.environ['PGPORT']}") as firewall, pytest.MonkeyPatch.context() as patch:
+        patch.setitem(connection.settings_dict, "PORT", firewall.port)
+        connection.close()
+        yield firewall
+        connection.close()
+
+
+@pytest.fixture
+def history(firewall):
+    with DjangoHistory(operation_timeout=1) as history:
+        yield history
+
+
+def test_the_ping_before_a_handler_ends(jms, firewall, monkeypatch):
+    monkeypatch.setattr(connections, "PING_TIMEOUT", 1.0)
+    monkeypatch.setitem(connection.settings_dict, "CONN_HEALTH_CHECKS", True)
+    worker = DjangoWorker(discover=False)
+
+    @worker.trigger("in")
+    def handle(cents: str):
+        Order.objects.create(cents=cents)
+        firewall.forget_at = b"SELECT 1\0" if cents == "1" else None
+
+    jms.run(worker)
+    jms.send("in", "1")
+    jms.send("in", "2")
+    assert (jms.dead_letters, Order.objects.count()) == ([], 2)
+
+
+def test_a_forgotten_connection_is_replaced_before_the_transaction(history, firewall):
+    with history.transaction(None):
+        Order.objects.create(cents=1)
+    firewall.forget()
+    with history.transaction(None):
+        Order.objects.create(cents=2)
+    assert Order.objects.count() == 2
+
+
+@pytest.mark.parametrize("statement", [b"shop_order", b"COMMIT\0"])
+def test_a_silent_statement_is_an_outage(history, firewall, statement):
+    def handle():
+        with history.transaction(None):
+            firewall.forget_at = statement
+            Order.objects.create(cents=1)
+
+    with pytest.raises(HistoryUnavailableError):
+        handle()
+    assert Order.objects.count() == 0

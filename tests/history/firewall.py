@@ -1,0 +1,67 @@
+"""A TCP proxy on the loopback interface that can forget connections, as a firewall does: neither side is told."""
+
+import contextlib
+import socket
+import threading
+from urllib.parse import urlsplit
+
+
+class Firewall:
+    """A context manager. `url` leads through it to the server of the given URL."""
+
+    def __init__(self, url):
+        parts = urlsplit(url)
+        self._server = (parts.hostname, parts.port)
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self.port = self._listener.getsockname()[1]
+        self.url = url.replace(f"{parts.hostname}:{parts.port}", f"127.0.0.1:{self.port}", 1)
+        self.blocking = False
+        """While set, new connections are accepted and forgotten at once."""
+        self.forget_at = None
+        """Bytes at which the next connection that carries them is forgotten."""
+        self._forgotten = {}  # an event per pair of sockets
+
+    def __enter__(self):
+        self._acceptor = threading.Thread(target=self._accept, daemon=True)
+        self._acceptor.start()
+        return self
+
+    def __exit__(self, *_):
+        _close(self._listener)
+        self._acceptor.join(30)
+        for pair in self._forgotten:
+            _close(*pair)
+
+    def forget(self):
+        """Forget every open connection."""
+        for forgotten in list(self._forgotten.values()):
+            forgotten.set()
+
+    def _accept(self):
+        with contextlib.suppress(OSError):
+            while True:
+                pair = (self._listener.accept()[0], socket.create_connection(self._server))
+                forgotten = self._forgotten[pair] = threading.Event()
+                if self.blocking:
+                    forgotten.set()
+                for ends in (pair, pair[::-1]):
+                    threading.Thread(target=self._forward, args=(*ends, forgotten), daemon=True).start()
+
+    def _forward(self, source, target, forgotten):
+        with contextlib.suppress(OSError):
+            target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while data := source.recv(1 << 16):
+                if (last_words := self.forget_at) and last_words in data:
+                    self.forget_at = None
+                    forgotten.set()
+                if not forgotten.is_set():
+                    target.sendall(data)
+        if not forgotten.is_set():
+            _close(source, target)
+
+
+def _close(*sockets):
+    for one in sockets:
+        with contextlib.suppress(OSError):
+            one.shutdown(socket.SHUT_RDWR)
+        one.close()
