@@ -269,6 +269,9 @@ class RedisHistory(DocumentHistory):
         """Like `_call`. The server closes the connection on a value that is too large, which must not pass for an outage."""
         try:
             return self._call(ask)
+        except HistoryDataError:  # it has explained itself first
+            self._connections.renew()
+            raise
         except HistoryUnavailableError as error:
             if isinstance(error.__cause__, redis.exceptions.ConnectionError):
                 for part in parts:

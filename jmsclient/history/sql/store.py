@@ -29,6 +29,7 @@ from jmsclient.history.sql.drivers import (
     RELEASE_MARK,
     atomic,
     below,
+    check_encoding,
     checking_mark,
     driver_of,
     handler_errors,
@@ -274,7 +275,7 @@ class SqlHistory(DocumentHistory):
         claims = {(self._key(completion), completion.token)} if completion and snapshot else set()
         self._in_snapshot.update(claims)
         try:
-            with handler_errors(raw), monitor.watching() if monitor else nullcontext():
+            with handler_errors(connection), monitor.watching() if monitor else nullcontext():
                 yield
             with self._watchdog.limit(raw, self._limit_for([completion])), history_errors(connection), checking_mark(connection):
                 if completion is None:
@@ -407,6 +408,7 @@ class SqlHistory(DocumentHistory):
         if self._prepared:
             return
         with self._within(writes=True) as connection:
+            check_encoding(connection)
             if self._create and tables.missing(connection):
                 tables.create(connection)
             self._is_postgresql = self._failover.enabled = driver_of(connection) != "sqlite3"

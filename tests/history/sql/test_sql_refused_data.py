@@ -6,7 +6,8 @@ from uuid import uuid4
 import psycopg
 import pytest
 
-from jmsclient import Delivery, Worker, connect
+from jmsclient import Delivery, HistorySetupError, Worker, connect
+from jmsclient.history import HistoryTransaction, SqlHistory
 
 pytestmark = pytest.mark.real
 
@@ -50,3 +51,30 @@ def test_other_messages_are_answered(database, key, reply_to, is_refused):
                 dead_letter = dead_letters.receive(30)
                 assert (dead_letter.body, dead_letter.properties["JMS_jmsclient_reason"]) == ({"key": key}, "history_refused")
         assert (replies.receive(0), dead_letters.receive(0)) == (None, None)
+
+
+@pytest.mark.parametrize("encoding", ["UTF8"])
+def test_a_deferred_constraint_fails_only_its_message(database):
+    url = f"embedded:{uuid4().hex}"
+    worker = Worker(url, history=database)
+
+    @worker.trigger("orders", outbox=True)
+    def book(number: str, transaction: HistoryTransaction, delivery: Delivery):
+        transaction.connection.execute("INSERT INTO orders VALUES (%s)", (number,))
+        delivery.send("booked", number)
+
+    with psycopg.connect(database) as admin:
+        admin.execute("CREATE TABLE orders (number TEXT UNIQUE DEFERRABLE INITIALLY DEFERRED)")
+    with connect(url) as connection, worker:
+        for number in "112":
+            connection.send("orders", number)
+        session = connection.create_session()
+        booked, dead_letter = session.create_consumer("booked"), session.create_consumer("DLQ").receive(30)
+        assert [booked.receive(30).body for _ in range(2)] == ["1", "2"]
+    assert (dead_letter.body, dead_letter.properties["JMS_jmsclient_reason"]) == ("1", "history_refused")
+
+
+@pytest.mark.parametrize("encoding", ["SQL_ASCII"])
+def test_a_connection_that_cannot_read_text_is_refused_with_the_fix(database):
+    with SqlHistory(lambda: psycopg.connect(database)) as history, pytest.raises(HistorySetupError, match="client_encoding"):
+        history.statistics()
