@@ -21,7 +21,6 @@ from jmsclient.history.failures import (
     is_write_outage,
     sqlstate,
 )
-from jmsclient.history.sql.drivers import is_lost
 from jmsclient.history.sql.watchdog import Watchdog
 
 VENDORS = ("postgresql", "sqlite")
@@ -170,7 +169,7 @@ def _kind_of_failure(error: Exception, raw: Any) -> type[HistoryUnavailableError
         return None
     if raw is None and isinstance(error, db.Error):
         return ConnectionsExhaustedError if is_exhausted(error) else HistoryUnavailableError
-    if is_lost(raw):
+    if getattr(raw, "closed", False) and isinstance(error, db.Error):
         return DatabaseDisconnectedError
     cause = error.__cause__ or error
     conflict = sqlstate(cause) in _CONFLICTS or getattr(cause, "sqlite_errorname", "").startswith("SQLITE_BUSY")

@@ -185,12 +185,12 @@ def handler_errors(connection: Any) -> Iterator[None]:
         yield
     except Exception as error:
         text = f"the history's database: {type(error).__name__}: {in_words(error)}"
-        if is_lost(raw):
+        if is_lost(raw, connection):
             raise DatabaseDisconnectedError(text) from error
         if any(isinstance(one, errors_of(raw)[0]) and is_write_outage(one) for one in causes(error)):
             raise HistoryUnavailableError(text) from error
         raise
-    if is_lost(raw):
+    if is_lost(raw, connection):
         raise DatabaseDisconnectedError("the history's database: the handler's connection was lost")
     if getattr(raw, "closed", False) or getattr(connection, "closed", False):  # as by psycopg's `with connection:`
         raise IllegalStateError(ENDED)
@@ -205,20 +205,27 @@ def check_encoding(connection: Any) -> None:
         )
 
 
-def is_lost(raw: Any) -> bool:
-    """Return whether a driver connection has failed, as opposed to being open or closed by its user."""
-    return bool(getattr(raw, "broken", False) or getattr(raw, "closed", 0) == _PSYCOPG2_BROKEN)
+def is_lost(raw: Any, connection: Any = None) -> bool:
+    """Return whether a driver connection has failed, as opposed to being open or closed by its user. psycopg2 forgets the
+    difference when SQLAlchemy closes it, so SQLAlchemy's `connection` is asked too."""
+    return bool(
+        getattr(connection, "invalidated", False) or getattr(raw, "broken", False) or getattr(raw, "closed", 0) == _PSYCOPG2_BROKEN
+    )
 
 
-@contextmanager
-def history_errors(connection: Any) -> Iterator[None]:
+class history_errors:  # noqa: N801  a context manager; a generator would cost more, several times per message
     """Turn the driver's errors in the block into the history's."""
-    errors: tuple[type[BaseException], ...] = (*errors_of(connection), UnicodeEncodeError)
-    driver_connection = below(connection)
-    try:
-        yield
-    except errors as error:
-        raw = driver_error(error)
-        gone = "jmsclient_" in str(raw) and (sqlstate(raw) == NO_TABLE or "no such table" in str(raw))
+
+    def __init__(self, connection: Any) -> None:
+        self._connection, self._raw = connection, below(connection)
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if error is None or not isinstance(error, (*errors_of(self._connection), UnicodeEncodeError)):
+            return
+        cause = driver_error(error)
+        gone = "jmsclient_" in str(cause) and (sqlstate(cause) == NO_TABLE or "no such table" in str(cause))
         text = f"the history's database: {type(error).__name__}: {error}{GONE if gone else ''}"
-        raise (DatabaseDisconnectedError(text) if is_lost(driver_connection) else history_error(text, error)) from error
+        raise (DatabaseDisconnectedError(text) if is_lost(self._raw, self._connection) else history_error(text, error)) from error

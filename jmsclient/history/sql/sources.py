@@ -52,7 +52,7 @@ def _connect_error(error: Exception) -> HistoryUnavailableError:
 class SqlSource(ABC):
     """Connections for transactions. Thread-safe; a transaction belongs to the thread that began it.
 
-    Connecting, committing and rolling back each take at most `limit` seconds.
+    Connecting, rolling back and a handler's commit each take at most `limit` seconds.
     """
 
     def __init__(self, watchdog: Watchdog, limit: float) -> None:
@@ -65,23 +65,29 @@ class SqlSource(ABC):
 
     @contextmanager
     def transaction(
-        self, *, for_handler: bool = False, wait: float | None = None, writes: bool = True, flush: bool = True
+        self, limit: float | None = None, *, wait: float | None = None, writes: bool = True, flush: bool = True
     ) -> Iterator[Any]:
-        """A connection in a transaction of its own, which is committed at the end and rolled back by an exception. SQLite's write
-        lock is waited for `wait` seconds (None: as the connection has it). Raises HistoryUnavailableError where the database fails;
-        what the block raises passes. Without `flush`, SQLite may commit without waiting for the disk."""
-        connection = self._connect(for_handler)
+        """A connection in a transaction of its own, which is committed at the end and rolled back by an exception.
+
+        With `limit`, it is the history's: it may take that many seconds, and the driver's errors become HistoryUnavailableError.
+        Without, the block is a handler, which may take any time and whose errors pass. SQLite's write lock is waited for `wait`
+        seconds (None: as the connection has it). Without `flush`, SQLite may commit without waiting for the disk.
+        """
+        connection = self._connect(for_handler=limit is None)
         raw = below(connection)
         try:
-            if for_handler:
-                self._handlers.add(connection)
-            with self._watchdog.limit(raw, self._limit), history_errors(connection):
+            with self._watchdog.limit(raw, limit or self._limit), history_errors(connection):
                 self._begin(connection)
                 if driver_of(raw) == "sqlite3":
                     self._begin_sqlite(raw, wait, writes, flush)
-            yield connection
-            with self._watchdog.limit(raw, self._limit), history_errors(connection):
-                self._commit(connection)
+                if limit is not None:
+                    yield connection
+                    self._commit(connection)
+            if limit is None:
+                self._handlers.add(connection)
+                yield connection
+                with self._watchdog.limit(raw, self._limit), history_errors(connection):
+                    self._commit(connection)
         except BaseException as error:
             self._roll_back(connection, raw, error)
             raise
@@ -94,7 +100,7 @@ class SqlSource(ABC):
         """Let go of what waits for the next transaction."""
         self._connectors.end(TICK)
 
-    def _connect(self, for_handler: bool) -> Any:
+    def _connect(self, *, for_handler: bool) -> Any:
         """Return a connection. If the server has no more, wait for one within the time limit.
 
         Handlers leave an idle connection to the history, which could otherwise not renew their leases on a full server.
@@ -309,18 +315,28 @@ class EngineSource(SqlSource):
     def __init__(self, engine: Any, watchdog: Watchdog, limit: float) -> None:
         super().__init__(watchdog, limit)
         self._engine = engine
+        self._busy_until = 0.0
+        """Shortly after the last transaction, unless that has failed."""
 
     def _take(self, *, leave_one: bool) -> Any | None:
-        return self._open() if self._engine.dialect.name == "sqlite" else None
+        """A busy pool that has an idle connection and does not ping it needs no server, which saves two thread switches."""
+        ready = time.monotonic() < self._busy_until and self._idle() and not self._pings()
+        return self._open() if ready or self._engine.dialect.name == "sqlite" else None
+
+    def _idle(self) -> int:
+        pool = self._engine.pool
+        return int(pool.checkedin()) if hasattr(pool, "checkedin") else 0
+
+    def _pings(self) -> bool:
+        return bool(getattr(self._engine.pool, "_pre_ping", False))
 
     def _open_in_time(self) -> Any | None:
-        pool = self._engine.pool
-        had_idle = hasattr(pool, "checkedin") and pool.checkedin()
+        pool, had_idle = self._engine.pool, self._idle()
         try:
             return super()._open_in_time()
         except DatabaseDisconnectedError:
-            if had_idle and self._engine.pool is pool and getattr(pool, "_pre_ping", False):
-                self._engine.dispose()  # `pool_pre_ping` hangs on a forgotten connection, and would on each of the others
+            if had_idle and self._pings() and self._engine.pool is pool:
+                self._engine.dispose()  # the ping hangs on a forgotten connection, and would on each of the others
             raise
 
     def _open(self) -> Any:
@@ -340,6 +356,7 @@ class EngineSource(SqlSource):
 
     def _commit(self, connection: Any) -> None:
         connection.commit()
+        self._busy_until = time.monotonic() + TICK
 
     def _release(self, connection: Any) -> None:
         with contextlib.suppress(*errors_of(connection)), contextlib.closing(connection):
@@ -348,6 +365,7 @@ class EngineSource(SqlSource):
 
     def _discard(self, connection: Any, raw: Any, *, reusable: bool) -> None:
         """If the connection was lost, the rollback has made SQLAlchemy replace all connections of its pool."""
+        self._busy_until = 0.0
         if driver_of(raw) != "sqlite3" and (raw.closed or not reusable):
             connection.invalidate()
         self._release(connection)

@@ -200,7 +200,7 @@ class SqlHistory(DocumentHistory):
 
     @contextmanager
     def transaction(self, completion: Complete | None) -> Iterator[HistoryTransaction]:
-        with self.lent_transaction(lambda *_: self._source.transaction(for_handler=True), completion) as transaction:
+        with self.lent_transaction(lambda *_: self._source.transaction(), completion) as transaction:
             yield transaction
 
     @contextmanager
@@ -255,8 +255,9 @@ class SqlHistory(DocumentHistory):
     def _mark(self, connection: Any, completion: Complete | None, *, commit_within: float) -> AbstractContextManager[None]:
         """Prepare an open transaction for a handler, and return the context manager to run the handler in."""
         raw, monitor = below(connection), None
-        label = label_of(self._key(completion) if completion else [uuid4().hex]) if driver_of(raw) != "sqlite3" else ""
-        if driver_of(raw) == "psycopg":
+        driver = driver_of(raw)
+        label = "" if driver == "sqlite3" else label_of(self._key(completion) if completion else [uuid4().hex])
+        if driver == "psycopg":
             lease = self._lease_of(completion)
             monitor = TransactionMonitor(raw, label, lease=lease, limit=self._limit, watchdog=self._watchdog, reading=self._reading)
         with self._watchdog.limit(raw, self._limit), history_errors(connection):
@@ -445,11 +446,7 @@ class SqlHistory(DocumentHistory):
         if counted and not self._own_connections.acquire(timeout=self._limit):
             raise HistoryUnavailableError(f"the history's database: all connections were busy for {self._limit:g} s")
         try:
-            with (
-                self._source.transaction(wait=self._timeout, writes=writes, flush=flush) as connection,
-                self._watchdog.limit(below(connection), limit),
-                history_errors(connection),
-            ):
+            with self._source.transaction(limit, wait=self._timeout, writes=writes, flush=flush) as connection:
                 yield connection
         finally:
             if counted:

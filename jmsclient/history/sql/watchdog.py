@@ -9,8 +9,8 @@ import itertools
 import socket
 import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any
 
 from jmsclient.clock import SYSTEM_CLOCK
@@ -49,23 +49,14 @@ class Watchdog:
 
     def limit(self, raw: Any, seconds: float) -> AbstractContextManager[None]:
         """Limit the block's calls on a driver connection, like `limit_current`. SQLite has no server to wait for."""
-        return nullcontext() if driver_of(raw) == "sqlite3" else self.limit_current(lambda: raw, seconds)
+        return nullcontext() if driver_of(raw) == "sqlite3" else _TimeLimit(self, lambda: raw, seconds)
 
-    @contextmanager
-    def limit_current(self, raw: Callable[[], Any], seconds: float) -> Iterator[None]:
+    def limit_current(self, raw: Callable[[], Any], seconds: float) -> AbstractContextManager[None]:
         """After `seconds` in the block, disconnect the driver connection that `raw` returns then.
 
         Raises DatabaseDisconnectedError if that makes the block fail.
         """
-        timer = self.after(seconds, lambda: disconnect(raw()))
-        try:
-            yield
-        except Exception as error:
-            if self.cancel(timer):
-                raise
-            raise DatabaseDisconnectedError(f"the history's database did not respond within {seconds:g} s") from error
-        finally:
-            self.cancel(timer)
+        return _TimeLimit(self, raw, seconds)
 
     def close(self) -> None:
         """End the thread now, unless a call still needs it. Idempotent."""
@@ -87,6 +78,20 @@ class Watchdog:
                     self._thread = None
                     return
                 pause = min(TICK, *(due - now for due, _ in self._timers.values()))
+
+
+class _TimeLimit:
+    """The context manager of `Watchdog.limit_current`. It is a class because a generator costs more, several times per message."""
+
+    def __init__(self, watchdog: Watchdog, raw: Callable[[], Any], seconds: float) -> None:
+        self._watchdog, self._raw, self._seconds = watchdog, raw, seconds
+
+    def __enter__(self) -> None:
+        self._timer = self._watchdog.after(self._seconds, lambda: disconnect(self._raw()))
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if not self._watchdog.cancel(self._timer) and isinstance(error, Exception):
+            raise DatabaseDisconnectedError(f"the history's database did not respond within {self._seconds:g} s") from error
 
 
 def disconnect(raw: Any) -> None:
