@@ -85,8 +85,11 @@ class LanePool:
         """Suspend or resume each pipeline with `request`. No lane is added during a suspension, because it would miss that."""
         with self._lock:
             self._is_suspended = is_suspended
-            for lane in self.lanes:
-                request(lane.pipeline)
+            self._request_all(request)
+
+    def _request_all(self, request: Callable[[Pipeline], None]) -> None:
+        for lane in self.lanes:
+            request(lane.pipeline)
 
     def freeze(self) -> None:
         """Add and remove no more lanes, so that the caller can stop them all. Safe in a signal handler."""
@@ -122,7 +125,8 @@ class LanePool:
         check_at, may_add = self._clock.monotonic() + IDLE_TIMEOUT, True
         while True:
             if self._clock.monotonic() >= check_at:
-                self._stop_surplus()
+                with self._lock:
+                    self._stop_surplus()
                 check_at, may_add = self._clock.monotonic() + IDLE_TIMEOUT, True
             self._remove_ended()
             with self._lock:
@@ -155,21 +159,22 @@ class LanePool:
         return True
 
     def _stop_surplus(self) -> None:
-        with self._lock:
-            spare = [number for number in tuple(self._lanes)[1:] if number not in self._stopping]
-            idle = [number for number in reversed(spare) if self._lanes[number].pipeline.is_idle]
-            for number in idle[: 0 if self._is_frozen else max(0, len(spare) - self._peak)]:
-                self._stopping.add(number)
-                self._lanes[number].pipeline.stop(None)  # a message that arrives meanwhile still runs
-            self._peak = self._count_occupied()
+        """Stop the idle lanes beyond the recent peak, and begin a new period. Called under the lock."""
+        spare = [number for number in tuple(self._lanes)[1:] if number not in self._stopping]
+        idle = [number for number in reversed(spare) if self._lanes[number].pipeline.is_idle]
+        for number in idle[: 0 if self._is_frozen else max(0, len(spare) - self._peak)]:
+            self._stopping.add(number)
+            self._lanes[number].pipeline.stop(None)  # a message that arrives meanwhile still runs
+        self._peak = self._count_occupied()
 
     def _remove_ended(self) -> None:
         for number in tuple(self._stopping):
-            lane = self._lanes[number]
+            others = self._lanes.copy()  # only this thread changes them now
+            lane = others.pop(number)
             with self._lock:
                 if self._is_frozen or lane.pipeline.alive or lane.error is not None:
                     continue
                 self._stopping.remove(number)
-                self._lanes = {other: one for other, one in self._lanes.items() if other != number}
+                self._lanes = others
                 self._closed_buffers.update(asdict(lane.buffer))
             lane.leave()

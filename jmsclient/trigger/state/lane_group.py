@@ -39,7 +39,7 @@ class Awaited:
     def leave(self, running: dict[int, WorkItem]) -> None:
         """Undo `join` for a lane that has ended."""
         with self._lock:
-            self._lanes = [lane for lane in self._lanes if lane[0] is not running]
+            self._lanes = list(filter(lambda lane: lane[0] is not running, self._lanes))
 
     def was_here(self, token: str) -> bool:
         """The message that was claimed with this token was in one of the lanes, and is not any more."""
@@ -101,7 +101,7 @@ class Reasons:
     def forget(self, lane: object) -> None:
         """Drop the reasons of a lane that has ended."""
         with self._lock:
-            self._reasons = [one for one in self._reasons if one[1] is not lane]
+            self._reasons = list(filter(lambda one: one[1] is not lane, self._reasons))
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
