@@ -13,8 +13,8 @@ from ..history.postgresql_proxy import PostgresqlProxy
 from .chain import TRIGGERS
 
 OUTAGE = 90.0
-STEP_TIMEOUT = 15.0
-"""Seconds after which a statement counts as one that a running worker does not repeat."""
+STEP_TIMEOUT = 30.0
+"""Seconds without a new kind of statement after which all have had their turn."""
 
 
 class PostgresqlPair:
@@ -57,19 +57,14 @@ def outage(chain, pair):
 
 
 def silence_each_statement(chain, pair):
-    """Lose the reply to each statement that the workers repeat, and also each COMMIT itself. The server is never told."""
-    pair.proxy.steps.clear()
-    time.sleep(STEP_TIMEOUT)
-    steps = list(pair.proxy.steps)
-    faults = [(step, True) for step in steps] + [(step, False) for step in steps if step.statement == "COMMIT"]
-    report = []
-    for step, delivered in faults:
-        silence = pair.proxy.silence(step, delivered=delivered)
-        if silence.began.wait(STEP_TIMEOUT):
-            report.append(f"{chain.catch_up():.1f} s, {'reply' if delivered else 'request'} lost: {step}\n")
-            (pair.folder / "silence.txt").write_text("".join(report))
-            chain.wait(silence.given_up.is_set, f"a worker still waits for {step}")
-    assert len(report) >= 0.9 * len(faults), f"only {len(report)} of {len(faults)} statements were repeated"
+    """Lose the reply to each statement that running workers send, and also each COMMIT itself. The server is never told."""
+    report = pair.folder / "silence.txt"
+    with report.open("w", buffering=1) as lines:
+        while silence := pair.proxy.silence_next(STEP_TIMEOUT):
+            print(f"{chain.catch_up():.1f} s, {'reply' if silence.delivered else 'request'} lost: {silence.step}", file=lines)
+            chain.wait(silence.given_up.is_set, f"a worker still waits for {silence.step}")
+    for table in ("runs", "jmsclient_entries", "jmsclient_outbox"):
+        assert f"INSERT INTO {table} " in report.read_text(), f"no write to {table} fell silent"
 
 
 def reach_standby(chain, pair):

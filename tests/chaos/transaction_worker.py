@@ -11,14 +11,13 @@ import jmsclient
 from jmsclient.cli.main import main
 from jmsclient.history import HistoryTransaction
 
-LEASE = 5.0
 prefix, path, *options = sys.argv[1:]
 log = os.open(path, os.O_WRONLY | os.O_APPEND)
 worker = jmsclient.Worker()
 
 
 def forward(source: str, target: str) -> None:
-    @worker.trigger(f"{prefix}.{source}", concurrency=2, outbox=True, lease=LEASE)
+    @worker.trigger(f"{prefix}.{source}", concurrency=2, outbox=True)
     def handle(order: dict, delivery: jmsclient.Delivery, transaction: HistoryTransaction) -> None:
         if "number" in order:  # other messages probe the broker
             transaction.connection.execute("INSERT INTO runs VALUES (%s, %s, %s)", (prefix, source, order["number"]))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import queue
 import re
 import socket
 import threading
@@ -10,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 _VALUES = re.compile(r"E?'(?:[^']|'')*'|\d+(?:\.\d+)?")
+_LISTS = re.compile(r"\?(?:,\s*\$?\?)+")
 
 
 class Step(NamedTuple):
@@ -21,26 +23,25 @@ class Step(NamedTuple):
 
 @dataclass
 class Silence:
-    """A connection falls silent for good at `step`, and neither side is told. If `delivered`, the server gets the statement."""
+    """A connection has fallen silent for good at `step`, and neither side is told. If `delivered`, the server got the statement."""
 
     step: Step
     delivered: bool
-    began: threading.Event = field(default_factory=threading.Event)
     given_up: threading.Event = field(default_factory=threading.Event)
     """Set when the client has closed the connection."""
 
 
 class PostgresqlProxy:
-    """A context manager that forwards `url` to the server at `target`, a loopback port. `steps` lists what has passed."""
+    """A context manager that forwards `url` to the server at `target`, a loopback port."""
 
     def __init__(self, target: int) -> None:
         self._target = target
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port = self._listener.getsockname()[1]
         self.url = f"postgresql://test@127.0.0.1:{self.port}/postgres"
-        self.steps: dict[Step, None] = {}
         self._lock = threading.Lock()  # guards the rest
-        self._armed: Silence | None = None
+        self._armed: queue.SimpleQueue[Silence] | None = None
+        self._silenced: set[tuple[Step, bool]] = set()
         self._sockets: list[socket.socket] = []
 
     def __enter__(self) -> PostgresqlProxy:
@@ -59,10 +60,15 @@ class PostgresqlProxy:
             self._target, sockets, self._sockets = target, self._sockets, []
         _close(*sockets)
 
-    def silence(self, step: Step, *, delivered: bool) -> Silence:
-        """Silence the next connection that reaches this step."""
-        self._armed = silence = Silence(step, delivered)
-        return silence
+    def silence_next(self, timeout: float) -> Silence | None:
+        """Silence the next connection that reaches a step for the first time, or a COMMIT for the second, which is not delivered.
+        Return None if that does not happen in time."""
+        self._armed = found = queue.SimpleQueue()
+        try:
+            return found.get(timeout=timeout)
+        except queue.Empty:
+            self._armed = None
+            return None
 
     def _accept(self) -> None:
         with contextlib.suppress(OSError):
@@ -91,7 +97,6 @@ class PostgresqlProxy:
                     previous = statement
                 if silence:
                     silent.set()
-                    silence.began.set()
                 if not silence or silence.delivered:
                     server.sendall(data)
         if silence:
@@ -101,12 +106,14 @@ class PostgresqlProxy:
 
     def _reached(self, step: Step) -> Silence | None:
         with self._lock:
-            self.steps[step] = None
-            silence = self._armed
-            if silence is None or silence.step != step:
+            delivered = step.statement != "COMMIT" or (step, True) not in self._silenced
+            found = self._armed
+            if found is None or (step, delivered) in self._silenced:
                 return None
             self._armed = None
-            return silence
+            self._silenced.add((step, delivered))
+        found.put(silence := Silence(step, delivered))
+        return silence
 
 
 def _forward_replies(client: socket.socket, server: socket.socket, silent: threading.Event) -> None:
@@ -123,7 +130,7 @@ def _statement(data: bytes) -> str | None:
     if data[:1] not in (b"Q", b"P"):
         return None
     text = data[5:].split(b"\0")[data[:1] == b"P"].decode(errors="replace")
-    return " ".join(_VALUES.sub("?", text).split())
+    return " ".join(_LISTS.sub("?", _VALUES.sub("?", text)).split())
 
 
 def _close(*sockets: socket.socket) -> None:
