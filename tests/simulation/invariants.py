@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator
-from itertools import pairwise
+from itertools import combinations
 
 from jmsclient.errors import CloseTimeout, RequestTimeoutError
 from jmsclient.trigger.declaration.rates import parse_rate
@@ -86,6 +86,7 @@ class Findings:
             or self.outlasted(order, drawn.max_run_time)
             or (drawn.in_progress == "in_doubt" and self.copies(order) > 1)
             or (not self.is_checked(order) and (order.has_failed or bool(self.faults - {"set_clock"})))
+            or (drawn.read_ahead and not order.persistent and drawn.parameter == "transaction" and bool(self.faults & REFUSING))
             or drawn.expires < 86400
             or (drawn.gathers and order.has_failed and drawn.on_error == "redeliver")  # the broker no longer has the set
         )
@@ -93,7 +94,7 @@ class Findings:
     def may_be_dropped(self, order: Order) -> bool:
         """Return whether a setting gives the order up on purpose."""
         drawn, closed = self.drawn, bool(self.faults & CLOSING)
-        cannot_commit = drawn.parameter == "transaction" and bool(self.faults & DELAYING)
+        released = order.has_failed and (drawn.on_error == "redeliver" or drawn.on_retry_failure == "suspend")
         return (
             order.suppressed
             or (drawn.on_error == "acknowledge" and (order.has_failed or (drawn.commits and bool(self.faults & REFUSING))))
@@ -101,7 +102,7 @@ class Findings:
             or (drawn.on_max_deliveries == "acknowledge" and self.deployment.broker.deliveries[order.name] > drawn.max_deliveries)
             or (drawn.source == "topic" and closed)
             or (drawn.on_commit and any(run.committed for run in order.runs) and bool(self.faults & (CLOSING | DELAYING)))
-            or (drawn.read_ahead and not order.persistent and (closed or order.has_failed or cannot_commit))
+            or (drawn.read_ahead and not order.persistent and (closed or released))
         )
 
     def may_run_again(self, order: Order) -> bool:
@@ -131,9 +132,9 @@ def nothing_is_lost(found: Findings) -> Iterator[str]:
 
 
 def nothing_runs_twice_unseen(found: Findings) -> Iterator[str]:
-    """TR-36 to TR-39. A history that has forgotten cannot know the first delivery of a sender's second copy (TR-53)."""
+    """TR-36 to TR-39. A history that has forgotten cannot know a sender's second copy, or an XOR join's other member (TR-53)."""
     for order in found.orders:
-        several = found.copies(order) > 1 or found.drawn.gathers
+        several = found.copies(order) > 1 or found.drawn.source == "xor"
         unknowable = found.deployment.history.losses * several if found.is_checked(order) else found.copies(order) - 1
         if len(runs := found.effective(order)) > 1 + order.permits + unknowable and not found.may_run_again(order):
             yield f"{', '.join(runs)} took effect, and a further run was permitted {order.permits} times"
@@ -242,23 +243,24 @@ def _successive_orders(found: Findings) -> list[tuple[Order, Order]]:
         return []
     in_line = [one for one in found.orders if one.sent == 1 and one.runs and one.name not in found.deployment.history.ever_parked]
 
-    def key(order: Order) -> tuple[str, bool]:
+    def is_promised(first: Order, second: Order) -> bool:
         """A message that is read ahead cannot be released, so it may pass a persistent one, as JMS allows."""
-        return order.customer if drawn.order_by else "", drawn.read_ahead and order.persistent
+        may_pass = drawn.read_ahead and first.persistent and not second.persistent
+        return not may_pass and (not drawn.order_by or first.customer == second.customer)
 
-    return [(first, second) for first, second in pairwise(sorted(in_line, key=key)) if key(first) == key(second)]
+    return [pair for pair in combinations(in_line, 2) if is_promised(*pair)]
 
 
 def the_rate_limit_holds(found: Findings) -> Iterator[str]:
-    """A process starts no more runs than its limit allows, except that permitted messages may wait for a handler together."""
+    """A process starts no more runs than its limit allows, except that a batch starts together."""
     drawn = found.drawn
     if drawn.rate_limit is None or not found.faults <= HARMLESS | REFUSING:
         return
     rate = parse_rate(drawn.rate_limit)
-    together = len(found.application.sources) * drawn.concurrency * max(drawn.batch, drawn.micro_batch)
+    together = max(drawn.batch, drawn.micro_batch)
     for worker in dict.fromkeys(run.worker for run in found.application.runs):
         runs = [run for run in found.application.runs if run.worker is worker]
-        for first, last in zip(runs, runs[together + 2 :], strict=False):
+        for first, last in zip(runs, runs[together:], strict=False):
             if last.began - first.began < rate.seconds / rate.messages - 0.2:
                 yield f"{first.name} to {last.name} began within {last.began - first.began:.2f} s"
 

@@ -9,7 +9,19 @@ import inspect
 import pkgutil
 from typing import Any
 
-from .faults import cut_link, disable, fill_queue, freeze, kill, lose_broker, refuse_sends, restart, send_again, stall_link
+from .faults import (
+    cut_link,
+    disable,
+    fill_queue,
+    freeze,
+    kill,
+    lose_broker,
+    lose_history,
+    refuse_sends,
+    restart,
+    send_again,
+    stall_link,
+)
 
 
 class PlantedFault:
@@ -159,6 +171,13 @@ PLANTED = {
         "True",
         "only_failures_are_dead_letters",
         {**BATCHING, "transacted": False, "oversized": 0.25},
+    ),
+    "failed-commit-loses-a-taken-message": PlantedFault(
+        "trigger.policies.disposal:Disposal.redeliver_uncommitted",
+        "not work.arrival.settled",
+        "True",
+        "nothing_is_lost",
+        {**RECORDING, "read_ahead": True, "non_persistent": "bypass", "faults": [lose_history]},
     ),
     "failed-start-leaves-a-publisher": PlantedFault(
         "trigger.running:RunningTrigger.__init__",

@@ -285,6 +285,16 @@ class Disposal:
         yield from self.release(work, State.RETRYING)
         return Redeliver(outcome, wait, counted=True, in_order=True)
 
+    def redeliver_uncommitted(
+        self, work: WorkItem, error: BaseException, wait: float = 0.0, reason: str = "handler_failed"
+    ) -> PolicySteps:
+        """Redeliver a message whose history transaction did not commit, or park it if read ahead has taken it from the broker."""
+        if not work.arrival.settled:
+            return (yield from self.redeliver(work, error, wait, reason))
+        self._counters.in_doubt += 1
+        self.report_in_doubt(work, "not_committed", "park")
+        return (yield from self.park(work, "not_committed"))
+
     def postpone(self, work: WorkItem, error: BaseException | None = None) -> PolicySteps:
         """A planned redelivery because the trigger stops or is suspended, no fault of the message's: it uses up no limit."""
         yield from self.release(work, State.RETRYING)

@@ -59,7 +59,7 @@ class HistoryFailurePolicy:
         text = f"ran in a transaction that failed: {error}"
         self._in_flight.tell("not_recorded", work, logging.ERROR if failure.news else QUIET, text, error=error.__cause__)
         if not work.claimed or work.attempt > MAX_RERUNS:
-            return (yield from self._disposal.redeliver(work, error, failure.wait))
+            return (yield from self._disposal.redeliver_uncommitted(work, error, failure.wait))
         return (yield from self._rerun(work, comes_again))
 
     def _rerun(self, work: WorkItem, comes_again: bool) -> PolicySteps:

@@ -36,7 +36,7 @@ class SendPolicy:
         """Apply the trigger's In Doubt policy at once. The resolver is not asked: it would only find that the handler ran."""
         if work.call.state is not UNCONFIRMED:  # sent inside a history transaction, whose rollback has undone the handler's work
             self._tell(REASON, work, logging.ERROR, f"is rolled back, because its send was not confirmed ({error})", error=error)
-            return (yield from self._disposal.redeliver(work, error, reason=REASON))
+            return (yield from self._disposal.redeliver_uncommitted(work, error, reason=REASON))
         outgoing = [(one.destination, one.content) for one in work.call.outgoing_of(work.token) if not one.confirmed]
         policy = self._declaration.policy if work.parked is None and not work.call.is_sequel else "park"
         if work.call.is_sequel and work.id is not None:  # the message's own entry is completed, and takes no copy
