@@ -48,6 +48,7 @@ DOUBTS = {
     "in_progress": "The message arrived while another worker was handling it.",
     "failed": "The message failed permanently, and there is no error destination.",
     "send_in_doubt": "The handler ran, but the broker did not confirm the messages that it sent.",
+    "not_committed": "The transaction of a message that was read ahead was rolled back or not confirmed.",
     "unknown_version": "A newer version of jmsclient wrote its entry.",
     "join_expired": "The message's set was not completed in time.",
     "join_taken": "Another message already has this place in the set.",

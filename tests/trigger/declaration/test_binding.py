@@ -19,8 +19,9 @@ import pytest
 
 from jmsclient import Delivery, Message, MessageKind, Worker
 from jmsclient.errors import ConfigurationError, MessageFormatError
+from jmsclient.history import HistoryTransaction
 from jmsclient.testing import ScriptedBackend, TestBroker
-from jmsclient.trigger.declaration.binding import bind
+from jmsclient.trigger.declaration.binding import BatchCall, SetCall, bind
 
 Q = "queue:///orders"
 Until = Callable[..., None]
@@ -294,3 +295,14 @@ def test_a_handler_that_takes_nothing_gets_nothing(backend: ScriptedBackend, unt
     with worker:
         backend.deliver(Q, [b"\xff", "text"])
         until(lambda: calls == [1, 1])
+
+
+@pytest.mark.parametrize("kind", [BatchCall, SetCall])
+@pytest.mark.parametrize("annotation", [HistoryTransaction, list[HistoryTransaction]])
+def test_a_batch_or_a_set_is_not_offered_a_history_transaction(kind, annotation):
+    def handle(transaction): ...
+
+    handle.__annotations__ = {"transaction": annotation}
+    with pytest.raises(ConfigurationError) as refused:
+        kind(handle)
+    assert "HistoryTransaction" not in str(refused.value).partition("; expected ")[2]
