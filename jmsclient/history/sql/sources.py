@@ -91,10 +91,9 @@ class SqlSource(ABC):
         except BaseException as error:
             self._roll_back(connection, raw, error)
             raise
-        else:
-            self._release(connection)
         finally:
             self._handlers.discard(connection)
+        self._release(connection)
 
     def close(self) -> None:
         """Let go of what waits for the next transaction."""
