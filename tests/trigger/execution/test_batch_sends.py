@@ -1,10 +1,11 @@
 """The sends of a batch keep their order through a stop, and a refused one fails only its own message (TR-48)."""
 
+import uuid
 from contextlib import ExitStack
 
 import pytest
 
-from jmsclient import errors
+from jmsclient import Delivery, Worker, connect, errors
 from jmsclient.errors import SendError
 from jmsclient.trigger.execution.publisher import Publisher
 from jmsclient.trigger.execution.send_queue import SendMode
@@ -88,3 +89,26 @@ def test_a_refused_send_of_a_transacted_batch_has_the_other_messages_redelivered
         until(lambda: shop.completed() == 3)
     assert [one.properties()["uuid"] for one in shop.backend.waiting("DLQ")] == ["m1"]
     assert shop.bodies("first") == shop.bodies("bad") == ["m0", "m2"]
+
+
+@pytest.mark.real
+@pytest.mark.parametrize("transacted", [False, True])
+@pytest.mark.parametrize("refusing", ["absent", "forbidden"])
+def test_a_queue_that_artemis_refuses_fails_one_message_of_a_batch(artemis_url, until, refusing, transacted):
+    source, target, failed, bad = (f"{name}.{uuid.uuid4().hex}" for name in ("orders", "invoices", "failed", refusing))
+    worker = Worker(artemis_url, history="memory:")
+
+    @worker.trigger(source, name="t", batch=3, batch_wait=0.3, transacted=transacted, error_destination=failed)
+    def book(deliveries: list[Delivery]):
+        for delivery in deliveries:
+            for _ in range(2):
+                delivery.send(bad if delivery.message.body == "b" else target, delivery.message.body)
+
+    with connect(artemis_url) as connection:
+        session = connection.create_session()
+        session.create_producer(source).send_many(["a", "b", "c"])
+        with worker:
+            until(lambda: worker.triggers["t"].counters["completed"] == 3)
+        found = {name: session.create_consumer(name) for name in (target, failed)}
+        assert "".join(found[target].receive(30).body for _ in range(4)) == "aacc"
+        assert (found[failed].receive(30).body, found[target].receive(0.1)) == ("b", None)
