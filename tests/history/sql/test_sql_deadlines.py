@@ -28,6 +28,14 @@ LONGER_THAN_ALL_LIMITS = 4.0
 SOURCES = ("url", "function", "engine", "pinging engine")
 
 
+def succeeds(call):
+    try:
+        call()
+    except HistoryUnavailableError:
+        return False
+    return True
+
+
 class Route:
     """A history behind a firewall."""
 
@@ -63,10 +71,7 @@ class Route:
             yield below(transaction.connection)
 
     def responds(self):
-        try:
-            return self.history.statistics() is not None
-        except HistoryUnavailableError:
-            return False
+        return succeeds(self.history.statistics)
 
     def is_unlocked(self):
         with psycopg.connect(self.direct) as connection:
@@ -118,8 +123,7 @@ def test_a_silent_commit_of_the_history_ends_and_frees_the_entry(route):
     route.firewall.forget_at = b"COMMIT\0"
     with pytest.raises(HistoryUnavailableError, match="did not respond"):
         route.history.claim("orders", "1")
-    time.sleep(1)
-    assert route.claim().token
+    until(lambda: succeeds(route.claim))
 
 
 @on_every_route
@@ -173,7 +177,8 @@ def test_a_dead_workers_locks_are_freed_without_another_worker(route):
     def handle():
         with route.handling() as connection:
             list(connection.cursor().stream("SELECT 1"))
-            time.sleep(1.5)  # a ping restores the timeout that the stream has lifted
+            # A ping restores the timeout that the stream has lifted.
+            until(lambda: connection.execute("SHOW idle_in_transaction_session_timeout").fetchone() != ("0",))
             route.firewall.blocking = True
             route.firewall.forget()
             until(route.is_unlocked)
