@@ -11,6 +11,7 @@ import heapq
 import itertools
 import math
 import queue
+import sys
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -61,17 +62,14 @@ class Scheduler:
         first = self.spawn(process, "main", main)
         while first.is_alive():
             self.current = thread = self._next()
-            asyncio._set_running_loop(thread.loop)  # asyncio keeps it by the system's thread, which all greenlets share
-            thread.greenlet.switch()
-            thread.loop = asyncio._get_running_loop()
+            thread.resume(thread.greenlet.switch)
 
     def close(self) -> None:
         """Unwind the threads that are left, killed ones included, for a greenlet that waits is never collected."""
         self._over = True
         for self.current in self.threads:  # noqa: B020  each is the current one while it unwinds
-            asyncio._set_running_loop(self.current.loop)
             try:
-                self.current.greenlet.throw()
+                self.current.resume(self.current.greenlet.throw)
             except Exception:  # a `finally` block that finds its locks gone
                 pass
 
@@ -156,6 +154,7 @@ class Thread:
     process: Process
     greenlet: greenlet
     loop: asyncio.AbstractEventLoop | None = None
+    task: asyncio.Task[Any] | None = None
 
     def __init__(
         self,
@@ -185,6 +184,20 @@ class Thread:
 
     def run(self) -> None:
         self._target(*self._args)
+
+    def resume(self, switch: Callable[[], object]) -> None:
+        """Switch to this thread with its own event loop and task. asyncio keeps them per system thread, which greenlets share."""
+        asyncio._set_running_loop(self.loop)
+        self._swap_task()
+        try:
+            switch()
+        finally:
+            self.loop = asyncio._get_running_loop()
+            self._swap_task()
+
+    def _swap_task(self) -> None:
+        if sys.version_info >= (3, 14) and self.loop is not None:  # earlier versions keep the current task by event loop
+            self.task = asyncio.tasks._swap_current_task(self.loop, self.task)
 
     def bootstrap(self) -> None:
         self.run()
