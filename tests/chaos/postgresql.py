@@ -76,9 +76,10 @@ def reach_standby(chain, pair):
         seconds = re.findall(r'^jmsclient_standstill_seconds\{cause="(?:history|outbox)".*\} (\S+)$', metrics, re.MULTILINE)
         assert max(map(float, seconds)) > 10, metrics
     for log, offset in zip(chain.logs(), start, strict=True):
-        for trigger in TRIGGERS:
+        assert "read-only" in log[offset:], log
+        for trigger in TRIGGERS:  # one without messages has nothing to report
             lines = [line for line in log[offset:].splitlines() if f".{trigger}'" in line and "': message " not in line]
-            assert sum("read-only" in line for line in lines) == 1, log
+            assert sum("read-only" in line for line in lines) <= 1, log
             assert len(lines) <= 2, log  # the outage may begin with a lost connection
         assert log[offset:].count("the outbox is unavailable") <= 2, log
     pair.proxy.switch(pair.primary.port)
