@@ -105,12 +105,17 @@ class Disposal:
                 return MarkCompleted("delivery_limit")
             reason, destinations = "delivery_limit", self.loop_of(work).exits()
         if destinations:
-            yield from self.release(work, State.FAILED)
+            yield from self.release(work, State.FAILED, reason=reason if reason.startswith(IN_DOUBT) else None)
             refused = yield from self._copy(work, destinations, reason, error)
             if refused is not None:
                 return refused
             return MarkCompleted(FAILED_ONCE if _stays_without_token(work) else DEAD_LETTERED)
         return (yield from self._without_copy(work, reason, error))
+
+    def resume_dead_letter(self, work: WorkItem) -> PolicySteps:
+        """Finish dead-lettering that was interrupted. A message that may have taken effect is still marked In Doubt."""
+        reason = work.entry.reason if work.entry is not None else None
+        return self.dead_letter(work, reason if reason and reason.startswith(IN_DOUBT) else "unfinished")
 
     def dead_letter_in_doubt(self, work: WorkItem, reason: str) -> PolicySteps:
         """A copy to the error destination, then accept. The entry stays as it is, for the message has not failed (TR-34)."""

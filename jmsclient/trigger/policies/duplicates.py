@@ -124,7 +124,7 @@ class DuplicatePolicy:
                 return (yield from self._in_progress(work, self._declaration.options.in_progress_delay))
             case Duplicate(unfinished=True):
                 _own(work)
-                return (yield from self.disposal.dead_letter(work, "unfinished"))
+                return (yield from self.disposal.resume_dead_letter(work))
             case Duplicate() if work.parked is not None and work.entry is not None and work.entry.state is State.IN_DOUBT:
                 self._tell_decision(work)
                 _own(work)

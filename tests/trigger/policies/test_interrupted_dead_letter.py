@@ -1,0 +1,36 @@
+"""TR-45: the next worker finishes dead-lettering that a stop has interrupted."""
+
+import threading
+import uuid
+
+import pytest
+
+from jmsclient import Worker, connect
+from jmsclient.history import open_history
+from jmsclient.trigger.execution.dead_letters import REASON
+
+
+@pytest.mark.parametrize(("body", "reason"), [("hangs", "in_doubt: timeout"), ("fails", "unfinished")])
+def test_the_copy_is_in_doubt_only_if_the_handler_may_have_taken_effect(tmp_path, until, events, body, reason):
+    url, release, ran = f"embedded:{uuid.uuid4().hex}", threading.Event(), []
+
+    def handle(text: str):
+        ran.append(text)
+        if text == "fails":
+            raise ValueError(text)
+        release.wait(60)
+
+    with connect(url) as connection, open_history(f"sqlite:{tmp_path / 'history.db'}") as history:
+        worker = Worker(url, history=history)
+        worker.trigger("in", in_doubt="dead_letter", error_destination="errors", timeout=0.2 if body == "hangs" else None)(handle)
+        connection.send("in", body)
+        connection.transport.administration().pause_production()
+        try:
+            with worker:
+                until(lambda: any(event.name == "dead_letter_failed" for event in events))
+        finally:
+            release.set()
+        connection.transport.administration().resume_production()
+        with worker:
+            letter = connection.create_session().create_consumer("errors").receive(timeout=30)
+    assert (letter.properties[REASON], ran) == (reason, [body])
