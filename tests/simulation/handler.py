@@ -113,9 +113,11 @@ class Handler:
         if hasattr(given, "transaction"):
             given.transaction.connection.append(call)
         if self._drawn.on_commit:
-            call.on_commit = functools.partial(self._send, deliveries, call.runs)
+            call.on_commit = functools.partial(self._send_after_commit, deliveries[0], call.runs[0])
         elif not hasattr(given, "session"):
-            self._send(deliveries, call.runs)
+            for delivery, run in zip(deliveries, call.runs, strict=False):
+                for queue, message in self._outgoing([run]):
+                    delivery.send(queue, message)
         world.reach("handler", worker, *(run.name for run in call.runs))
         try:
             yield call
@@ -131,10 +133,13 @@ class Handler:
                 run.ended = world.scheduler.now
         self._end(call, deliveries, given)
 
-    def _send(self, deliveries: list[Delivery], runs: list[Run]) -> None:
-        for delivery, run in zip(deliveries, runs, strict=False):
-            for queue, message in self._outgoing([run]):
+    def _send_after_commit(self, delivery: Delivery, run: Run) -> None:
+        for count, (queue, message) in enumerate(self._outgoing([run])):
+            try:
                 delivery.send(queue, message)
+            except (TransientError, ValueError):  # of send middleware; Django would log it
+                run.sent_before_error = count
+                return
 
     def _begin(self, order: Order) -> Run:
         scheduler = self._world.scheduler

@@ -118,7 +118,7 @@ class SimulatedHistory(DocumentHistory):
         def commit() -> bool:
             done = completion is None or self._server.apply(completion).done
             for run in (run for call in calls for run in call.runs):
-                run.committed = done
+                run.committed, run.committed_at = done, world.scheduler.now
             world.reach("commit done", worker, "in the database:", "yes" if done else "no")
             return done
 
@@ -133,10 +133,7 @@ class SimulatedHistory(DocumentHistory):
         if not self._ask(commit, locks_entry=True):
             raise LeaseLostError("another owner holds the entry")
         for call in calls:
-            try:
-                call.on_commit()
-            except Exception:  # of send middleware, which Django would log
-                call.orders[0].suppressed = True
+            call.on_commit()
 
     def lookup_many(self, trigger: str, ids: Iterable[tuple[str, str]]) -> list[Entry | None]:
         return self._ask(lambda: self._server.store.lookup_many(trigger, ids))

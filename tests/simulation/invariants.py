@@ -53,7 +53,8 @@ class Findings:
         self.dead_letters = [(one.body(), one.properties().get(REASON, "")) for one in letters]
 
     def has_sent_all(self, run: Run) -> bool:
-        return len(self.arrived[run.name]) == self.drawn.outputs * self.drawn.sends
+        expected = self.drawn.outputs * self.drawn.sends if run.sent_before_error is None else run.sent_before_error
+        return len(self.arrived[run.name]) == expected
 
     def is_whole(self, run: Run) -> bool:
         return run.outcome == "returned" and self.has_sent_all(run) and (run.committed or self.drawn.parameter != "transaction")
@@ -111,7 +112,7 @@ class Findings:
         return (
             ((drawn.in_doubt == "run" or drawn.abandoned == "retry") and self.may_be_doubted(order))
             or (drawn.history_unavailable == "run" and bool(self.faults & DELAYING))
-            or order.runs[-1].began - order.runs[0].began > drawn.history_ttl - 1
+            or max(max(run.began, run.committed_at) for run in order.runs) - order.runs[0].began > drawn.history_ttl - 1
         )
 
 

@@ -70,12 +70,12 @@ class Raising(Drawn):
 
     @contextmanager
     def around_send(self, outgoing: PendingMessage) -> Iterator[None]:
-        self._may_raise("before a send", 0.04)
+        self._may_raise("before a send", 0.04, fails=not self._drawn.on_commit)
         yield
-        self._may_raise("after a send", 0.04, fails=self._drawn.parameter != "transaction" or self._drawn.outbox)
+        self._may_raise("after a send", 0.04, fails=not self._drawn.on_commit)
 
     def _may_raise(self, when: str, probability: float, *, fails: bool = True) -> None:
-        """`fails` is False if the call's messages have already been sent."""
+        """`fails` is False if the call has already committed."""
         if not self._world.calm and self._world.chance(probability):
             self._world.note("middleware raises", when)
             call = current_call.get()

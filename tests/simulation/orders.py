@@ -25,6 +25,9 @@ class Run:
     oversized: bool = False
     committed: bool = False
     """Whether the database has committed its `HistoryTransaction`."""
+    committed_at: float = 0.0
+    sent_before_error: int | None = None
+    """How many messages its commit callback had sent when it raised."""
 
 
 @dataclass(eq=False)
