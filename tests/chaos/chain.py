@@ -205,6 +205,8 @@ class Chain:
         producer = session.create_producer(f"{self._prefix}.orders", send_timeout=2.0)
         while not self._stopping.wait(BATCH_INTERVAL):
             numbers = [*range(self._confirmed, self._confirmed + self.BATCH), max(0, self._confirmed - 100)]
+            if self._confirmed % 2:  # in a fixed pattern, the broker would deal one worker nothing but repeats
+                numbers.reverse()
             producer.send_many(jmsclient.Message({"number": one}, properties={"uuid": str(one)}) for one in numbers)
             self._confirmed += self.BATCH
 
