@@ -179,12 +179,12 @@ PLANTED = {
         "nothing_is_lost",
         {**RECORDING, "read_ahead": True, "non_persistent": "bypass", "faults": [lose_history]},
     ),
-    "failed-start-leaves-a-publisher": PlantedFault(
-        "trigger.running:RunningTrigger.__init__",
-        "publisher.close()",
-        "pass",
+    "idle-lane-never-asks-again": PlantedFault(
+        "trigger.pipeline.loop:Pipeline._could_take",
+        "self._intake.idle",
+        "False",
         "nothing_is_stuck",
-        {**SENDING, "transacted": False, "source": "or", "faults": [lose_broker], "points": ["claim", "handler"], "seconds": 100},
+        {**SERIAL, **DEAD_LETTERING, "transacted": False, "source": "or", "faults": [refuse_sends], "seconds": 100},
     ),
     "refused-park-runs-again": PlantedFault(
         "trigger.policies.duplicates:DuplicatePolicy._entry_changed",

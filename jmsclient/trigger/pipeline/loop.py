@@ -496,7 +496,7 @@ class Pipeline:
         return self.declaration.serial and (bool(self._in_flight.heads_back) or len(self._deferred) > 0)
 
     def _could_take(self) -> bool:
-        """Another turn would take a message: what this turn took was settled without a handler."""
+        """Return whether another iteration would take a message, or ask for one: a handler became free after this one's `_take`."""
         if self._withheld() or self._free() <= 0:
             return False
         if self._throttle is not None and self._throttle.wake_at is not None:
@@ -504,7 +504,7 @@ class Pipeline:
         buffered = self._intake.buffered > 0 and not self._behind_head()
         if buffered and self._key_order is not None:
             buffered = self._key_order.could_take()
-        return buffered or self._may_take_decided()
+        return buffered or self._intake.idle or self._may_take_decided()
 
     # -- handlers ---------------------------------------------------------------------------------------------------
 
