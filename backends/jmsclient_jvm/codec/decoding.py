@@ -13,6 +13,7 @@ import jpype
 from jmsclient.errors import ConnectionLostError, InvalidDestinationError
 from jmsclient.message import DEFAULT_PRIORITY, MessageKind, PlainContent
 from jmsclient.message.conversion import Byte, Float, Int, Short
+from jmsclient.message.copy_rules import ORIGINAL_ID
 from jmsclient.message.json_text import json_type
 from jmsclient.message.wire import WireDetails
 from jmsclient.transport.addresses import usable_reply_address
@@ -115,6 +116,8 @@ class MessageDecoder:
             properties = {unescape_name(name): _property(value) for name, value in properties.items()}
             if PACKED in properties:
                 properties = unpack_properties(properties)
+            if lasting_id := self._context.profile.lasting_id(properties):
+                properties.setdefault(ORIGINAL_ID, lasting_id)  # so that a history recognises a redelivery
         content = (UnreadableContent if error else PlainContent)(
             kind=_KINDS[kind],
             body=body if kind == "text" else self._opaque(index, raw) if error or kind == "object" else _body(kind, body, raw),

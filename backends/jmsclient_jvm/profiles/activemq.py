@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -38,6 +39,11 @@ class ArtemisProfile(Profile):
 
     def acknowledgement_transaction(self, session: Any) -> Any:
         return session.getClass().getMethod("getCoreSession").invoke(session)  # the JMS interface hides it
+
+    def lasting_id(self, properties: Mapping[str, Any]) -> str | None:
+        """Artemis converts an AMQP message for each delivery, and makes up an id unless the sender's is a UUID."""
+        native = properties.get("NATIVE_MESSAGE_ID")
+        return native if isinstance(native, str) and not native.startswith("ID:AMQP_UUID:") else None
 
     def error(self, exception: Any, text: str) -> JmsClientError | None:
         return ResourceAllocationError(text) if "SESSION_CREATION_REJECTED" in text else None

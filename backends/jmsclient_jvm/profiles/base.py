@@ -116,6 +116,10 @@ class Profile:
         """Return the number of deliveries after which the provider removes a message from a Java queue, if it can tell."""
         return None
 
+    def lasting_id(self, properties: Mapping[str, Any]) -> str | None:
+        """Return the id of a received message whose JMSMessageID changes with each delivery, or None."""
+        return None
+
     def property_value(self, name: str, value: Any) -> Any:
         """Return the value of one of `own_properties` in the type that the vendor needs. Raises MessageFormatError."""
         return value

@@ -1,4 +1,4 @@
-"""Read ahead in batches on the provider at JVM_URL."""
+"""Read ahead in batches, order and ids on the Artemis at JVM_URL."""
 
 import os
 import threading
@@ -9,7 +9,7 @@ from queue import SimpleQueue
 import pytest
 
 import jmsclient
-from jmsclient import AcknowledgeMode, Message, Worker
+from jmsclient import AcknowledgeMode, Message, Session, Worker
 from jmsclient_jvm.receivers.streaming import StreamingReceiver
 
 URL = os.environ["JVM_URL"]
@@ -133,3 +133,21 @@ def test_a_trigger_takes_batches_and_keeps_the_order(session, queue, monkeypatch
         wait_until(lambda: len(seen) >= COUNT)
     assert (seen, remaining(session, queue)) == (TEXTS, [])
     assert sizes
+
+
+def test_the_history_recognises_an_amqp_message_that_a_rollback_returned(session, queue):
+    with jmsclient.connect(URL.partition("?")[0].replace("artemis", "amqp", 1)) as amqp:
+        amqp.create_session().create_producer(queue).send_many(["bad", "good"])
+    worker, runs = Worker(URL, history="memory:"), []
+
+    @worker.trigger(queue, name=queue, transacted=True, error_destination=f"{queue}_failed")
+    def book(order: str, transaction: Session):
+        runs.append(order)
+        transaction.create_producer(f"{queue}_booked").send(order)
+        if order == "bad":
+            raise ValueError(order)
+
+    with worker:
+        wait_until(lambda: "good" in runs and worker.triggers[queue].counters["duplicate"])
+    assert runs == ["bad", "good"]
+    assert [remaining(session, queue + suffix) for suffix in ("", "_booked", "_failed")] == [[], ["good"], ["bad"]]
