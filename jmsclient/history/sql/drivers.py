@@ -184,10 +184,12 @@ def handler_errors(connection: Any) -> Iterator[None]:
     try:
         yield
     except Exception as error:
-        text = f"the history's database: {type(error).__name__}: {in_words(error)}"
+        from_driver = [one for one in causes(error) if isinstance(one, errors_of(raw)[0])]
+        shown = from_driver[-1] if from_driver else error
+        text = f"the history's database: {type(shown).__name__}: {in_words(shown)}"
         if is_lost(raw, connection):
             raise DatabaseDisconnectedError(text) from error
-        if any(isinstance(one, errors_of(raw)[0]) and is_write_outage(one) for one in causes(error)):
+        if any(map(is_write_outage, from_driver)):
             raise HistoryUnavailableError(text) from error
         raise
     if is_lost(raw, connection):

@@ -30,6 +30,8 @@ UNREACHABLE_TIMEOUT = 60.0
 _LABELLED = "FROM pg_stat_activity WHERE datname = current_database() AND right(application_name, 26) = ANY (?)"
 _IS_WORKING = f"SELECT 1 {_LABELLED} AND wait_event_type IS DISTINCT FROM 'Client'"
 _TERMINATE = f"SELECT pg_terminate_backend(pid) {_LABELLED} AND usename = session_user"
+_AWAITS_STANDBY = """SELECT 1 FROM pg_stat_activity
+    WHERE wait_event = 'SyncRep' AND query_start < clock_timestamp() - make_interval(secs => ?) LIMIT 1"""
 _PACED_BY_HANDLER = ("_stream_send_gen", "_start_copy_gen", "_executemany_gen_pipeline")
 """psycopg's generators for `stream`, `copy` and `executemany`. These keep the connection while the handler consumes or produces
 rows, so the server may be idle for long, and no ping fits in."""
@@ -45,6 +47,16 @@ def label_of(key: Sequence[str]) -> str:
 def terminate(connection: Any, labels: list[str]) -> None:
     """End the transactions that have these labels."""
     run(connection, _TERMINATE, (labels,))
+
+
+def check_standby(connection: Any, age: float) -> None:
+    """Raise HistoryUnavailableError if a commit has waited for a synchronous standby for `age` seconds.
+
+    Such a commit keeps its server process after the client has given up, so further writes would use up the server's connections.
+    Terminating it is no remedy, because that makes it visible without replication.
+    """
+    if run(connection, _AWAITS_STANDBY, (age,)).rows:
+        raise HistoryUnavailableError("the history's database: commits are waiting for a synchronous standby")
 
 
 class TransactionMonitor:

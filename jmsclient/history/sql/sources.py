@@ -316,27 +316,36 @@ class EngineSource(SqlSource):
         self._engine = engine
         self._busy_until = 0.0
         """Shortly after the last transaction, unless that has failed."""
+        self._attempts: set[object] = set()
 
     def _take(self, *, leave_one: bool) -> Any | None:
         """A busy pool that has an idle connection and does not ping it needs no server, which saves two thread switches."""
-        ready = time.monotonic() < self._busy_until and self._idle() and not self._pings()
+        pool = self._engine.pool
+        idle = time.monotonic() < self._busy_until and hasattr(pool, "checkedin") and pool.checkedin()
+        ready = idle and not getattr(pool, "_pre_ping", False)
         return self._open() if ready or self._engine.dialect.name == "sqlite" else None
 
-    def _idle(self) -> int:
+    def _free_slots(self) -> float:
+        """Return how many more connections the pool can lend without waiting. A pool without a queue has no slots."""
         pool = self._engine.pool
-        return int(pool.checkedin()) if hasattr(pool, "checkedin") else 0
-
-    def _pings(self) -> bool:
-        return bool(getattr(self._engine.pool, "_pre_ping", False))
+        if not hasattr(pool, "checkedout"):
+            return 0
+        overflow = getattr(pool, "_max_overflow", 0)
+        return math.inf if overflow < 0 else int(pool.size() + overflow - pool.checkedout())
 
     def _open_in_time(self) -> Any | None:
-        pool, had_idle = self._engine.pool, self._idle()
+        """An attempt that times out although it had a slot hangs in `connect` or `pool_pre_ping`. It would keep the slot for
+        minutes, so the engine gets a new pool."""
+        self._attempts.add(attempt := object())
+        pool, has_slot = self._engine.pool, self._free_slots() >= len(self._attempts)
         try:
             return super()._open_in_time()
         except DatabaseDisconnectedError:
-            if had_idle and self._pings() and self._engine.pool is pool:
-                self._engine.dispose()  # the ping hangs on a forgotten connection, and would on each of the others
+            if has_slot and self._engine.pool is pool:
+                self._engine.dispose()
             raise
+        finally:
+            self._attempts.discard(attempt)
 
     def _open(self) -> Any:
         try:

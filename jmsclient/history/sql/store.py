@@ -38,7 +38,7 @@ from jmsclient.history.sql.drivers import (
     run,
 )
 from jmsclient.history.sql.failover import FailoverDetector
-from jmsclient.history.sql.monitor import TransactionMonitor, label_of, terminate
+from jmsclient.history.sql.monitor import TransactionMonitor, check_standby, label_of, terminate
 from jmsclient.history.sql.outbox import SqlOutbox
 from jmsclient.history.sql.postgresql import NO_FLUSH
 from jmsclient.history.sql.rows import Key, list_namespaces, parked_of
@@ -100,6 +100,8 @@ class SqlHistory(DocumentHistory):
         self._source = open_source(source, self._watchdog, self._limit)
         self._own_connections = threading.Semaphore(MAX_OWN_CONNECTIONS)
         self._shortage_over_at = 0.0
+        self._given_up_at: float | None = None
+        """When a transaction last lost its connection, until the server is known not to be stuck in its commit."""
         self._times = tables.Times(clock or BootClock())
         self._create = create
         self._timeout = operation_timeout
@@ -208,8 +210,12 @@ class SqlHistory(DocumentHistory):
         """Do what `transaction` does, on a framework's connection (not for applications)."""
         self.prepare()
         block, connection, handling = self._begin(lend, completion)
-        with block, handling:
-            yield HistoryTransaction(connection)
+        try:
+            with block, handling:
+                yield HistoryTransaction(connection)
+        except DatabaseDisconnectedError:
+            self._given_up_at = time.monotonic()
+            raise
         self._failover.completed(completion)
 
     @contextmanager
@@ -447,7 +453,15 @@ class SqlHistory(DocumentHistory):
             raise HistoryUnavailableError(f"the history's database: all connections were busy for {self._limit:g} s")
         try:
             with self._source.transaction(limit, wait=self._timeout, writes=writes, flush=flush) as connection:
+                if writes and counted and (given_up_at := self._given_up_at) is not None:
+                    tables.limit(connection, self._timeout)
+                    check_standby(connection, time.monotonic() - given_up_at)
+                    if self._given_up_at == given_up_at:
+                        self._given_up_at = None
                 yield connection
+        except DatabaseDisconnectedError:
+            self._given_up_at = time.monotonic()
+            raise
         finally:
             if counted:
                 self._own_connections.release()

@@ -3,6 +3,7 @@
 These tests mostly wait, so each runs on all routes to the database at once.
 """
 
+import itertools
 import shutil
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -19,6 +20,7 @@ from jmsclient.history.sql.drivers import below, run
 
 from ...conftest import unavailable
 from ..firewall import Firewall
+from ..postgresql_program import PostgresqlProgram, postgresql_programs
 from ..redis_program import until
 
 pytestmark = pytest.mark.real
@@ -39,7 +41,7 @@ def succeeds(call):
 class Route:
     """A history behind a firewall."""
 
-    def __init__(self, source, url, stack):
+    def __init__(self, source, url, stack, **pool):
         self.direct = url
         self.firewall = stack.enter_context(Firewall(url))
         url, options = self.firewall.url, {"namespace": uuid4().hex, "operation_timeout": TIMEOUT}
@@ -51,6 +53,7 @@ class Route:
             engine = sqlalchemy.create_engine(
                 url.replace("postgresql:", "postgresql+psycopg:"),
                 pool_pre_ping=source == "pinging engine",
+                **pool,
                 connect_args={"prepare_threshold": None},
             )
             stack.callback(engine.dispose)
@@ -115,6 +118,41 @@ def test_a_silent_connection_attempt_ends(route):
         route.history.claim("orders", "1")
     route.firewall.blocking = False
     until(route.responds)
+
+
+def test_hung_connection_attempts_do_not_use_up_an_engines_pool(postgresql):
+    with ExitStack() as stack:
+        route = Route("engine", postgresql.url, stack, pool_size=1, max_overflow=0)
+        route.firewall.blocking = True
+        assert not route.responds()
+        route.firewall.blocking = False
+        until(route.responds)
+
+
+def test_commits_do_not_pile_up_behind_a_missing_standby():
+    server = PostgresqlProgram(postgresql_programs() or unavailable("PostgreSQL is not installed"))
+    with ExitStack() as stack:
+        stack.callback(server.stop)
+        admin = stack.enter_context(psycopg.connect(server.url, autocommit=True))
+        history = stack.enter_context(open_history(server.url, operation_timeout=TIMEOUT))
+        ids = map(str, itertools.count())
+
+        def claims():
+            return succeeds(lambda: history.claim("orders", next(ids)))
+
+        def require(standby):
+            admin.execute(f"ALTER SYSTEM SET synchronous_standby_names = '{standby}'")
+            admin.execute("SELECT pg_reload_conf()")
+
+        until(claims)
+        require("missing")
+        until(lambda: not claims())
+        for _ in range(3):
+            with pytest.raises(HistoryUnavailableError, match="synchronous standby"):
+                history.claim("orders", next(ids))
+        assert admin.execute("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'").fetchone() == (1,)
+        require("")
+        until(claims)
 
 
 @on_every_route
