@@ -58,7 +58,7 @@ class WorkerVitals:
         try:
             await self._histories.answered(HISTORY_PATIENCE)
         except (JmsClientError, TimeoutError):
-            return "history"
+            return self._health.standstill() or "history"
         if standstill := self._health.standstill():
             return standstill
         transport = self._health.transport

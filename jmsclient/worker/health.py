@@ -96,10 +96,15 @@ class Health:
         return "unsubscribed" if failed or transport.lacking_receivers() else "ready"
 
     def standstill(self) -> str | None:
-        """Return what the longest standstill waits for and why, if it exceeds `STANDSTILL_TIMEOUT`. Does not block."""
-        found = [(one.seconds, f"{kind}: {one.cause}") for (_, kind), one in standstills(self._worker).items() if one is not None]
-        seconds, text = max(found, default=(0.0, ""))
-        return printable(text, LONGEST_WARNING) if seconds > STANDSTILL_TIMEOUT else None
+        """Return what the longest standstill waits for and why, if it exceeds `STANDSTILL_TIMEOUT`. Does not block.
+
+        A history's standstill takes precedence, because it causes others."""
+        found = [
+            (kind == "history", one.seconds, f"{kind}: {one.cause}")
+            for (_, kind), one in standstills(self._worker).items()
+            if one is not None and one.seconds > STANDSTILL_TIMEOUT
+        ]
+        return printable(max(found)[2], LONGEST_WARNING) if found else None
 
     def look_at_histories(self) -> None:
         """Ask each history of the worker's triggers something. Raises what it raises; waits as long as its time limit says."""

@@ -52,6 +52,7 @@ def crash(chain, pair):
 def outage(chain, pair):
     pair.primary.shut_down()
     time.sleep(OUTAGE)
+    assert all(body.startswith("history: cannot connect") for body in chain.get("/readyz")), chain.get("/readyz")
     pair.primary.start()
     _recover(chain)
 

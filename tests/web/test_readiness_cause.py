@@ -1,0 +1,36 @@
+"""Readiness names the cause of an outage that has lasted, although the history's probe fails too."""
+
+import asyncio
+from uuid import uuid4
+
+import jmsclient
+from jmsclient.history import open_history
+from jmsclient.web.vitals import WorkerVitals
+from jmsclient.worker import health
+
+
+def test_an_outage_that_holds_up_work_is_reported_with_its_cause(monkeypatch):
+    def refuse(*_):
+        raise jmsclient.HistoryUnavailableError("connection refused")
+
+    async def until_readiness_is(expected):
+        async with asyncio.timeout(30):
+            while await vitals.readiness() != expected:
+                await asyncio.sleep(0.01)
+
+    async def observe():
+        monkeypatch.setattr(health, "STANDSTILL_TIMEOUT", 3600.0)
+        await until_readiness_is("history")
+        monkeypatch.setattr(health, "STANDSTILL_TIMEOUT", 0.0)
+        await until_readiness_is("history: connection refused")
+
+    url = f"embedded:{uuid4().hex}?private=yes"
+    with open_history("memory:") as history, jmsclient.connect(url) as connection:
+        worker = jmsclient.Worker(url, history=history)
+        worker.trigger("orders")(lambda: None)
+        vitals = WorkerVitals(worker)
+        with worker:
+            for method in ("exchange", "lookup_many"):
+                monkeypatch.setattr(history, method, refuse)
+            connection.create_session().create_producer("orders").send("tea")
+            asyncio.run(observe())
