@@ -123,7 +123,8 @@ class ManagingSteps(ReceivingSteps):
         """Administration settles in the owner's place; what the owner does later is stale."""
         if one:
             self.holding(number)
-        held = [message for place in self.model.everywhere() for message in place.in_state("receive")]
+        ended = dict.fromkeys(taker.place for actor in self.cast.actors for taker in actor.model.takers if taker.place.gone)
+        held = [message for place in (*self.model.everywhere(), *ended) for message in place.in_state("receive")]
         if not held:
             self.refused(lambda: self.admin.recover_stuck("nobody", verb.value), InvalidDestinationError, "nobody holds")
             return

@@ -301,7 +301,7 @@ class Delivery:
             copy.size += copy.why - one.why
             copies.append(copy)
         place.leave(messages, unwanted if target is None else "messages_moved")
-        if target is not None:
+        if target is not None and copies:
             self.transfer(self.place(target), copies)
 
     def transfer(self, target: Place, copies: Sequence[Message]) -> None:
