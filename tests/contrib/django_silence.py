@@ -1,6 +1,7 @@
 """Django on PostgreSQL connections that fall silent. `test_django.py` runs these tests in a separate pytest process."""
 
 import os
+import threading
 
 import pytest
 from django.db import connection
@@ -9,6 +10,7 @@ from shop.models import Order
 from jmsclient import HistoryUnavailableError
 from jmsclient.contrib.django import DjangoHistory, DjangoWorker, connections
 from tests.history.firewall import Firewall
+from tests.history.redis_program import until
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -42,6 +44,16 @@ def test_the_ping_before_a_handler_ends(jms, firewall, monkeypatch):
     jms.send("in", "1")
     jms.send("in", "2")
     assert (jms.dead_letters, Order.objects.count()) == ([], 2)
+
+
+def test_the_connection_of_an_ended_thread_is_closed(monkeypatch):
+    monkeypatch.setattr(connections, "SWEEP_INTERVAL", 0.5)
+    opened = []
+    thread = threading.Thread(target=lambda: opened.append(connection.cursor().connection))
+    with connections.ConnectionMiddleware().around_run():
+        thread.start()
+        thread.join(30)
+        until(lambda: opened[0].closed)
 
 
 def test_a_forgotten_connection_is_replaced_before_the_transaction(history, firewall):

@@ -18,6 +18,7 @@ from jmsclient.contrib.django.database import time_limit
 from jmsclient.history.sql.watchdog import Watchdog
 
 PING_TIMEOUT = 3.0
+SWEEP_INTERVAL = 5.0
 
 
 class ConnectionMiddleware(Middleware):
@@ -26,6 +27,7 @@ class ConnectionMiddleware(Middleware):
     def __init__(self) -> None:
         self._limit = ConnectionLimit()
         self._watchdog = Watchdog()
+        self._sweep_timer = -1
         self._lock = threading.Lock()  # guards the attributes below
         self._running = False
         self._owners: dict[Any, threading.Thread] = {}
@@ -40,6 +42,7 @@ class ConnectionMiddleware(Middleware):
         """Track connections while the worker runs, because Django leaves a thread's open until garbage collection."""
         self._running = True
         connection_created.connect(self._track)
+        self._sweep()
         try:
             yield
         finally:
@@ -47,6 +50,7 @@ class ConnectionMiddleware(Middleware):
             with self._lock:
                 self._running = False
                 self._close_unused()
+            self._watchdog.cancel(self._sweep_timer)
             self._watchdog.close()
 
     @contextmanager
@@ -64,6 +68,13 @@ class ConnectionMiddleware(Middleware):
                     self._idle.update(self._owners.keys() & db.connections.all(initialized_only=True))
                 else:  # the call outlasted the grace period
                     db.connections.close_all()
+
+    def _sweep(self) -> None:
+        """Close the connections of handler threads that have ended after a burst, now and while the worker runs."""
+        with self._lock:
+            self._close_unused()
+        if self._running:
+            self._sweep_timer = self._watchdog.after(SWEEP_INTERVAL, self._sweep)
 
     def _track(self, connection: Any, **_: Any) -> None:
         with self._lock:
