@@ -46,6 +46,7 @@ class JvmSession(TransportSession):
         self._transaction = Transaction(self._slot) if transacted else None
         self._receivers: set[PollingReceiver] = set()
         sessions.add(self)
+        context.sessions.senders.add(self._request_close_if_unused)
 
     def open_receiver(self, spec: ReceiverSpec, sink: Sink, deadline: float | None) -> Receiver:
         self._check_open()
@@ -133,16 +134,25 @@ class JvmSession(TransportSession):
         if self not in self._sessions:
             return []
         self._sessions.discard(self)
+        self._context.sessions.senders.discard(self._request_close_if_unused)
         receivers = [receiver for receiver in self._receivers.copy() if not receiver.is_disposed]
         for receiver in receivers:
             receiver.is_closed = True
         steps = [(self._executor, self._slot.close), *((receiver.executor, receiver.dispose) for receiver in receivers)]
         return [executor.submit(step, ConnectionLostError) for executor, step in steps]
 
+    def _has_unused_session(self) -> bool:
+        transaction = self._transaction
+        return self._slot.has_session and (transaction is None or (not transaction.receivers and self._slot.work.is_empty))
+
+    def _request_close_if_unused(self) -> bool:
+        if is_unused := self._has_unused_session():
+            self._executor.post(self._close_unused_session)
+        return is_unused
+
     def _close_unused_session(self) -> None:
         """Close the idle JMS session, unless a transaction needs it. The next send opens another."""
-        transaction = self._transaction
-        if transaction is None or (not transaction.receivers and self._slot.work.is_empty):
+        if self._has_unused_session():
             with suppress(jpype.JException):
                 self._slot.reset()
 

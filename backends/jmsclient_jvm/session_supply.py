@@ -2,6 +2,7 @@
 
 A sender or a consumer needs one session to work at all. Further ones are *extra*: they only add concurrency. While there are
 extra sessions, one more is held in reserve. Otherwise handlers could occupy every session and then wait for one to send with.
+At the limit, an unused extra session goes to a consumer that wants one, and an unused sending session to anyone who needs one.
 """
 
 from __future__ import annotations
@@ -21,7 +22,9 @@ from jmsclient.events import emit
 from jmsclient.transport.contract import Endpoint
 
 RETRY_INTERVAL = 10.0
-"""Seconds after a refusal in which no extra session is requested."""
+"""Seconds after a refusal in which no extra session is requested, unless one has closed."""
+SHARE_INTERVAL = 1.0
+"""At the limit, seconds between a consumer's requests for an extra session, and for which it may keep one unused."""
 WAIT_TIMEOUT = 10.0
 """Seconds that a needed session waits for an extra one to close."""
 WAIT_INTERVAL = 0.1
@@ -53,16 +56,26 @@ class SessionSupply:
         self._extras: Counter[Shrink] = Counter()
         self._waiting: set[int] = set()
         self._retry_at = 0.0
+        self._has_room = False
+        """An extra session was closed since the last refusal."""
+        self._wanted_until = 0.0
         self._has_warned = False
+        self.senders: set[Callable[[], bool]] = set()
+        """Each asks for a sending session to be closed if it is unused, and returns at once whether it is."""
 
     @property
     def is_short(self) -> bool:
         """Whether an extra session should be closed instead of reused. Does not call Java."""
         return bool(self._waiting or (self._extras and self._reserve is None))
 
+    @property
+    def is_contended(self) -> bool:
+        """Whether a consumer is waiting for an extra session. Does not call Java."""
+        return time.monotonic() < self._wanted_until
+
     def open(self, mode: int) -> Any:
         """Open a needed session, at the cost of an extra one. Raises ResourceAllocationError at the limit, or a Java exception."""
-        deadline = time.monotonic() + WAIT_TIMEOUT
+        deadline, expects_room = time.monotonic() + WAIT_TIMEOUT, True
         try:
             while True:
                 try:
@@ -70,7 +83,8 @@ class SessionSupply:
                 except jpype.JException as error:
                     if not self.is_limit(error):
                         raise
-                    if not self._make_room() or time.monotonic() > deadline:
+                    expected_room, expects_room = expects_room, self._make_room()  # a session may have closed since the refusal
+                    if not (expected_room or expects_room) or time.monotonic() > deadline:
                         raise self._context.translate(error, ResourceAllocationError) from None
                 time.sleep(WAIT_INTERVAL)
                 self._context.check()
@@ -79,8 +93,22 @@ class SessionSupply:
 
     def open_extra(self, holder: Shrink) -> Any:
         """Open an extra session for receiving, or return None at the limit. Pair it with `extra_closed`."""
+        if (session := self._open_extra(holder)) is None:
+            self._wanted_until = time.monotonic() + 2 * SHARE_INTERVAL
+            self._ask_holders()
+        return session
+
+    def _ask_holders(self) -> bool:
+        """Ask for extra sessions to be closed. Return False if there are none."""
         with self._lock:
-            if self._waiting or time.monotonic() < self._retry_at:
+            holders = tuple(self._extras)
+        for shrink in holders:
+            shrink()
+        return bool(holders)
+
+    def _open_extra(self, holder: Shrink) -> Any:
+        with self._lock:
+            if self._waiting or (time.monotonic() < self._retry_at and not self._has_room):
                 return None
             try:
                 self._fill_reserve()
@@ -99,6 +127,7 @@ class SessionSupply:
         """Record that extra sessions were closed."""
         with self._lock:
             self._extras -= Counter({holder: count})
+            self._has_room |= count > 0 and not self.is_short
             if not self._extras:
                 self._close_reserve()
             elif not self._waiting:
@@ -122,22 +151,20 @@ class SessionSupply:
         return True
 
     def _make_room(self) -> bool:
-        """Free the reserve, and ask for extra sessions to be closed. Return False if there are none."""
+        """Free the reserve, and ask for extra or else unused sending sessions to be closed. Return False if there are none."""
         with self._lock:
             self._waiting.add(threading.get_ident())
-            holders = tuple(self._extras)
+            self._has_room = False
             if self._reserve is not None:
                 self._close_reserve()
                 self._retry_at = time.monotonic() + RETRY_INTERVAL
-        for shrink in holders:
-            shrink()
-        return bool(holders)
+        return self._ask_holders() or any(close() for close in self.senders.copy())
 
     def _refused(self, error: Any) -> None:
         reason = self._context.translate(error, ResourceAllocationError)
         if isinstance(reason, ConnectionLostError):
             raise reason from None
-        self._retry_at = time.monotonic() + RETRY_INTERVAL
+        self._retry_at, self._has_room = time.monotonic() + RETRY_INTERVAL, False
         if not self._has_warned and self._context.failure is None:
             self._has_warned = True
             text = (

@@ -41,7 +41,8 @@ class JvmTransport(Transport):
         try:
             self._thread.start()
             if not connected.wait_until(deadline):
-                raise ConnectionLostError(f"{endpoint}: the Java client did not connect in time; check the broker's address")
+                advice = "check the broker's address, or raise request_timeout if Java starts slowly"
+                raise ConnectionLostError(f"{endpoint}: the Java client did not connect in time; {advice}")
             connected.wait(None)
         except BaseException:
             self._end()

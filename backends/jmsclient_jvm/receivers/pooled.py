@@ -21,7 +21,7 @@ from jmsclient.transport.contract import Arrival, Outcome, ReceiverSpec, Sink
 from jmsclient_jvm.context import JvmContext
 from jmsclient_jvm.executor import SerialExecutor
 from jmsclient_jvm.receivers.base import CONSUMING, PollingReceiver
-from jmsclient_jvm.session_supply import RETRY_INTERVAL
+from jmsclient_jvm.session_supply import SHARE_INTERVAL
 from jmsclient_jvm.slot import ConsumerSlot
 
 MAX_PENDING_COMMITS = 4
@@ -151,7 +151,7 @@ class PooledReceiver(PollingReceiver):
         session = context.sessions.open_extra(self._request_shrink)
         if session is None:
             self._is_at_limit = True
-            self.executor.post_later(RETRY_INTERVAL, self._allow_growth)
+            self.executor.post_later(SHARE_INTERVAL, self._allow_growth)
             return None
         with self._lock:
             self._current = ConsumerSlot(context, context.receive_mode, session)
@@ -165,10 +165,13 @@ class PooledReceiver(PollingReceiver):
         self.resume()
 
     def _close_idle(self) -> None:
-        if idle := list(iter(partial(self._remove_free, time.monotonic() - IDLE_TIMEOUT), None)):
-            idle[0].executor.post(partial(self._close_extra, idle))  # not between polls: a close may take seconds
+        self._close_unused(IDLE_TIMEOUT)
         if len(self._slots) > 1:
             self.executor.post_later(IDLE_TIMEOUT, self._close_idle)
+
+    def _close_unused(self, seconds: float) -> None:
+        if idle := list(iter(partial(self._remove_free, time.monotonic() - seconds), None)):
+            idle[0].executor.post(partial(self._close_extra, idle))  # not between polls: a close may take seconds
 
     def _request_shrink(self) -> None:
         self.executor.post(self._shrink)
@@ -176,6 +179,8 @@ class PooledReceiver(PollingReceiver):
     def _shrink(self) -> None:
         if self._context.sessions.is_short and (slot := self._remove_free(time.monotonic())):
             self._close_extra([slot])
+        elif self._context.sessions.is_contended:
+            self._close_unused(SHARE_INTERVAL)
 
     def _remove_free(self, idle_since: float) -> ConsumerSlot | None:
         """Remove and return a session that has been free since that time, unless it is the last."""

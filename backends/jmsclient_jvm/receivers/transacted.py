@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
@@ -13,7 +14,7 @@ from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.errors import DestinationPausedError, JmsClientError, TransactionRolledBackError
 from jmsclient.transport.contract import Arrival, Outcome, ReceiverSpec, Sink
 from jmsclient_jvm.receivers.base import CONSUMING, PollingReceiver
-from jmsclient_jvm.session_supply import RETRY_INTERVAL
+from jmsclient_jvm.session_supply import RETRY_INTERVAL, SHARE_INTERVAL
 from jmsclient_jvm.slot import Slot
 
 SHARED_POLL_MILLISECONDS = 10
@@ -174,25 +175,35 @@ class SpareReceiver(TransactedReceiver):
     """Only adds concurrency. It waits for an extra session, and gives that up between transactions if another is needed."""
 
     _is_resolved = False
+    _empty_since: float | None = None
+    """Since when every poll was empty."""
 
     def open(self) -> None:
         self._transaction.receivers.append(self)
 
     def _fetch(self) -> None:
         self._shrink()
+        if self._is_backing_off:
+            return
         if not self._slot.has_session and not self._slot.open_extra(self._request_shrink):
-            self._pause(RETRY_INTERVAL)
+            self._pause(SHARE_INTERVAL)
             return
         if not self._is_resolved:
             self._resolve(self._slot.session)
             self._is_resolved = True
         super()._fetch()
+        self._empty_since = (self._empty_since or time.monotonic()) if self._transaction.active is None else None
 
     def _request_shrink(self) -> None:
         self.executor.post(self._shrink)
 
     def _shrink(self) -> None:
-        if self._context.sessions.is_short and self._slot.work.is_empty and self._transaction.receivers == [self]:
+        sessions, slot = self._context.sessions, self._slot
+        is_idle = self._empty_since is not None and time.monotonic() - self._empty_since > SHARE_INTERVAL
+        is_wanted = sessions.is_short or (sessions.is_contended and is_idle)
+        if is_wanted and slot.has_session and slot.work.is_empty and self._transaction.receivers == [self]:
+            self._pause(SHARE_INTERVAL if sessions.is_short else RETRY_INTERVAL)
+            self._empty_since = None
             self._close_consumer()
             with suppress(jpype.JException):
                 self._slot.reset()

@@ -103,6 +103,35 @@ def test_at_a_session_limit_handlers_still_send_and_nothing_is_backed_out(manage
     assert (counts, heard.count("session_limit")) == ([1] * 40, 1)
 
 
+@pytest.mark.parametrize("transacted", [False, True])
+def test_at_a_session_limit_an_idle_trigger_gives_its_sessions_to_a_busy_one(manager, monkeypatch, transacted):
+    for module in (pooled, lane_pool):
+        monkeypatch.setattr(module, "IDLE_TIMEOUT", 600)
+    worker, together = Worker(URL), threading.Barrier(7)
+    manager.maxSessions.set(manager.openSessions.get() + 10)
+    for queue in "AB":
+
+        @worker.trigger(queue, name=queue, concurrency=6, transacted=transacted)
+        def book(order: str):
+            together.wait(30)
+
+    with worker:
+        for queue in "AB":
+            for _ in range(6):
+                put(queue, "order")
+            together.wait(30)
+
+
+def test_at_a_session_limit_an_unused_sending_session_makes_room(manager, monkeypatch, connection):
+    monkeypatch.setattr(executor, "IDLE_TIMEOUT", 600)
+    manager.maxSessions.set(manager.openSessions.get() + 2)
+    producers = [connection.create_session().create_producer("Q") for _ in range(2)]
+    consumer = connection.create_session().create_consumer("Q")
+    for producer in producers:
+        producer.send("order")
+        assert consumer.receive(30).text == "order"
+
+
 @pytest.fixture
 def short_idle_timeouts(monkeypatch):
     for module in (pooled, executor, lane_pool, threads, send_queue):
