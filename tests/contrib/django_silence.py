@@ -56,6 +56,13 @@ def test_the_connection_of_an_ended_thread_is_closed(monkeypatch):
         until(lambda: opened[0].closed)
 
 
+def test_a_transaction_honours_conn_max_age_without_a_django_worker(history, monkeypatch):
+    monkeypatch.setitem(connection.settings_dict, "CONN_MAX_AGE", 0)
+    with history.transaction(None):
+        Order.objects.create(cents=1)
+    assert connection.connection is None
+
+
 def test_a_forgotten_connection_is_replaced_before_the_transaction(history, firewall):
     with history.transaction(None):
         Order.objects.create(cents=1)

@@ -128,6 +128,10 @@ class DjangoDatabase:
             if (kind := _kind_of_failure(error, raw)) is None:
                 raise
             raise kind(f"database {self._alias!r}: {type(error).__name__}: {error}") from error
+        finally:
+            if connection.vendor == "postgresql" and not connection.in_atomic_block:  # only a DjangoWorker would close it
+                with suppress(db.Error, HistoryUnavailableError), time_limit(connection, watchdog, limit):
+                    connection.close_if_unusable_or_obsolete()
 
 
 def time_limit(connection: Any, watchdog: Watchdog, seconds: float) -> AbstractContextManager[None]:

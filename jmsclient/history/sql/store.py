@@ -18,7 +18,7 @@ from uuid import uuid4
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.concurrency.daemon import call_on_daemon
 from jmsclient.concurrency.future import SignalSafeFuture
-from jmsclient.errors import ConfigurationError, HistoryUnavailableError, LeaseLostError
+from jmsclient.errors import ConfigurationError, HistorySetupError, HistoryUnavailableError, IllegalStateError, LeaseLostError
 from jmsclient.events import emit
 from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory, HistoryTransaction, ParkedMessage, Sent, stored_id
 from jmsclient.history.entries import Alike, Claim, Command, Complete, Entry, Reply
@@ -61,6 +61,10 @@ BYTES_PER_LIMIT = 4 << 20
 APART = (
     "SqlHistory: each connection opens a separate database, as with sqlite:///:memory:, so entries would not be shared; "
     "connect to a file, or use history='memory:', which lasts only as long as the process"
+)
+HIDDEN = (
+    "the handler's transaction cannot write jmsclient_entries, although the history can; "
+    "if the handler sets a role or search_path, reset it before returning"
 )
 
 Lender = Callable[[Watchdog, float], AbstractContextManager[Any]]
@@ -216,6 +220,10 @@ class SqlHistory(DocumentHistory):
         except DatabaseDisconnectedError:
             self._given_up_at = time.monotonic()
             raise
+        except HistorySetupError as error:
+            if self._is_postgresql and "jmsclient_entries" in str(error) and self._may_update_entries():
+                raise IllegalStateError(HIDDEN) from error
+            raise
         self._failover.completed(completion)
 
     @contextmanager
@@ -351,6 +359,12 @@ class SqlHistory(DocumentHistory):
         if labels:
             with suppress(HistoryUnavailableError), self._reading() as connection:  # their idle timeout remains
                 terminate(connection, labels)
+
+    def _may_update_entries(self) -> bool:
+        with suppress(HistoryUnavailableError), self._own() as connection:
+            run(connection, "UPDATE jmsclient_entries SET state = state WHERE false")
+            return True
+        return False
 
     def _lease_of(self, completion: Complete | None) -> float:
         return (self._leases.get(completion.trigger) if completion else None) or DEFAULT_LEASE

@@ -66,6 +66,8 @@ FIRST_CALLS = {
     "disk full, wrapped": (wrapping(raising("disk_full"), keeps_cause=True), None),
     "own error": (wrapping(raising("unique_violation"), keeps_cause=False), "LookupError"),
     "own error, swallowed": (swallowing(raising("unique_violation")), "IllegalStateError"),
+    "hides the tables": (lambda connection: run(connection, "SET LOCAL search_path = tenant"), "IllegalStateError"),
+    "changes its role": (lambda connection: run(connection, "SET LOCAL ROLE pg_monitor"), "IllegalStateError"),
     "closes": (lambda connection: connection.close(), "IllegalStateError"),
     "closes the driver's connection": (lambda connection: below(connection).close(), "IllegalStateError"),
 }
