@@ -78,6 +78,10 @@ class Findings:
     def outlasted(self, order: Order, seconds: float | None) -> bool:
         return seconds is not None and any(run.ended - run.began > seconds - 0.2 for run in order.runs)
 
+    def refusal_fails_transaction(self) -> bool:
+        """A full queue fails a transaction. A paused one does so only by raising in a handler that sends through its session."""
+        return self.drawn.transacted and bool(self.faults & (REFUSING if self.drawn.parameter == "session" else {"fill_queue"}))
+
     def may_be_doubted(self, order: Order) -> bool:
         """Return whether anything has happened that can make the order In Doubt. TR-35, TR-43, TR-46."""
         drawn = self.drawn
@@ -98,7 +102,7 @@ class Findings:
         released = order.has_failed and (drawn.on_error == "redeliver" or drawn.on_retry_failure == "suspend")
         return (
             order.suppressed
-            or (drawn.on_error == "acknowledge" and (order.has_failed or (drawn.commits and bool(self.faults & REFUSING))))
+            or (drawn.on_error == "acknowledge" and (order.has_failed or self.refusal_fails_transaction()))
             or (drawn.in_doubt == "acknowledge" and self.may_be_doubted(order))
             or (drawn.on_max_deliveries == "acknowledge" and self.deployment.broker.deliveries[order.name] > drawn.max_deliveries)
             or (drawn.source == "topic" and closed)
@@ -213,7 +217,7 @@ def the_outbox_leaves_no_doubt(found: Findings) -> Iterator[str]:
 
 def only_failures_are_dead_letters(found: Findings) -> Iterator[str]:
     """TR-45: a lost link or a stop is no fault of the message's."""
-    if found.drawn.transacted and found.faults & REFUSING:  # a send that is refused fails its transaction
+    if found.refusal_fails_transaction():
         return
     for name, reason in found.dead_letters:
         if reason == "handler_failed" and not found.application.orders[name].has_failed:

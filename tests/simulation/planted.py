@@ -64,7 +64,7 @@ PLANTED = {
         "self.lent()",
         "False",
         "sends_follow_their_run",
-        {**DEAD_LETTERING, "transacted": True, "ordered": False, "outputs": 2, "durations": [0], "faults": [refuse_sends]},
+        {**DEAD_LETTERING, "transacted": True, "ordered": False, "outputs": 2, "parameter": "session", "faults": [refuse_sends]},
     ),
     "put-back-letter-is-a-duplicate": PlantedFault(
         "trigger.execution.dead_letters:failed_run",

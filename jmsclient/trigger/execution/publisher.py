@@ -14,7 +14,7 @@ from typing import Any
 
 from jmsclient.clock import Clock
 from jmsclient.destination import Destination
-from jmsclient.errors import ConnectionLostError, JmsClientError, SendError, TransactionRolledBackError
+from jmsclient.errors import ConnectionLostError, DestinationPausedError, JmsClientError, SendError, TransactionRolledBackError
 from jmsclient.instrumentation import instruments
 from jmsclient.jms.destination_settings import DestinationSettings
 from jmsclient.jms.outgoing import MessageIds, outgoing
@@ -24,7 +24,7 @@ from jmsclient.message import Message, PlainContent
 from jmsclient.message.copies import faithful_copy, keep_identity
 from jmsclient.transport.contract import NotAQueueError, Transport, TransportSession
 from jmsclient.trigger.delivery import PendingMessage
-from jmsclient.trigger.execution.send_queue import ROOM_TIMEOUT, SEND_TIMEOUT, SendMode, SendQueue
+from jmsclient.trigger.execution.send_queue import FIRST_DELAY, MAX_DELAY, ROOM_TIMEOUT, SEND_TIMEOUT, SendMode, SendQueue
 from jmsclient.trigger.execution.send_watch import SendWatch
 from jmsclient.trigger.execution.transaction import RolledBackError
 from jmsclient.trigger.state.call_record import SENDING, CallRecord
@@ -135,13 +135,27 @@ class Publisher:
                 with nullcontext() if tracer is None else tracer.sending(self._transport.peer, part.destination) as span:
                     if span is not None:
                         span.inject(part.contents)
-                    _send_in_transaction(senders, part.destination, part.contents)
+                    self._send_when_resumed(senders, part, call)
             except JmsClientError as error:
                 refused = self._find_refused(senders, part) if len(works) > 1 and is_permanent(error) else {}
                 if len(refused) in (0, len(works)):
                     raise
                 call.failed_alone = {**call.failed_alone, **refused}
                 raise RolledBackError(f"a send for another message of its batch was refused: {error}") from error
+
+    def _send_when_resumed(self, senders: SenderCache, part: PublicationPart, call: CallRecord) -> None:
+        """Send in a transaction, which stays open while the destination is paused: a rollback would use up deliveries."""
+        delay = 0.0
+        while True:
+            try:
+                return _send_in_transaction(senders, part.destination, part.contents)
+            except DestinationPausedError as error:  # nothing was sent
+                if call.state is not SENDING:  # a stop has failed the call
+                    raise
+                if not delay:
+                    self.queue.warn_of_delay(part.destination, error)
+            delay = min(MAX_DELAY, 2 * delay or FIRST_DELAY)
+            self._clock.bell().wait(delay)
 
     def _find_refused(self, senders: SenderCache, part: PublicationPart) -> dict[str, BaseException]:
         """Repeat a refused send for one received message at a time, and return the errors by token.

@@ -165,9 +165,12 @@ class SendQueue:
             warn = self._record(backlog, error) and not backlog.warned
             backlog.warned |= warn
         if warn:
-            address = backlog.destination.address
-            text = f"trigger {self._trigger!r} cannot send to {address} ({error}); it keeps the messages and retries"
-            emit("trigger", "send_delayed", text, level=logging.WARNING, trigger=self._trigger, destination=address)
+            self.warn_of_delay(backlog.destination, error)
+
+    def warn_of_delay(self, destination: Destination, error: BaseException | None) -> None:
+        address = destination.address
+        text = f"trigger {self._trigger!r} cannot send to {address} ({error}); it keeps the messages and retries"
+        emit("trigger", "send_delayed", text, level=logging.WARNING, trigger=self._trigger, destination=address)
 
     # -- under the lock ---------------------------------------------------------------------------------------------
 

@@ -80,6 +80,17 @@ def test_a_stop_during_an_outage_leaves_in_doubt_only_a_handler_that_is_busy(sho
         assert (reruns, shop.bodies("out")) == ([False, True], ["invoice"])
 
 
+def test_a_transacted_call_waits_for_a_paused_destination(shop, until, events):
+    shop.fault = raising(errors.DestinationPausedError("paused"))
+    shop.order("first bad")
+    with shop.worker(transacted=True):
+        until(lambda: len(shop.attempts) > 3)
+        shop.fault = None
+        until(shop.completed)
+    assert (shop.ran, shop.bodies("first"), shop.bodies("bad"), shop.bodies("DLQ")) == (["m0"], ["m0"], ["m0"], [])
+    assert [event.name for event in events].count("send_delayed") == 1
+
+
 @pytest.fixture
 def committing(shop, tmp_path, monkeypatch):
     """Returns a worker whose history calls `callback(delivery)` after each commit, as Django calls those of `on_commit`."""
