@@ -17,6 +17,7 @@ from itertools import count, islice
 from types import TracebackType
 from typing import Any, Self
 
+from jmsclient.concurrency.standstill import Standstill
 from jmsclient.errors import ConfigurationError, IllegalStateError, LeaseLostError, UnsupportedFeatureError
 from jmsclient.history.entries import Alike, Claim, Command, Complete, Decide, Entry, Park, Release, Renew, Reply, State, Status
 from jmsclient.history.notices import NoticeBoard
@@ -156,6 +157,8 @@ class DocumentHistory(ABC):
     """Where workers that share the history publish their status, or None if the store does not support that."""
     outbox: OutboxStore | None = None
     """Holds the `outgoing` messages of completions. None if the store does not support `outbox=True`."""
+    transaction_standstill: Standstill | None = None
+    """Set while handlers wait for a transaction and none gets one (not for applications)."""
 
     def check(self, *, strict: bool = False) -> None:  # noqa: B027  most stores have nothing to look at
         """Warn about store settings that could lose entries. An unreachable store is not an error here.

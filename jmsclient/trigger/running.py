@@ -245,8 +245,10 @@ class RunningTrigger:
     @property
     def standstills(self) -> dict[str, Standstill | None]:
         """The longest current wait for the history and for a send's confirmation (not for applications)."""
-        outages = {} if self._disabled else self._lane_group.history_standstills.copy()
-        return {"history": longest(outages.values()), "send": self._publisher.watch.standstill}
+        waits = [*self._lane_group.history_standstills.copy().values(), *(one.rerun_standstill for one in self.pipelines)]
+        if self.declaration.same_transaction and self.declaration.history is not None:
+            waits.append(self.declaration.history.transaction_standstill)
+        return {"history": None if self._disabled else longest(filter(None, waits)), "send": self._publisher.watch.standstill}
 
     def stuck_handlers(self, now: float) -> str | None:
         """Return why timed-out handlers call for a restart, or None (not for applications)."""

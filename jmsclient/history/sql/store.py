@@ -18,6 +18,7 @@ from uuid import uuid4
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.concurrency.daemon import call_on_daemon
 from jmsclient.concurrency.future import SignalSafeFuture
+from jmsclient.concurrency.standstill import Standstill
 from jmsclient.errors import ConfigurationError, HistorySetupError, HistoryUnavailableError, IllegalStateError, LeaseLostError
 from jmsclient.events import emit
 from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory, HistoryTransaction, ParkedMessage, Sent, stored_id
@@ -258,6 +259,7 @@ class SqlHistory(DocumentHistory):
                 with ExitStack() as block:
                     connection = block.enter_context(lend(self._watchdog, self._limit))
                     handling = self._mark(connection, completion, commit_within=self._limit)
+                    self.transaction_standstill = None
                     return block.pop_all(), connection, handling
             except ConnectionsExhaustedError as error:
                 self._report_shortage(error)
@@ -375,6 +377,7 @@ class SqlHistory(DocumentHistory):
         return self._limit * (1 + len(sizes) // MESSAGES_PER_LIMIT + sum(sizes) // BYTES_PER_LIMIT)
 
     def _report_shortage(self, error: Exception) -> None:
+        self.transaction_standstill = self.transaction_standstill or Standstill(SYSTEM_CLOCK, str(error))
         now = time.monotonic()
         is_new, self._shortage_over_at = now >= self._shortage_over_at, now + QUIET_TIME
         if is_new:

@@ -19,6 +19,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from jmsclient.clock import Clock, Wakeup
+from jmsclient.concurrency.standstill import Standstill
 from jmsclient.destination import Destination
 from jmsclient.errors import ConnectionLostError
 from jmsclient.events import emit, wanted
@@ -245,6 +246,11 @@ class Pipeline:
     def inside(self) -> bool:
         """True on a thread of the pipeline's own: in one of its handlers, or on their event loop."""
         return threading.current_thread() is self._thread or self._executor.inside
+
+    @property
+    def rerun_standstill(self) -> Standstill | None:
+        """See `HistoryFailurePolicy.standstill`."""
+        return self._duplicate_policy.failure_policy.history_policy.standstill
 
     def running_for(self, least: float) -> list[tuple[WorkItem, float]]:
         """Return the messages whose handler has been running for `least` seconds or more, each with its seconds."""

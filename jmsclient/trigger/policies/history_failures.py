@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import logging
 
+from jmsclient.concurrency.standstill import Standstill
 from jmsclient.errors import HistoryDataError, in_words
 from jmsclient.history.entries import Command, Park, State
-from jmsclient.jms.failures import wait_after
+from jmsclient.jms.failures import LONGEST_WAIT, wait_after
 from jmsclient.transport.contract import RETRY
 from jmsclient.trigger.execution.transaction import UnrecordedError
 from jmsclient.trigger.policies.disposal import Disposal
@@ -24,6 +25,8 @@ MAX_RERUNS = 20
 """A message whose transaction fails more often, although the history responds in between, is probably the cause. Its further
 runs count as deliveries, so that the delivery limit ends them."""
 LONGEST_RERUN_DELAY = 5.0
+STANDSTILL_ATTEMPT = 3
+"""From this attempt on, failed transactions are a standstill. An outage explains the earlier ones, and is reported by itself."""
 
 
 class HistoryFailurePolicy:
@@ -33,6 +36,16 @@ class HistoryFailurePolicy:
         self._context = context
         self._in_flight = in_flight
         self._disposal = disposal
+        self._stalled: tuple[Standstill, int, float] | None = None
+        """A standstill, with the count of completed messages at its start and the time by which its next failure is due."""
+
+    @property
+    def standstill(self) -> Standstill | None:
+        """The time for which transactions have kept failing while no message completed. Any thread may read it."""
+        if (stalled := self._stalled) is None:
+            return None
+        standstill, completed, until = stalled
+        return standstill if completed == self._context.counters.completed and self._context.clock.monotonic() < until else None
 
     def refused(self, work: WorkItem, command: Command | None, error: HistoryDataError) -> PolicySteps:
         """Set aside a message whose key, copy or outgoing messages the history cannot store. `on_error` does not apply, because
@@ -58,6 +71,11 @@ class HistoryFailurePolicy:
         failure = self._in_flight.failures.note(work.arrival, error)
         text = f"ran in a transaction that failed: {error}"
         self._in_flight.tell("not_recorded", work, logging.ERROR if failure.news else QUIET, text, error=error.__cause__)
+        if work.attempt >= STANDSTILL_ATTEMPT:
+            clock = self._context.clock
+            standstill = self.standstill or Standstill(clock, "")
+            standstill.cause = f"a handler's transaction keeps failing: {error}"
+            self._stalled = (standstill, self._context.counters.completed, clock.monotonic() + 2 * LONGEST_WAIT)
         if not work.claimed or work.attempt > MAX_RERUNS:
             return (yield from self._disposal.redeliver_uncommitted(work, error, failure.wait))
         return (yield from self._rerun(work, comes_again))
