@@ -54,7 +54,8 @@ class SessionSupply:
         self._lock = threading.RLock()  # guards the rest, and the use of the reserve
         self._reserve: Any = None
         self._extras: Counter[Shrink] = Counter()
-        self._waiting: set[int] = set()
+        self._waiting: dict[int, bool] = {}
+        """The threads that wait for a needed session, and whether each leaves the reserve alone."""
         self._retry_at = 0.0
         self._has_room = False
         """An extra session was closed since the last refusal."""
@@ -73,23 +74,41 @@ class SessionSupply:
         """Whether a consumer is waiting for an extra session. Does not call Java."""
         return time.monotonic() < self._wanted_until
 
-    def open(self, mode: int) -> Any:
-        """Open a needed session, at the cost of an extra one. Raises ResourceAllocationError at the limit, or a Java exception."""
+    def open(self, mode: int, *, is_for_receiving: bool = False) -> Any:
+        """Open a needed session, at the cost of an extra one. Raises ResourceAllocationError at the limit, or a Java exception.
+
+        A consumer takes the reserve only as a last resort, because handlers may need it to finish and free their sessions.
+        """
+        reserved_until = time.monotonic() + (WAIT_TIMEOUT / 2 if is_for_receiving else 0.0)
         deadline, expects_room = time.monotonic() + WAIT_TIMEOUT, True
         try:
             while True:
+                keeps_reserve = time.monotonic() < reserved_until
                 try:
-                    return self._context.create_session(mode)
+                    session = self._create_beside_reserve(mode) if keeps_reserve else self._context.create_session(mode)
+                    if session is not None:
+                        return session
                 except jpype.JException as error:
                     if not self.is_limit(error):
                         raise
-                    expected_room, expects_room = expects_room, self._make_room()  # a session may have closed since the refusal
+                    # The last session may have closed since the refusal, so one more attempt follows.
+                    expected_room, expects_room = expects_room, self._make_room(keeps_reserve)
                     if not (expected_room or expects_room) or time.monotonic() > deadline:
                         raise self._context.translate(error, ResourceAllocationError) from None
                 time.sleep(WAIT_INTERVAL)
                 self._context.check()
         finally:
-            self._waiting.discard(threading.get_ident())
+            self._waiting.pop(threading.get_ident(), None)
+
+    def _create_beside_reserve(self, mode: int) -> Any:
+        """Create a session without using the reserve's place. Return None while a sender waits for that."""
+        with self._lock:
+            if False in self._waiting.copy().values():
+                return None
+            if self._extras:
+                self._fill_reserve()
+                return self._context.create_session(mode)
+        return self._context.create_session(mode)
 
     def open_extra(self, holder: Shrink) -> Any:
         """Open an extra session for receiving, or return None at the limit. Pair it with `extra_closed`."""
@@ -150,12 +169,12 @@ class SessionSupply:
                 return False
         return True
 
-    def _make_room(self) -> bool:
+    def _make_room(self, keeps_reserve: bool) -> bool:
         """Free the reserve, and ask for extra or else unused sending sessions to be closed. Return False if there are none."""
         with self._lock:
-            self._waiting.add(threading.get_ident())
+            self._waiting[threading.get_ident()] = keeps_reserve
             self._has_room = False
-            if self._reserve is not None:
+            if self._reserve is not None and not keeps_reserve:
                 self._close_reserve()
                 self._retry_at = time.monotonic() + RETRY_INTERVAL
         return self._ask_holders() or any(close() for close in self.senders.copy())

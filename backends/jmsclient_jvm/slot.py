@@ -41,6 +41,7 @@ class Slot:
         self.work = UnitOfWork()
         self.is_transacted = mode == TRANSACTED
         self.is_closed = False
+        self.is_for_receiving = False
         self._mode = mode
         self._session = session
         self._holder: Shrink | None = None
@@ -57,7 +58,7 @@ class Slot:
         if self._session is None:
             if self.is_closed:
                 raise IllegalStateError("this session is closed")
-            self._session = self.context.sessions.open(self._mode)
+            self._session = self.context.sessions.open(self._mode, is_for_receiving=self.is_for_receiving)
         return self._session
 
     def open_extra(self, holder: Shrink) -> bool:
@@ -114,6 +115,7 @@ class ConsumerSlot(Slot):
 
     def __init__(self, context: JvmContext, mode: int, session: Any = None) -> None:
         super().__init__(context, mode, session)
+        self.is_for_receiving = True
         self.lock = threading.RLock()
         self.consumer: Any = None
         self.idle_since = 0.0

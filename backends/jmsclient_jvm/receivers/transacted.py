@@ -99,6 +99,7 @@ class TransactedReceiver(PollingReceiver):
         super().__init__(transaction.slot.context, transaction.slot.executor, spec, sink)
         self._transaction = transaction
         self._slot = transaction.slot
+        self._slot.is_for_receiving = True
         self._consumer: Any = None
 
     def open(self) -> None:

@@ -1,13 +1,14 @@
 """A consumer's problem stays with that consumer, and a worker copes with few sessions."""
 
 import threading
+import time
 
 import pytest
 
 from jmsclient import AcknowledgeMode, Delivery, Worker, events
 from jmsclient.trigger import lane_pool
 from jmsclient.trigger.execution import send_queue, threads
-from jmsclient_jvm import executor
+from jmsclient_jvm import executor, session_supply
 from jmsclient_jvm.receivers import pooled
 
 from .fixtures import URL, put, wait_until
@@ -120,6 +121,30 @@ def test_at_a_session_limit_an_idle_trigger_gives_its_sessions_to_a_busy_one(man
             for _ in range(6):
                 put(queue, "order")
             together.wait(30)
+
+
+def test_at_a_session_limit_a_new_consumer_leaves_handlers_a_session_to_send_with(manager, heard, monkeypatch):
+    monkeypatch.setattr(session_supply, "WAIT_TIMEOUT", 50)
+    worker, refused, make_room = Worker(URL), threading.Event(), session_supply.SessionSupply._make_room
+    monkeypatch.setattr(session_supply.SessionSupply, "_make_room", lambda *arguments: (make_room(*arguments), refused.set())[0])
+    manager.maxSessions.set(manager.openSessions.get() + 5)
+
+    @worker.trigger("LATE", name="late")
+    def ignore(order: str): ...
+
+    @worker.trigger("ORDERS", concurrency=8)
+    def book(order: str, delivery: Delivery):
+        assert refused.wait(30)
+        time.sleep(0.3)  # the consumer asks again first
+        delivery.send("BOOKED", order)
+
+    with worker:
+        worker.triggers["late"].disable()
+        for number in range(8):
+            put("ORDERS", str(number))
+        wait_until(lambda: "session_limit" in heard)
+        worker.triggers["late"].enable()
+        wait_until(lambda: manager.depth("BOOKED") == 8)
 
 
 def test_at_a_session_limit_an_unused_sending_session_makes_room(manager, monkeypatch, connection):
