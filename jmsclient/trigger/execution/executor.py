@@ -362,8 +362,11 @@ class HandlerExecutor:
 
     def _fail(self, call: CallRecord, error: BaseException) -> None:
         """Fail the call. A transaction that is lost before its commit is no error of the handler, although that may raise it."""
-        lost = self._transaction is not None and self._transaction.has_failed(error)
-        call.fail(error, CallPhase.TRANSACTION if lost else None)
+        transaction = self._transaction
+        if transaction is None or not transaction.has_failed(error):
+            call.fail(error)
+        else:
+            call.fail(transaction.as_rollback(error) if call.state is RUNNING else error, CallPhase.TRANSACTION)
 
     def _call_in_transaction(self, work: WorkItem, arguments: Arguments) -> None:
         """Call a handler inside the history's transaction (TR-36), whose commit callbacks may still send."""

@@ -274,6 +274,14 @@ class HandlerTransaction:
         """Return whether an error that the handler raised may be that of its session, which has lost the transaction."""
         return self._closed or is_outage(error) or isinstance(error, TransactionRolledBackError | TransactionInDoubtError)
 
+    def as_rollback(self, error: BaseException) -> BaseException:
+        """Turn a handler's error that the present outage explains into a rollback, because its message has not failed."""
+        if not (is_outage(error) and self.is_disconnected()):
+            return error
+        rolled_back = TransactionRolledBackError(str(error))
+        rolled_back.__cause__ = error
+        return rolled_back
+
     def commit(self, works: Sequence[WorkItem]) -> None:
         """Accept these, and commit all that was sent. Raises RolledBackError where the handler asked for that (nothing is accepted
         then), TransactionRolledBackError where the provider did it (it has the messages back), TransactionInDoubtError."""

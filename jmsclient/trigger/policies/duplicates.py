@@ -323,6 +323,8 @@ class DuplicatePolicy:
             case "acknowledge":
                 return Ending.ACCEPT
             case "redeliver":  # counted, so that the provider's limit ends it
+                if reason == "join_taken":  # no handler has run, and the next delivery would wait for the lease
+                    yield from self.disposal.release(work, State.RETRYING)
                 return Redeliver(replace(RETRY, reason=reason), REDELIVERY_DELAY, counted=True)
             case "run":
                 return (yield from self._new(work))

@@ -80,6 +80,33 @@ def test_a_stop_during_an_outage_leaves_in_doubt_only_a_handler_that_is_busy(sho
         assert (reruns, shop.bodies("out")) == ([False, True], ["invoice"])
 
 
+@pytest.mark.parametrize("kind", ["plain", "async"])
+@pytest.mark.parametrize("outage", [True, False])
+def test_a_connection_error_in_a_handler_is_a_rollback_only_during_an_outage(shop, until, events, kind, outage):
+    backend, worker = shop.backend, Worker(f"failover:({shop.backend.url})?max_reconnect_delay=0.05", history=shop.history)
+
+    def plain(delivery: Delivery):
+        shop.ran.append(delivery.rerun_after_rollback)
+        if delivery.attempt > 1:
+            return
+        if outage:
+            backend.refuse_connect(errors.ConnectionLostError("down"))
+            backend.lose_link()
+            until(lambda: any(event.name == "link_lost" for event in events))
+        raise errors.SendError("not restored in time", unsent=["ID:1"]) from errors.ConnectionLostError("down")
+
+    async def awaiting(delivery: Delivery):
+        plain(delivery)
+
+    worker.trigger(Q, transacted=True, error_destination="DLQ")(plain if kind == "plain" else awaiting)
+    shop.order("order")
+    with worker:
+        until(lambda: any(event.name in ("commit_rolled_back", "handler_failed") for event in events))
+        backend.refuse_connect(None)
+        until(shop.completed)
+    assert (shop.ran, shop.bodies("DLQ")) == (([False, True], []) if outage else ([False], ["order"]))
+
+
 def test_a_transacted_call_waits_for_a_paused_destination(shop, until, events):
     shop.fault = raising(errors.DestinationPausedError("paused"))
     shop.order("first bad")
