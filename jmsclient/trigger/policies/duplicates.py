@@ -338,6 +338,8 @@ class DuplicatePolicy:
         if runs_in_progress and isinstance(decision, InProgress):  # the policy would run a message that has to be parked
             return (yield from self.disposal.park(work, "in_progress"))
         settled = isinstance(decision, Duplicate | InProgress)
+        if not settled and self._declaration.in_progress == "in_doubt":  # that setting would try the same parking again
+            return Defer(MOVED_ON_PAUSE)
         return (yield from self._decided(work, decision if settled else InProgress(MOVED_ON_PAUSE)))
 
     # -- telling -------------------------------------------------------------------------------------------------------
