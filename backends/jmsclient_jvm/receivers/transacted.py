@@ -57,7 +57,7 @@ class Transaction:
         if self.slot.work.unsettled or self.slot.work.has_releases:
             self.rollback()
             raise TransactionRolledBackError(
-                "the transaction was rolled back, because a commit would have consumed an unprocessed message; repeat it"
+                "the transaction was rolled back, because a commit would have consumed an unprocessed message"
             )
         try:
             self.slot.commit()
