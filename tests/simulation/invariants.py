@@ -85,12 +85,13 @@ class Findings:
     def may_be_doubted(self, order: Order) -> bool:
         """Return whether anything has happened that can make the order In Doubt. TR-35, TR-43, TR-46."""
         drawn = self.drawn
+        rolled_back_with_another = drawn.transacted and any(one.oversized for run in order.runs for one in run.call)
         return (
             not self.faults <= HARMLESS | REFUSING
             or (drawn.handler in ("plain", "decorated") and self.outlasted(order, drawn.timeout))
             or self.outlasted(order, drawn.max_run_time)
             or (drawn.in_progress == "in_doubt" and self.copies(order) > 1)
-            or (not self.is_checked(order) and (order.has_failed or bool(self.faults - {"set_clock"})))
+            or (not self.is_checked(order) and (order.has_failed or rolled_back_with_another or bool(self.faults - {"set_clock"})))
             or (drawn.read_ahead and not order.persistent and drawn.parameter == "transaction" and bool(self.faults & REFUSING))
             or drawn.expires < 86400
             or (drawn.gathers and order.has_failed and drawn.on_error == "redeliver")  # the broker no longer has the set
