@@ -4,6 +4,7 @@
 - The server ends a transaction that stays idle for a lease, which frees a dead worker's locks. A live worker pings instead.
 - A handler's statement has no time limit. If its response is overdue, the worker asks the server whether it is still running.
 - A worker that takes a message over ends the transactions of its earlier runs, which can no longer commit.
+- A handler that waits for a lock has its worker end the blocking transactions whose leases have expired.
 
 A transaction is found by a label in its `application_name`. Unlike a process id or TCP keepalives, that works behind PgBouncer,
 and unlike a query, setting it does not take the handler's snapshot.
@@ -15,7 +16,7 @@ import hashlib
 import sys
 import threading
 import time
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any
 
@@ -28,8 +29,11 @@ from jmsclient.history.sql.watchdog import TICK, Watchdog, disconnect
 UNREACHABLE_TIMEOUT = 60.0
 """Seconds that a handler waits for its statement while the server cannot be asked about it."""
 _LABELLED = "FROM pg_stat_activity WHERE datname = current_database() AND right(application_name, 26) = ANY (?)"
-_IS_WORKING = f"SELECT 1 {_LABELLED} AND wait_event_type IS DISTINCT FROM 'Client'"
+_IS_WORKING = f"SELECT wait_event_type {_LABELLED} AND wait_event_type IS DISTINCT FROM 'Client'"
 _TERMINATE = f"SELECT pg_terminate_backend(pid) {_LABELLED} AND usename = session_user"
+_BLOCKERS = """SELECT right(application_name, 26) FROM pg_stat_activity
+    WHERE wait_event_type = 'Client' AND strpos(application_name, 'jmsclient:') > 0
+    AND pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM pg_stat_activity WHERE wait_event_type = 'Lock')"""
 _AWAITS_STANDBY = """SELECT 1 FROM pg_stat_activity
     WHERE wait_event = 'SyncRep' AND query_start < clock_timestamp() - make_interval(secs => ?) LIMIT 1"""
 _PACED_BY_HANDLER = ("_stream_send_gen", "_start_copy_gen", "_executemany_gen_pipeline")
@@ -49,6 +53,11 @@ def terminate(connection: Any, labels: list[str]) -> None:
     run(connection, _TERMINATE, (labels,))
 
 
+def blockers(connection: Any) -> set[str]:
+    """Return the labels of the transactions that block others while they wait for their own worker."""
+    return {label for (label,) in run(connection, _BLOCKERS).rows}
+
+
 def check_standby(connection: Any, age: float) -> None:
     """Raise HistoryUnavailableError if a commit has waited for a synchronous standby for `age` seconds.
 
@@ -63,15 +72,27 @@ class TransactionMonitor:
     """Watches one transaction on a psycopg connection. Only a slow one gets a thread.
 
     `reading` lends another connection, and `limit` is the time in seconds within which a live server responds.
+    `unblock` is called while the handler waits for a lock.
     """
 
-    def __init__(self, raw: Any, label: str, *, lease: float, limit: float, watchdog: Watchdog, reading: Transaction) -> None:
+    def __init__(
+        self,
+        raw: Any,
+        label: str,
+        *,
+        lease: float,
+        limit: float,
+        watchdog: Watchdog,
+        reading: Transaction,
+        unblock: Callable[[], None],
+    ) -> None:
         self._raw = raw
         self._label = label
         self._lease = lease
         self._limit = limit
         self._watchdog = watchdog
         self._reading = reading
+        self._unblock = unblock
         self._wait = raw.wait
         self.idle_timeout = idle_timeout(lease + limit)
         """The statement with which the transaction must begin."""
@@ -156,8 +177,11 @@ class TransactionMonitor:
             return True  # the handler has replaced the label
         for _ in range(2):
             with self._reading() as connection:
-                if run(connection, _IS_WORKING, ([self._label],)).rows:
-                    return True
+                waits = [kind for (kind,) in run(connection, _IS_WORKING, ([self._label],)).rows]
+            if "Lock" in waits:
+                self._unblock()
+            if waits:
+                return True
             time.sleep(TICK)
         return self._silent_since != silent_since
 

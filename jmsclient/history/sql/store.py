@@ -39,7 +39,7 @@ from jmsclient.history.sql.drivers import (
     run,
 )
 from jmsclient.history.sql.failover import FailoverDetector
-from jmsclient.history.sql.monitor import TransactionMonitor, check_standby, label_of, terminate
+from jmsclient.history.sql.monitor import TransactionMonitor, blockers, check_standby, label_of, terminate
 from jmsclient.history.sql.outbox import SqlOutbox
 from jmsclient.history.sql.postgresql import NO_FLUSH
 from jmsclient.history.sql.rows import Key, list_namespaces, parked_of
@@ -275,7 +275,15 @@ class SqlHistory(DocumentHistory):
         label = "" if driver == "sqlite3" else label_of(self._key(completion) if completion else [uuid4().hex])
         if driver == "psycopg":
             lease = self._lease_of(completion)
-            monitor = TransactionMonitor(raw, label, lease=lease, limit=self._limit, watchdog=self._watchdog, reading=self._reading)
+            monitor = TransactionMonitor(
+                raw,
+                label,
+                lease=lease,
+                limit=self._limit,
+                watchdog=self._watchdog,
+                reading=self._reading,
+                unblock=self._end_dead_blockers,
+            )
         with self._watchdog.limit(raw, self._limit), history_errors(connection):
             snapshot = mark(connection, label, [monitor.idle_timeout] if monitor else [])
         return self._handling(connection, completion, snapshot, monitor, commit_within)
@@ -361,6 +369,19 @@ class SqlHistory(DocumentHistory):
         if labels:
             with suppress(HistoryUnavailableError), self._reading() as connection:  # their idle timeout remains
                 terminate(connection, labels)
+
+    def _end_dead_blockers(self) -> None:
+        """End the blocking transactions whose leases have expired. No takeover may come while all handlers wait for their locks."""
+        with suppress(HistoryUnavailableError), self._reading() as connection:
+            if not (labels := blockers(connection)):  # which spares the scan
+                return
+            rows = run(connection, tables.LAPSED, (self._times.now(connection),)).rows
+            lapsed: list[Any] = [tuple(tables.given_text(connection, text) for text in row) for row in rows]
+            keys = [key for key in lapsed if label_of(key) in labels]
+            entries = self._batch(connection).lookup(keys)  # it knows the renewals that are kept in separate rows
+            terminate(
+                connection, [label_of(key) for key, entry in zip(keys, entries, strict=True) if entry and not entry.lease_left]
+            )
 
     def _may_update_entries(self) -> bool:
         with suppress(HistoryUnavailableError), self._own() as connection:

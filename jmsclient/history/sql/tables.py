@@ -46,6 +46,7 @@ UNDECIDED = _COPIES.format("(e.state = 'in_doubt' AND e.decision IS NULL OR e.st
 DECIDED = _COPIES.format("e.decision IS NOT NULL AND e.lease_until <= ?")
 PURGE = """DELETE FROM jmsclient_entries WHERE (namespace, trigger_id, source, id) IN
     (SELECT namespace, trigger_id, source, id FROM jmsclient_entries WHERE expires_at <= ? LIMIT ?) AND expires_at <= ?"""
+LAPSED = "SELECT namespace, trigger_id, source, id FROM jmsclient_entries WHERE state = 'processing' AND lease_until <= ?"
 STATES = (
     "SELECT state, count(*) FROM jmsclient_entries WHERE namespace = ? AND expires_at > ? AND source <> 'renewal' GROUP BY state"
 )

@@ -225,6 +225,29 @@ def test_a_dead_workers_locks_are_freed_without_another_worker(route):
         handle()
 
 
+@on_every_route
+def test_a_blocked_handler_ends_a_frozen_copy_once_its_lease_has_expired(route):
+    def wait_for_the_lock():
+        with route.history.transaction(None) as transaction:
+            run(transaction.connection, route.lock.replace("_try", ""))
+
+    def freeze(pool):
+        with route.handling(lease=600) as connection:
+            connection.execute("CREATE TEMPORARY TABLE numbers (n INTEGER) ON COMMIT DROP")
+            with connection.cursor().copy("COPY numbers FROM STDIN"):
+                waiter = pool.submit(wait_for_the_lock)
+                pause()
+                assert not waiter.done()
+                route.history.renew("orders", "1", token=route.history.lookup("orders", "1").token, lease=0.001)
+                waiter.result(30)
+                outcomes.append("unblocked")
+
+    outcomes = []
+    with ThreadPoolExecutor(1) as pool, pytest.raises(HistoryUnavailableError):
+        freeze(pool)
+    assert outcomes == ["unblocked"]
+
+
 def pause():
     time.sleep(LONGER_THAN_ALL_LIMITS)
 
