@@ -138,9 +138,9 @@ class Publisher:
                     self._send_when_resumed(senders, part, call)
             except JmsClientError as error:
                 refused = self._find_refused(senders, part) if len(works) > 1 and is_permanent(error) else {}
-                if len(refused) in (0, len(works)):
+                if refused is not None and len(refused) in (0, len(works)):
                     raise
-                call.failed_alone = {**call.failed_alone, **refused}
+                call.failed_alone = {**call.failed_alone, **(refused or {})}
                 raise RolledBackError(f"a send for another message of its batch was refused: {error}") from error
 
     def _send_when_resumed(self, senders: SenderCache, part: PublicationPart, call: CallRecord) -> None:
@@ -157,9 +157,10 @@ class Publisher:
             delay = min(MAX_DELAY, 2 * delay or FIRST_DELAY)
             self._clock.bell().wait(delay)
 
-    def _find_refused(self, senders: SenderCache, part: PublicationPart) -> dict[str, BaseException]:
+    def _find_refused(self, senders: SenderCache, part: PublicationPart) -> dict[str, BaseException] | None:
         """Repeat a refused send for one received message at a time, and return the errors by token.
 
+        None means that an outage or a stop came first, so the next delivery has to tell.
         Nothing arrives twice, because the transaction is about to be rolled back."""
         refused: dict[str, BaseException] = {}
         for token, messages in groupby(part.messages, lambda message: message.token):
@@ -167,7 +168,7 @@ class Publisher:
                 senders.send(part.destination, [message.content for message in messages], self._clock.deadline(ROOM_TIMEOUT))
             except JmsClientError as error:
                 if not is_permanent(error):
-                    break
+                    return refused or None
                 refused[token] = error
         return refused
 

@@ -82,8 +82,16 @@ def test_only_a_message_with_unconfirmed_sends_is_parked(shop, until, fault):
     assert (shop.stored(), shop.bodies("DLQ")) == ({"m1": [("bad", "m1")]}, [])
 
 
-def test_a_refused_send_of_a_transacted_batch_has_the_other_messages_redelivered(shop, until):
-    shop.fault = too_large("m1")
+@pytest.mark.parametrize("interruptions", [0, 1])
+def test_a_refused_send_of_a_transacted_batch_has_the_other_messages_redelivered(shop, until, interruptions):
+    timeouts = [errors.RequestTimeoutError("no answer")] * interruptions
+
+    def fault(contents, send):
+        if len(contents) == 1 and timeouts:  # while the refused message is being searched for
+            raise timeouts.pop()
+        too_large("m1")(contents, send)
+
+    shop.fault = fault
     shop.order(*["first bad"] * 3)
     with shop.worker("batch", batch=3, batch_wait=0.05, transacted=True):
         until(lambda: shop.completed() == 3)
