@@ -258,7 +258,7 @@ def _successive_orders(found: Findings) -> list[tuple[Order, Order]]:
 
 
 def the_rate_limit_holds(found: Findings) -> Iterator[str]:
-    """A process starts no more runs than its limit allows, except that a batch starts together."""
+    """A process starts no more runs than its limit allows, except for a batch and a retry that has waited for a handler."""
     drawn = found.drawn
     if drawn.rate_limit is None or not found.faults <= HARMLESS | REFUSING:
         return
@@ -266,9 +266,16 @@ def the_rate_limit_holds(found: Findings) -> Iterator[str]:
     together = max(drawn.batch, drawn.micro_batch)
     for worker in dict.fromkeys(run.worker for run in found.application.runs):
         runs = [run for run in found.application.runs if run.worker is worker]
+        runs = [run for run in runs if drawn.retry is None or not _is_queued_retry(run, runs)]
         for first, last in zip(runs, runs[together:], strict=False):
             if last.began - first.began < rate.seconds / rate.messages - 0.2:
                 yield f"{first.name} to {last.name} began within {last.began - first.began:.2f} s"
+
+
+def _is_queued_retry(run: Run, runs: list[Run]) -> bool:
+    """Return whether the run is a further attempt that began when a slow call freed its handler."""
+    slow = (other for other in runs if other.began < run.began - 0.2)
+    return run is not run.order.runs[0] and any(0 <= run.began - other.ended < 0.2 for other in slow)
 
 
 def a_halt_keeps_its_word(found: Findings) -> Iterator[str]:
