@@ -46,13 +46,15 @@ class RedisProgram:
         return f"redis://127.0.0.1:{self.port}/0"
 
     def start(self) -> None:
+        has_data = any(self.folder.glob("appendonly*")) or any(self.folder.glob("*.rdb"))
         log = (self.folder / "log.txt").open("ab")
         with log:
             self.process = subprocess.Popen(self._command, stdout=log, stderr=log)
         end = time.monotonic() + READY
         while time.monotonic() < end and self.process.poll() is None:
-            with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.port), timeout=1):
-                return
+            with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.port), timeout=1) as connection:
+                if not (has_data and _is_loading(connection)):
+                    return
             time.sleep(0.01)
         raise AssertionError(f"{self._command[0]} did not start:\n{(self.folder / 'log.txt').read_text(errors='replace')}")
 
@@ -81,6 +83,11 @@ class RedisProgram:
         with redis.Redis(port=self.port, socket_timeout=5, protocol=2) as client:
             client.response_callbacks.clear()
             return client.execute_command(*question)
+
+
+def _is_loading(connection: socket.socket) -> bool:
+    connection.sendall(b"PING\r\n")
+    return connection.recv(64).startswith(b"-LOADING")
 
 
 def free_port() -> int:
