@@ -158,7 +158,7 @@ class DocumentHistory(ABC):
     outbox: OutboxStore | None = None
     """Holds the `outgoing` messages of completions. None if the store does not support `outbox=True`."""
     transaction_standstill: Standstill | None = None
-    """Set while handlers wait for a transaction and none gets one (not for applications)."""
+    """Set by the store while handlers wait for a transaction and none gets one. Readiness and metrics report it."""
 
     def check(self, *, strict: bool = False) -> None:  # noqa: B027  most stores have nothing to look at
         """Warn about store settings that could lose entries. An unreachable store is not an error here.
