@@ -184,7 +184,7 @@ def test_a_worker_relays_for_the_application_and_exports_the_backlog(outbox, dat
     with worker:
         assert receive("invoices", 1)[0].body == "1.0"
         until(lambda: registry.get_sample_value("jmsclient_outbox_refused", {"trigger": ""}) == 1)
-        assert registry.get_sample_value("jmsclient_outbox_age_seconds", {"trigger": ""}) == 0
+        until(lambda: registry.get_sample_value("jmsclient_outbox_age_seconds", {"trigger": ""}) == 0)
 
 
 def test_the_fixture_leaves_the_applications_outbox_alone(jms, outbox, database):
