@@ -45,8 +45,8 @@ from jmsclient.jms.browser import QueueBrowser
 from jmsclient.jms.connection import Connection, connect
 from jmsclient.jms.consumer import MessageConsumer
 from jmsclient.jms.producer import MessageProducer
+from jmsclient.jms.receiving.totals import ReadAheadTotals
 from jmsclient.jms.session import Session
-from jmsclient.jms.totals import ReadAheadTotals
 from jmsclient.message import Message, MessageKind
 from jmsclient.message.conversion import Byte, Float, Int, Short
 from jmsclient.options import (

@@ -25,10 +25,10 @@ from jmsclient.concurrency.coroutines import coroutine_function
 from jmsclient.concurrency.thread_pool import ThreadPool
 from jmsclient.destination import Destination, parse_destination
 from jmsclient.jms import connection
-from jmsclient.jms.guard import PER_CALL, Timeout
-from jmsclient.jms.producer_pool import RequestArguments, SendArguments
-from jmsclient.jms.replies import CHECK_INTERVAL, ReplyQueue, no_reply
-from jmsclient.jms.totals import ReadAheadTotals
+from jmsclient.jms.core.guard import PER_CALL, Timeout
+from jmsclient.jms.receiving.totals import ReadAheadTotals
+from jmsclient.jms.sending.producer_pool import RequestArguments, SendArguments
+from jmsclient.jms.sending.replies import CHECK_INTERVAL, ReplyQueue, no_reply
 from jmsclient.message import Message
 from jmsclient.options import AcknowledgeMode, ConnectionOptions, seconds
 from jmsclient.transport.administration import Administration

@@ -22,7 +22,7 @@ from jmsclient.clock import SYSTEM_CLOCK, checked_timeout
 from jmsclient.concurrency.coroutines import coroutine_function
 from jmsclient.errors import MessageFormatError
 from jmsclient.jms.consumer import B
-from jmsclient.jms.guard import PER_CALL, CloseLimit, Timeout
+from jmsclient.jms.core.guard import PER_CALL, CloseLimit, Timeout
 from jmsclient.prefetch.intake import CloseReport
 
 Check = Callable[[Message], object]

@@ -13,7 +13,7 @@ from jmsclient.aio.message import Message
 from jmsclient.concurrency.waits import WaitSteps, later
 from jmsclient.errors import ConnectionLostError
 from jmsclient.jms.consumer import MessageConsumer
-from jmsclient.jms.traced_consumer import TracedConsumer
+from jmsclient.jms.receiving.traced_consumer import TracedConsumer
 from jmsclient.transport.contract import ACCEPT, RETRY, Arrival
 
 if TYPE_CHECKING:

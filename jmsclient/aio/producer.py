@@ -21,8 +21,8 @@ from jmsclient.concurrency.coroutines import coroutine_function
 from jmsclient.concurrency.waits import WaitSteps
 from jmsclient.destination import Destination
 from jmsclient.instrumentation import MessageTracer, SendSpan, instruments
-from jmsclient.jms.guard import PER_CALL
-from jmsclient.jms.outgoing import SendOptions, with_content_headers
+from jmsclient.jms.core.guard import PER_CALL
+from jmsclient.jms.sending.outgoing import SendOptions, with_content_headers
 from jmsclient.message import MessageKind, PlainContent, PropertyValue
 
 Parts = Iterable[Sequence[PlainContent]]

@@ -27,7 +27,7 @@ from jmsclient.concurrency.coroutines import coroutine_function
 from jmsclient.concurrency.waits import WaitSteps, later
 from jmsclient.destination import Destination, Queue, Topic
 from jmsclient.errors import TransactionRolledBackError
-from jmsclient.jms.guard import PER_CALL, Timeout
+from jmsclient.jms.core.guard import PER_CALL, Timeout
 from jmsclient.options import ConsumerOptions
 
 

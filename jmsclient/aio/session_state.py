@@ -21,7 +21,7 @@ from jmsclient.aio.shared import SharedProducer, SharedSession
 from jmsclient.aio.shutdown import OrderlyClose
 from jmsclient.concurrency.waits import WaitSteps, later
 from jmsclient.errors import IllegalStateError
-from jmsclient.jms.context import Context
+from jmsclient.jms.core.context import Context
 from jmsclient.message import Message
 
 T = TypeVar("T")

@@ -16,10 +16,10 @@ from jmsclient.concurrency.waits import WaitSteps, later, waits
 from jmsclient.destination import Destination
 from jmsclient.errors import IllegalStateError
 from jmsclient.instrumentation import MessageTracer, SendSpan, instruments
-from jmsclient.jms.acknowledgement import BY_APPLICATION
-from jmsclient.jms.outgoing import SendOptions, contents
-from jmsclient.jms.pipelined_send import ids_of
 from jmsclient.jms.producer import SEND_BATCH, MessageProducer
+from jmsclient.jms.receiving.acknowledgement import BY_APPLICATION
+from jmsclient.jms.sending.outgoing import SendOptions, contents
+from jmsclient.jms.sending.pipelined_send import ids_of
 from jmsclient.jms.session import Session
 from jmsclient.message import Message, PlainContent
 from jmsclient.transport.contract import ACCEPT, Arrival, Receipt

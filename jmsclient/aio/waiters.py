@@ -20,7 +20,7 @@ from jmsclient.aio.polled import PolledConsumer
 from jmsclient.aio.session_state import SessionState
 from jmsclient.concurrency.waits import WaitSteps
 from jmsclient.events import emit
-from jmsclient.jms.hand_over import ASK_TIME, PASS_TIME
+from jmsclient.jms.receiving.hand_over import ASK_TIME, PASS_TIME
 
 TURN_TIME = 0.005
 """Seconds for which a task takes messages from a full buffer before the loop's other tasks get a turn, as threads do."""

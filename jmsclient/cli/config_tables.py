@@ -6,8 +6,8 @@ import math
 from collections.abc import Iterator
 from enum import Enum
 
-from jmsclient.jms.destination_settings import FLAGS
-from jmsclient.jms.settings_tables import TableValue
+from jmsclient.jms.settings.destinations import FLAGS
+from jmsclient.jms.settings.tables import TableValue
 from jmsclient.transport.redaction import redact
 from jmsclient.worker import Worker
 from jmsclient.worker.trigger_tables import TriggerTables

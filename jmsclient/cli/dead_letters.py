@@ -23,7 +23,7 @@ from jmsclient.cli.send import read_seconds
 from jmsclient.cli.setting_options import SettingOption, namespace_option
 from jmsclient.destination import parse_destination
 from jmsclient.errors import ConfigurationError, MessageFormatError
-from jmsclient.jms.destination_settings import DestinationSettings
+from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.operations.browse import fields_of, is_unknown, properties_of, unparsed_body
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue
 from jmsclient.operations.dead_letters import (

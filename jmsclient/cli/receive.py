@@ -17,7 +17,7 @@ from jmsclient.cli.interrupts import DeferredInterrupts
 from jmsclient.cli.message_format import format_option, line_of, nobody_reads, write_line
 from jmsclient.cli.send import read_seconds
 from jmsclient.errors import ConfigurationError, JmsClientError
-from jmsclient.jms.acknowledgement import settle_by_receiver
+from jmsclient.jms.receiving.acknowledgement import settle_by_receiver
 from jmsclient.transport.contract import ACCEPT
 
 if TYPE_CHECKING:

@@ -22,15 +22,15 @@ from jmsclient.clock import SYSTEM_CLOCK, Clock, earlier
 from jmsclient.destination import Destination, parse_destination
 from jmsclient.errors import CloseTimeout, ConfigurationError, ConnectionLostError, IllegalStateError, JmsClientError
 from jmsclient.events import emit, logger_of
-from jmsclient.jms.background_executor import BackgroundExecutor
-from jmsclient.jms.context import Context
-from jmsclient.jms.destination_settings import DestinationSettings
-from jmsclient.jms.guard import PER_CALL, CloseLimit, Timeout
-from jmsclient.jms.outgoing import MessageIds
-from jmsclient.jms.producer_pool import ProducerPool, RequestArguments, SendArguments
-from jmsclient.jms.replies import CHECK_INTERVAL, ReplyQueue, no_reply
+from jmsclient.jms.core.background_executor import BackgroundExecutor
+from jmsclient.jms.core.context import Context
+from jmsclient.jms.core.guard import PER_CALL, CloseLimit, Timeout
+from jmsclient.jms.receiving.totals import CountersByDestination, ReadAheadTotals
+from jmsclient.jms.sending.outgoing import MessageIds
+from jmsclient.jms.sending.producer_pool import ProducerPool, RequestArguments, SendArguments
+from jmsclient.jms.sending.replies import CHECK_INTERVAL, ReplyQueue, no_reply
 from jmsclient.jms.session import Session
-from jmsclient.jms.totals import CountersByDestination, ReadAheadTotals
+from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.message import Message
 from jmsclient.options import AcknowledgeMode, ConnectionOptions, seconds
 from jmsclient.prefetch.buffer import BufferCounters

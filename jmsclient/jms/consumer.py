@@ -19,9 +19,9 @@ from jmsclient.clock import SystemBell, checked_timeout, earlier
 from jmsclient.destination import Destination, ReadAheadClosePolicy
 from jmsclient.errors import CloseTimeout, IllegalStateError, JmsClientError, MessageFormatError
 from jmsclient.events import emit
-from jmsclient.jms.guard import PER_CALL, CloseLimit, Timeout
-from jmsclient.jms.hand_over import HandOver, MessageListener
+from jmsclient.jms.core.guard import PER_CALL, CloseLimit, Timeout
 from jmsclient.jms.read_ahead import ReadAhead, ReadAheadDecision
+from jmsclient.jms.receiving.hand_over import HandOver, MessageListener
 from jmsclient.message import Message
 from jmsclient.prefetch.intake import CloseReport, Intake
 from jmsclient.transport.contract import ACCEPT, RETRY, Arrival, Receiver

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING
 from jmsclient.destination import Destination, Queue, parse_destination
 from jmsclient.errors import ConfigurationError, IllegalStateError, UnsupportedFeatureError
 from jmsclient.instrumentation import MessageTracer, SendSpan, instruments
-from jmsclient.jms.outgoing import SendOptions, batch, contents, overridden, with_content_headers
-from jmsclient.jms.pipelined_send import Ahead, ids_of
+from jmsclient.jms.sending.outgoing import SendOptions, batch, contents, overridden, with_content_headers
+from jmsclient.jms.sending.pipelined_send import Ahead, ids_of
 from jmsclient.message import Content, Message, MessageKind, PlainContent, PropertyValue, checked_properties
 from jmsclient.message.content import metadata_size
 from jmsclient.options import seconds

@@ -43,10 +43,13 @@ from jmsclient.errors import (
 )
 from jmsclient.events import emit
 from jmsclient.instrumentation import instruments
-from jmsclient.jms.acknowledgement import BY_APPLICATION, Unacknowledged, checked_mode, settle_by_receiver, when_asked
 from jmsclient.jms.browser import QueueBrowser
 from jmsclient.jms.consumer import LOOK_INTERVAL, MessageConsumer
-from jmsclient.jms.consumer_factory import (
+from jmsclient.jms.core.context import Context
+from jmsclient.jms.core.guard import CLOSE_SLACK, PER_CALL, Bells, CloseLimit, Timeout
+from jmsclient.jms.producer import MessageProducer
+from jmsclient.jms.receiving.acknowledgement import BY_APPLICATION, Unacknowledged, checked_mode, settle_by_receiver, when_asked
+from jmsclient.jms.receiving.consumer_factory import (
     WantedConsumer,
     checked_at_most_once,
     checked_client_id,
@@ -59,13 +62,10 @@ from jmsclient.jms.consumer_factory import (
     checked_topic,
     open_consumer,
 )
-from jmsclient.jms.context import Context
-from jmsclient.jms.dispatcher import dispatch_until_closed
-from jmsclient.jms.guard import CLOSE_SLACK, PER_CALL, Bells, CloseLimit, Timeout
-from jmsclient.jms.hand_over import MessageListener
-from jmsclient.jms.producer import MessageProducer
-from jmsclient.jms.redelivery import HeldBack, retry_served
-from jmsclient.jms.traced_consumer import TracedConsumer
+from jmsclient.jms.receiving.dispatcher import dispatch_until_closed
+from jmsclient.jms.receiving.hand_over import MessageListener
+from jmsclient.jms.receiving.redelivery import HeldBack, retry_served
+from jmsclient.jms.receiving.traced_consumer import TracedConsumer
 from jmsclient.message import Message
 from jmsclient.options import AcknowledgeMode, ConsumerOptions, seconds
 from jmsclient.prefetch.intake import Intake

@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Self
 
 from jmsclient.destination import Destination
 from jmsclient.errors import ConnectionLostError, IllegalStateError, JmsClientError, SendError, UnsupportedFeatureError
-from jmsclient.jms.outgoing import MessageIds, SendOptions
-from jmsclient.jms.sender_cache import SenderCache
+from jmsclient.jms.sending.outgoing import MessageIds, SendOptions
+from jmsclient.jms.sending.sender_cache import SenderCache
 from jmsclient.message import Message, PlainContent
 from jmsclient.message.copies import faithful_copy, keep_identity
 from jmsclient.prefetch.intake import Intake

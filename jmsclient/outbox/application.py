@@ -17,7 +17,7 @@ from jmsclient.history.outbox import APPLICATION, OutboxBacklog, OutboxStore
 from jmsclient.history.sql.outbox import SqlOutbox, row_values
 from jmsclient.history.sql.sqlite_file import APPLICATION_ID
 from jmsclient.jms.connection import Connection
-from jmsclient.jms.destination_settings import DestinationSettings
+from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.options import key_part
 from jmsclient.outbox.records import MessageOptions, new_content, to_record
 from jmsclient.outbox.relay import NO_BROKER, Relay

@@ -18,7 +18,7 @@ from jmsclient.history.commands import Outgoing
 from jmsclient.history.contract import LONGEST_ID
 from jmsclient.history.outbox import Row
 from jmsclient.instrumentation import instruments
-from jmsclient.jms.outgoing import outgoing, overridden
+from jmsclient.jms.sending.outgoing import outgoing, overridden
 from jmsclient.message import Message, MessageKind, PlainContent, PropertyValue
 from jmsclient.message.envelope import EnvelopeContent, decode, encode
 from jmsclient.transport.contract import Peer

@@ -9,8 +9,8 @@ from jmsclient.clock import Clock
 from jmsclient.destination import parse_destination
 from jmsclient.errors import JmsClientError, SendError, in_words
 from jmsclient.history.outbox import Row
-from jmsclient.jms.send_errors import is_permanent
-from jmsclient.jms.sender_cache import SenderCache
+from jmsclient.jms.sending.send_errors import is_permanent
+from jmsclient.jms.sending.sender_cache import SenderCache
 from jmsclient.message import PlainContent
 from jmsclient.message.copies import keep_identity
 from jmsclient.outbox.records import destination_of, from_record

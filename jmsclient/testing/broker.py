@@ -12,7 +12,7 @@ from typing import Any, Protocol, Self
 from jmsclient.clock import SYSTEM_CLOCK, Clock, Wakeup, checked_timeout
 from jmsclient.destination import Destination, parse_destination
 from jmsclient.errors import ConnectionLostError, IllegalStateError
-from jmsclient.jms.outgoing import MessageIds, outgoing, overridden
+from jmsclient.jms.sending.outgoing import MessageIds, outgoing, overridden
 from jmsclient.message import Message, PropertyValue
 from jmsclient.transport.contract import (
     ACCEPT,

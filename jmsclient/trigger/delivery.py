@@ -13,9 +13,9 @@ from jmsclient.destination import Destination, parse_destination
 from jmsclient.errors import IllegalStateError
 from jmsclient.history.contract import HistoryTransaction
 from jmsclient.history.entries import Entry, Status
-from jmsclient.jms.outgoing import MessageIds, SendOptions, outgoing, overridden
-from jmsclient.jms.producer_pool import SendArguments
-from jmsclient.jms.replies import prepare_reply
+from jmsclient.jms.sending.outgoing import MessageIds, SendOptions, outgoing, overridden
+from jmsclient.jms.sending.producer_pool import SendArguments
+from jmsclient.jms.sending.replies import prepare_reply
 from jmsclient.jms.session import Session
 from jmsclient.message import Message, MessageKind, PropertyValue
 from jmsclient.transport.capabilities import ReplyRule

@@ -19,7 +19,7 @@ from jmsclient.errors import ConfigurationError, HistoryUnavailableError, JmsCli
 from jmsclient.events import emit, emit_messages, wanted
 from jmsclient.history.retention import warn_of_short_history_ttl
 from jmsclient.jms.read_ahead import ReadAhead, ReadAheadDecision, ReadAheadStatus, decide
-from jmsclient.jms.sender_cache import SenderCache
+from jmsclient.jms.sending.sender_cache import SenderCache
 from jmsclient.options import AcknowledgeMode, ConsumerOptions, DefaultReadAhead
 from jmsclient.prefetch.buffer import BufferCounters
 from jmsclient.prefetch.intake import Intake, named_in

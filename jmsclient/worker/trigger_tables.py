@@ -11,8 +11,8 @@ from typing import Any, get_type_hints
 
 from jmsclient.destination import parse_destination
 from jmsclient.errors import ConfigurationError
-from jmsclient.jms.destination_settings import DestinationSettings
-from jmsclient.jms.settings_tables import TableValue, ValueParser, in_test, matching, plain_parsers, read_tables, with_defaults
+from jmsclient.jms.settings.destinations import DestinationSettings
+from jmsclient.jms.settings.tables import TableValue, ValueParser, in_test, matching, plain_parsers, read_tables, with_defaults
 from jmsclient.message import Message
 from jmsclient.options import Retry, TriggerOptions
 from jmsclient.settings import HISTORY_OF_THE_SETTINGS, SETTINGS, SettingsSource

@@ -18,7 +18,7 @@ import jmsclient
 from jmsclient import Message, Worker, WorkerOptions
 from jmsclient.destination import parse_destination
 from jmsclient.history import open_history
-from jmsclient.jms.outgoing import outgoing
+from jmsclient.jms.sending.outgoing import outgoing
 from jmsclient.message.envelope import encode
 from jmsclient.trigger.state.parked_sends import with_outgoing
 from jmsclient.web.server import HttpServer

@@ -7,7 +7,7 @@ from xml.etree import ElementTree
 import pytest
 
 from jmsclient import Message, MessageFormatError, Queue
-from jmsclient.jms.outgoing import outgoing
+from jmsclient.jms.sending.outgoing import outgoing
 from jmsclient.message.copies import faithful_copy
 from jmsclient.message.copy_rules import ORIGINAL_ID, kept_by_forward
 from jmsclient.message.text_codec import as_bytes

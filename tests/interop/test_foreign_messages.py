@@ -10,7 +10,7 @@ import jmsclient
 from jmsclient import Delivery, Message, MessageFormatError, aio
 from jmsclient.cli.message_format import line_of
 from jmsclient.destination import Queue
-from jmsclient.jms.outgoing import outgoing, overridden
+from jmsclient.jms.sending.outgoing import outgoing, overridden
 from jmsclient.message import envelope, text_codec
 from jmsclient.message.copies import faithful_copy
 from jmsclient.message.unreadable import UNREADABLE, envelope_of

@@ -9,8 +9,8 @@ import pytest
 
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.errors import ConfigurationError, IllegalStateError, UnsupportedFeatureError
-from jmsclient.jms.ack_batcher import GatheredAcknowledges
-from jmsclient.jms.acknowledgement import PRUNE_FROM, Unacknowledged, checked_mode, when_asked
+from jmsclient.jms.receiving.ack_batcher import GatheredAcknowledges
+from jmsclient.jms.receiving.acknowledgement import PRUNE_FROM, Unacknowledged, checked_mode, when_asked
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.options import AcknowledgeMode
 from jmsclient.transport.contract import Arrival, Outcome

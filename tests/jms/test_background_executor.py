@@ -9,7 +9,7 @@ import pytest
 
 from jmsclient.errors import RequestTimeoutError
 from jmsclient.events import Event, subscribe
-from jmsclient.jms.background_executor import BackgroundExecutor
+from jmsclient.jms.core.background_executor import BackgroundExecutor
 from jmsclient.testing import ManualClock
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from jmsclient import Delivery, Queue, Worker, connect
 from jmsclient.clock import SYSTEM_CLOCK
-from jmsclient.jms import sender_cache
+from jmsclient.jms.sending import sender_cache
 
 BROKERS = ["embedded", *(pytest.param(name, marks=pytest.mark.real) for name in ("artemis_url", "classic_url", "broker_j_url"))]
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import pytest
 
 from jmsclient.errors import ConnectionLostError, IllegalStateError, JmsClientError, ResourceAllocationError, SendError
-from jmsclient.jms.pipelined_send import Ahead
+from jmsclient.jms.sending.pipelined_send import Ahead
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.transport.contract import Begun, Receipt
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from jmsclient import ConsumerOptions
-from jmsclient.jms.sweep import Sweep
+from jmsclient.jms.receiving.sweep import Sweep
 
 from .conftest import fill
 
@@ -28,7 +28,7 @@ def test_a_limit_of_30_seconds_is_not_exceeded(timed, clock, put, monkeypatch, o
             if planned[0][0] <= clock.monotonic():
                 planned.pop()[1]()
 
-    monkeypatch.setattr("jmsclient.jms.consumer_factory.Sweep", manual_sweep)
+    monkeypatch.setattr("jmsclient.jms.receiving.consumer_factory.Sweep", manual_sweep)
     consumer = timed.create_session().create_consumer("Q", options=options)
     advance(start)
     put("a", "b")

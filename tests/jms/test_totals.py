@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from jmsclient import BufferCounters, Connection
-from jmsclient.jms.totals import NOTHING, added
+from jmsclient.jms.receiving.totals import NOTHING, added
 
 from .conftest import fill
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from jmsclient.destination import Queue
-from jmsclient.jms.outgoing import MessageIds, SendOptions, batch, contents
+from jmsclient.jms.sending.outgoing import MessageIds, SendOptions, batch, contents
 from jmsclient.message import Message, PlainContent, Texts
 
 BODIES: list[Any] = ["a", "", "\u00e4\u20ac", "b" * 300, "\ud800"]

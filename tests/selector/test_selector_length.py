@@ -19,7 +19,7 @@ def test_one_character_over_the_limit_is_refused():
 def test_a_subscription_stored_before_the_limit_keeps_its_messages(tmp_path, monkeypatch):
     url, topic = f"embedded:?store={tmp_path}/store.db", "topic://news"
     with monkeypatch.context() as patch, jmsclient.connect(url, client_id="shop") as connection:
-        for module in ("jmsclient.jms.consumer_factory", "jmsclient_embedded.local.receiver"):
+        for module in ("jmsclient.jms.receiving.consumer_factory", "jmsclient_embedded.local.receiver"):
             patch.setattr(f"{module}.compile_selector", partial(compile_selector, max_length=None))
         session = connection.create_session()
         session.create_durable_consumer(topic, "all", selector=LONGEST + "OR b").close()

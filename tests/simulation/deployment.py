@@ -10,7 +10,7 @@ from jmsclient import Message, Queue
 from jmsclient.destination import Destination
 from jmsclient.errors import IllegalStateError
 from jmsclient.events import Event
-from jmsclient.jms.outgoing import MessageIds, outgoing
+from jmsclient.jms.sending.outgoing import MessageIds, outgoing
 from jmsclient.message import PlainContent
 from jmsclient.transport.registry import register
 from jmsclient.trigger.execution.dead_letters import REASON

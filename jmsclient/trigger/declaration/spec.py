@@ -16,7 +16,7 @@ from jmsclient.concurrency.event_loops import ApplicationLoop
 from jmsclient.destination import Destination, Topic
 from jmsclient.errors import ConfigurationError, InvalidSelectorError
 from jmsclient.history.contract import DocumentHistory
-from jmsclient.jms.destination_settings import DestinationSettings
+from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.options import (
     ConsumerOptions,
     HistoryUnavailablePolicy,

@@ -20,7 +20,7 @@ from jmsclient.aio.session_state import SessionState
 from jmsclient.aio.shared import SharedProducer, SharedSession
 from jmsclient.concurrency.thread_pool import ThreadPool
 from jmsclient.errors import IllegalStateError
-from jmsclient.jms.guard import Timeout
+from jmsclient.jms.core.guard import Timeout
 from jmsclient.trigger.execution.transaction import BY_TRIGGER, NOT_LENT, HandlerSession, HandlerTransaction
 from jmsclient.trigger.state.work_item import WorkItem
 

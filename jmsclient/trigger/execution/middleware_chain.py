@@ -15,7 +15,7 @@ from typing import Any
 
 from jmsclient.errors import in_words
 from jmsclient.events import emit
-from jmsclient.jms.outgoing import overridden
+from jmsclient.jms.sending.outgoing import overridden
 from jmsclient.trigger.declaration.joins import messages
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.delivery import PendingMessage

@@ -16,10 +16,10 @@ from jmsclient.clock import Clock
 from jmsclient.destination import Destination
 from jmsclient.errors import ConnectionLostError, DestinationPausedError, JmsClientError, SendError, TransactionRolledBackError
 from jmsclient.instrumentation import instruments
-from jmsclient.jms.destination_settings import DestinationSettings
-from jmsclient.jms.outgoing import MessageIds, outgoing
-from jmsclient.jms.send_errors import is_outage, is_permanent
-from jmsclient.jms.sender_cache import SenderCache
+from jmsclient.jms.sending.outgoing import MessageIds, outgoing
+from jmsclient.jms.sending.send_errors import is_outage, is_permanent
+from jmsclient.jms.sending.sender_cache import SenderCache
+from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.message import Message, PlainContent
 from jmsclient.message.copies import faithful_copy, keep_identity
 from jmsclient.transport.contract import NotAQueueError, Transport, TransportSession

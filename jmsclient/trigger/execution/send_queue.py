@@ -17,7 +17,7 @@ from jmsclient.clock import Clock, SystemBell, Wakeup
 from jmsclient.destination import Destination
 from jmsclient.errors import JmsClientError, RequestTimeoutError, SendError
 from jmsclient.events import emit
-from jmsclient.jms.send_errors import is_backpressure, is_outage, is_permanent
+from jmsclient.jms.sending.send_errors import is_backpressure, is_outage, is_permanent
 from jmsclient.message import PlainContent
 from jmsclient.trigger.execution.threads import IDLE_TIMEOUT
 from jmsclient.trigger.state.publication import Publication, SendInDoubtError, SendWithdrawnError

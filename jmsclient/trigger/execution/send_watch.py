@@ -13,7 +13,7 @@ from jmsclient.clock import Clock
 from jmsclient.concurrency.standstill import Standstill, longest
 from jmsclient.errors import ConnectionLostError, SendError
 from jmsclient.events import emit
-from jmsclient.jms.send_errors import is_permanent
+from jmsclient.jms.sending.send_errors import is_permanent
 
 LINGER = 10.0
 """Seconds for which a standstill outlasts a failed attempt. If no other attempt follows, nothing waits any more."""

@@ -35,9 +35,9 @@ from jmsclient.events import emit
 from jmsclient.history.contract import DocumentHistory
 from jmsclient.history.entries import Complete
 from jmsclient.jms.connection import Connection
-from jmsclient.jms.guard import PER_CALL, Timeout
+from jmsclient.jms.core.guard import PER_CALL, Timeout
 from jmsclient.jms.producer import MessageProducer
-from jmsclient.jms.send_errors import is_outage
+from jmsclient.jms.sending.send_errors import is_outage
 from jmsclient.jms.session import Session
 from jmsclient.options import AcknowledgeMode, ConnectionOptions
 from jmsclient.transport.contract import ACCEPT, Transport

@@ -19,7 +19,7 @@ from jmsclient.errors import (
     in_words,
 )
 from jmsclient.history.entries import Reply, State
-from jmsclient.jms.send_errors import is_backpressure, is_outage
+from jmsclient.jms.sending.send_errors import is_backpressure, is_outage
 from jmsclient.transport.contract import RELEASE, RETRY
 from jmsclient.trigger.decision import AskResolver, Decision, Duplicate, InDoubt, InProgress, New, classify, was_rolled_back
 from jmsclient.trigger.declaration.joins import JoinSpec, SetContent

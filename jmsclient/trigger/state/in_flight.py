@@ -19,7 +19,7 @@ from jmsclient.history.contract import DocumentHistory
 from jmsclient.history.entries import Command, Entry, Reply
 from jmsclient.history.owner import is_dead
 from jmsclient.instrumentation import instruments
-from jmsclient.jms.failures import Failures
+from jmsclient.jms.receiving.failures import Failures
 from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import ACCEPT, RELEASE, Arrival, Outcome, Peer, Verb
 from jmsclient.trigger.state.call_record import RECORDED

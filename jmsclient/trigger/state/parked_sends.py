@@ -17,7 +17,7 @@ from jmsclient.destination import parse_destination
 from jmsclient.errors import ConfigurationError, IllegalStateError, MessageFormatError
 from jmsclient.history.contract import DocumentHistory, ParkedMessage
 from jmsclient.history.entries import Decide, Entry, State
-from jmsclient.jms.outgoing import outgoing
+from jmsclient.jms.sending.outgoing import outgoing
 from jmsclient.message import Message
 from jmsclient.message.envelope import decode, encode
 from jmsclient.trigger.declaration.joins import SOURCE

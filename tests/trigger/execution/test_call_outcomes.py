@@ -12,7 +12,7 @@ from jmsclient import ConfigurationError, Delivery, Message, Middleware, Worker,
 from jmsclient.errors import HistoryUnavailableError, SendError
 from jmsclient.history import HistoryTransaction, SqlHistory, open_history
 from jmsclient.history.entries import Command
-from jmsclient.jms.sender_cache import SenderCache
+from jmsclient.jms.sending.sender_cache import SenderCache
 from jmsclient.testing import TestBroker
 from jmsclient.trigger.execution.dead_letters import ERROR_AT, REASON
 from jmsclient.trigger.execution.publisher import Publisher

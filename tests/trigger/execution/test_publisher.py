@@ -11,7 +11,7 @@ from jmsclient import Delivery, Message, Status, Worker, connect, errors
 from jmsclient.cli.in_doubt import in_doubt
 from jmsclient.errors import SendError
 from jmsclient.history import HistoryTransaction, SqlHistory, open_history
-from jmsclient.jms.sender_cache import SenderCache
+from jmsclient.jms.sending.sender_cache import SenderCache
 from jmsclient.trigger.execution import send_queue
 from jmsclient.trigger.pipeline import parked
 from jmsclient.trigger.state.parked_sends import outgoing_of

@@ -21,7 +21,7 @@ Until = Callable[..., None]
 def test_ra13_what_no_handler_takes_goes_to_others_and_demand_comes_back(
     until: Until, events: list[Event], monkeypatch: pytest.MonkeyPatch, concurrency: int
 ) -> None:
-    monkeypatch.setattr("jmsclient.jms.destination_settings.ConsumerOptions", partial(ConsumerOptions, idle_timeout=0.2))
+    monkeypatch.setattr("jmsclient.jms.settings.destinations.ConsumerOptions", partial(ConsumerOptions, idle_timeout=0.2))
     go_on = threading.Event()
     counts: list[tuple[str, int]] = []
     slow, quick = Worker(history="memory:"), Worker(history="memory:")

@@ -23,7 +23,7 @@ from jmsclient import (
     Worker,
 )
 from jmsclient.destination import parse_destination
-from jmsclient.jms.sender_cache import SenderCache
+from jmsclient.jms.sending.sender_cache import SenderCache
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.testing import TestBroker
 from jmsclient.trigger.delivery import PendingMessage

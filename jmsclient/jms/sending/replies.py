@@ -21,7 +21,7 @@ from jmsclient.errors import (
     JmsClientError,
     RequestTimeoutError,
 )
-from jmsclient.jms.producer_pool import RequestArguments, SendArguments
+from jmsclient.jms.sending.producer_pool import RequestArguments, SendArguments
 from jmsclient.jms.session import Session
 from jmsclient.message import Message, PropertyValue
 from jmsclient.message.conversion import Int

@@ -12,7 +12,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from jmsclient.jms.redelivery import Redelivery, retry_served
+from jmsclient.jms.receiving.redelivery import Redelivery, retry_served
 from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import RETRY, Arrival, Outcome, Verb
 

@@ -9,7 +9,7 @@ from typing import Any, get_type_hints
 
 from jmsclient.destination import Destination, Queue, TemporaryQueue, TemporaryTopic, parse_destination
 from jmsclient.errors import ConfigurationError
-from jmsclient.jms.settings_tables import TableValue, ValueParser, in_test, matching, plain_parsers, read_tables, with_defaults
+from jmsclient.jms.settings.tables import TableValue, ValueParser, in_test, matching, plain_parsers, read_tables, with_defaults
 from jmsclient.message import PlainContent
 from jmsclient.options import ConsumerOptions
 

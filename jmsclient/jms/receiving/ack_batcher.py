@@ -9,7 +9,7 @@ import threading
 from collections.abc import Callable
 
 from jmsclient.clock import Clock
-from jmsclient.jms.acknowledgement import settle_by_receiver
+from jmsclient.jms.receiving.acknowledgement import settle_by_receiver
 from jmsclient.transport.contract import ACCEPT, Arrival
 
 GATHER_TIME = 0.05

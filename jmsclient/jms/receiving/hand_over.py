@@ -19,11 +19,11 @@ from jmsclient.concurrency.waits import WaitSteps, later, waits
 from jmsclient.destination import Destination
 from jmsclient.errors import ConnectionLostError, IllegalStateError, RequestTimeoutError, in_words
 from jmsclient.events import emit
-from jmsclient.jms.ack_batcher import GatheredAcknowledges
-from jmsclient.jms.acknowledgement import BY_APPLICATION
-from jmsclient.jms.back_off import BackOff
-from jmsclient.jms.failures import Failures
-from jmsclient.jms.redelivery import Redelivery
+from jmsclient.jms.receiving.ack_batcher import GatheredAcknowledges
+from jmsclient.jms.receiving.acknowledgement import BY_APPLICATION
+from jmsclient.jms.receiving.back_off import BackOff
+from jmsclient.jms.receiving.failures import Failures
+from jmsclient.jms.receiving.redelivery import Redelivery
 from jmsclient.message import Message
 from jmsclient.options import AcknowledgeMode
 from jmsclient.prefetch.intake import Intake

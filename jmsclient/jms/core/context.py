@@ -10,9 +10,9 @@ from abc import ABC, abstractmethod
 from jmsclient.clock import Clock
 from jmsclient.destination import Destination
 from jmsclient.errors import JmsClientError
-from jmsclient.jms.background_executor import BackgroundExecutor
-from jmsclient.jms.destination_settings import DestinationSettings
-from jmsclient.jms.outgoing import MessageIds
+from jmsclient.jms.core.background_executor import BackgroundExecutor
+from jmsclient.jms.sending.outgoing import MessageIds
+from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.options import ConnectionOptions
 from jmsclient.prefetch.buffer import BufferCounters
 from jmsclient.transport.capabilities import Capabilities

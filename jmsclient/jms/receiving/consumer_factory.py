@@ -15,7 +15,7 @@ from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDesti
 from jmsclient.instrumentation import instruments
 from jmsclient.jms.consumer import MessageConsumer
 from jmsclient.jms.read_ahead import ReadAheadDecision, decide
-from jmsclient.jms.sweep import Sweep
+from jmsclient.jms.receiving.sweep import Sweep
 from jmsclient.options import AcknowledgeMode, ConsumerOptions, DefaultReadAhead, count
 from jmsclient.prefetch.intake import Intake, named_in
 from jmsclient.selector import compile_selector

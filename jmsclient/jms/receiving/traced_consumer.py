@@ -10,7 +10,7 @@ from functools import partial
 
 from jmsclient.instrumentation import instruments
 from jmsclient.jms.consumer import MessageConsumer
-from jmsclient.jms.hand_over import MessageListener
+from jmsclient.jms.receiving.hand_over import MessageListener
 from jmsclient.message import Message
 from jmsclient.transport.contract import Arrival
 

@@ -11,8 +11,8 @@ from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
 from jmsclient.clock import Clock
-from jmsclient.jms.acknowledgement import settle_by_receiver
-from jmsclient.jms.background_executor import BackgroundExecutor
+from jmsclient.jms.core.background_executor import BackgroundExecutor
+from jmsclient.jms.receiving.acknowledgement import settle_by_receiver
 from jmsclient.transport.contract import RETRY, Arrival, TransportSession
 
 HeldBack: TypeAlias = dict[int, Arrival]

@@ -1,0 +1,1 @@
+"""The state behind `Connection` and `Session`, which the synchronous and asyncio APIs share."""

@@ -1,0 +1,1 @@
+"""The machinery behind `MessageConsumer`: delivery, acknowledgement, redelivery and read ahead."""

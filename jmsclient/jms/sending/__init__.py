@@ -1,0 +1,1 @@
+"""The machinery behind `MessageProducer`, `Connection.send` and `Connection.request`."""

@@ -1,0 +1,1 @@
+"""Reads and applies the settings of individual destinations and triggers."""
