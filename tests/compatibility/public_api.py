@@ -13,6 +13,7 @@ import re
 import sys
 import tomllib
 import typing
+import warnings
 from collections import defaultdict
 from pathlib import Path
 from unittest.mock import Mock
@@ -20,6 +21,7 @@ from unittest.mock import Mock
 import click
 
 import jmsclient
+from jmsclient.deprecated import Forwarder
 
 ROOT = Path(jmsclient.__file__).parents[1]
 LIST = Path(__file__).with_suffix(".txt")
@@ -95,10 +97,24 @@ def members(key, cls):
     for name in {name for base in filter(is_ours, cls.__mro__) for name in attribute_names(base)}:
         if not name.startswith("_") or PROTOCOL_METHOD.fullmatch(name):
             member = inspect.getattr_static(cls, name, None)
+            if isinstance(member, Forwarder):
+                member = forwarded_member(cls, member)
             yield f"{key}.{name}"
             function = getattr(member, "__func__", member)
             if inspect.isfunction(function) and not name.startswith("_"):
                 yield from parameters(f"{key}.{name}", function, skip=0 if isinstance(member, staticmethod) else 1)
+
+
+def forwarded_member(cls, forwarder):
+    """Return the target of a deprecated member. Each class on its path must annotate the next attribute."""
+    for name in forwarder.parents:
+        owner = next(base for base in cls.__mro__ if name in inspect.get_annotations(base))
+        annotation = inspect.get_annotations(owner)[name]
+        cls = eval(annotation, vars(sys.modules[owner.__module__])) if isinstance(annotation, str) else annotation
+        cls = typing.get_origin(cls) or cls
+    known = {name for base in filter(is_ours, cls.__mro__) for name in attribute_names(base)}
+    assert forwarder.attribute in known, f"{forwarder.label} forwards to {cls.__name__}.{forwarder.attribute}, which does not exist"
+    return inspect.getattr_static(cls, forwarder.attribute, None)
 
 
 def attribute_names(cls):
@@ -225,9 +241,9 @@ def listed_api():
 
 
 def current_api(listed):
-    return parse(
-        [*python_names(listed), *commands(), *routes(), *configuration(), *packaging(), *counter_metrics(), *string_names()]
-    )
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+        names = list(python_names(listed))
+    return parse([*names, *commands(), *routes(), *configuration(), *packaging(), *counter_metrics(), *string_names()])
 
 
 def breaking_changes(listed, current):

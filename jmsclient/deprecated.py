@@ -1,0 +1,85 @@
+"""Keeps released but undocumented names working after they move or are renamed.
+
+The names are added at run time and left out of `dir()`, so editors and type checkers do not suggest them. Using one gives a
+DeprecationWarning. The library itself uses only the current names.
+"""
+
+from __future__ import annotations
+
+import importlib
+import warnings
+from collections.abc import Callable
+from functools import reduce
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+FORWARDERS: dict[str, dict[str, str]] = {
+    # jms: connection
+    # jms: session and consumer
+    # jms: producer
+    # aio: connection and producer
+    # aio: session and consumer
+    # worker
+    # trigger
+    # transport
+}
+"""Maps a class or module to its deprecated names and their targets.
+
+The target of a class member is an attribute path that starts at the instance. The target of a module's name is `module:name`.
+"""
+
+
+class Forwarder:
+    """A descriptor that reads and writes a deprecated member through an attribute path."""
+
+    def __init__(self, label: str, path: str) -> None:
+        self.label = label
+        *self.parents, self.attribute = path.split(".")
+
+    def __get__(self, instance: object, owner: type) -> Any:
+        if instance is None:
+            return self if self.parents else getattr(owner, self.attribute, self)
+        _warn(self.label)
+        return getattr(reduce(getattr, self.parents, instance), self.attribute)
+
+    def __set__(self, instance: object, value: object) -> None:
+        _warn(self.label)
+        setattr(reduce(getattr, self.parents, instance), self.attribute, value)
+
+
+def forward_deprecated_members(cls: type[T]) -> type[T]:
+    """Add the class's deprecated members from `FORWARDERS`.
+
+    This uses descriptors because a `__getattr__` method would slow down access to all other attributes.
+    """
+    for name, path in FORWARDERS[f"{cls.__module__}.{cls.__qualname__}"].items():
+        setattr(cls, name, Forwarder(f"{cls.__name__}.{name}", path))
+    cls.__dir__ = _current_members  # type: ignore[method-assign, assignment]
+    return cls
+
+
+def forward_deprecated_names(module: str) -> Callable[[str], Any]:
+    """Return a module's `__getattr__`, which serves its deprecated names from `FORWARDERS`.
+
+    Assign it under `if not TYPE_CHECKING:`, because type checkers accept any name in a module that has a `__getattr__`.
+    """
+    targets = FORWARDERS[module]
+
+    def resolve(name: str) -> Any:
+        if name not in targets:
+            raise AttributeError(f"module {module!r} has no attribute {name!r}")
+        _warn(f"{module}.{name}")
+        target_module, _, target_name = targets[name].partition(":")
+        return getattr(importlib.import_module(target_module), target_name)
+
+    return resolve
+
+
+def _current_members(instance: object) -> list[str]:
+    members = {name: member for cls in reversed(type(instance).__mro__) for name, member in vars(cls).items()}
+    return [name for name in object.__dir__(instance) if not isinstance(members.get(name), Forwarder)]
+
+
+def _warn(label: str) -> None:
+    warnings.warn(f"{label} is deprecated: use only the names in the API reference", DeprecationWarning, stacklevel=3)

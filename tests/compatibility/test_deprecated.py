@@ -1,0 +1,43 @@
+"""Deprecated names forward to their targets, warn, and are hidden from editors."""
+
+import pkgutil
+from types import SimpleNamespace
+
+import pytest
+
+from jmsclient.deprecated import FORWARDERS, Forwarder, forward_deprecated_members, forward_deprecated_names
+
+
+class Facade:
+    def __init__(self):
+        self._core = SimpleNamespace(count=1)
+
+
+def test_deprecated_member_reads_and_writes_its_target(monkeypatch):
+    monkeypatch.setitem(FORWARDERS, f"{__name__}.Facade", {"total": "_core.count"})
+    facade = forward_deprecated_members(Facade)()
+    with pytest.deprecated_call(match="Facade.total") as warned:
+        facade.total += 1
+    assert facade._core.count == 2
+    assert {warning.filename for warning in warned} == {__file__}
+    assert [name for name in dir(facade) if not name.startswith("_")] == []
+
+
+def test_module_serves_only_its_deprecated_names(monkeypatch):
+    monkeypatch.setitem(FORWARDERS, "old", {"Namespace": "types:SimpleNamespace"})
+    resolve = forward_deprecated_names("old")
+    with pytest.deprecated_call(match="old.Namespace"):
+        assert resolve("Namespace") is SimpleNamespace
+    with pytest.raises(AttributeError, match="'old' has no attribute 'Other'"):
+        resolve("Other")
+
+
+def test_every_entry_of_the_table_is_installed():
+    for path, targets in FORWARDERS.items():
+        owner = pkgutil.resolve_name(path)
+        for name, target in targets.items():
+            if isinstance(owner, type):
+                assert isinstance(vars(owner).get(name), Forwarder), f"{path}.{name}"
+            else:
+                with pytest.deprecated_call():
+                    assert getattr(owner, name) == pkgutil.resolve_name(target)
