@@ -11,6 +11,7 @@ from enum import Enum
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal, TypeVar
 
+from jmsclient.concurrency.backoff import backoff_delay
 from jmsclient.errors import ConfigurationError, TransientError
 
 if TYPE_CHECKING:
@@ -168,11 +169,7 @@ class Retry:
         Returns:
             Seconds, without jitter.
         """
-        longest = max(self.first, self.ceiling)
-        try:
-            return float(min(self.first * self.factor ** (number - 1), longest))
-        except OverflowError:
-            return float(longest if self.first else 0.0)
+        return backoff_delay(number, self.first, max(self.first, self.ceiling), self.factor)
 
     @property
     def budget(self) -> float:

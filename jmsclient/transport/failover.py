@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 
 from jmsclient.clock import Clock
+from jmsclient.concurrency.backoff import next_delay
 from jmsclient.errors import ConfigurationError
 from jmsclient.transport.contract import Endpoint
 
@@ -80,7 +81,7 @@ class Backoff:
     def next(self) -> float:
         """Seconds to wait before the next try."""
         self._last = pause = self._next * (0.5 + self._chance() / 2)
-        self._next = min(self._tries.longest, self._next * 2 or _AFTER_NONE)
+        self._next = next_delay(self._next, _AFTER_NONE, self._tries.longest)
         return pause
 
 

@@ -16,6 +16,7 @@ from typing import Any
 
 import jpype
 
+from jmsclient.concurrency.backoff import next_delay
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.concurrency.waits import WaitSteps, waits
 from jmsclient.errors import ConnectionLostError, JmsClientError
@@ -178,7 +179,7 @@ class PollingReceiver(Receiver):
             text = f"{self._problem}; this consumer waits and resumes by itself"
             emit("connection", "receive_failed", text, level=logging.WARNING, destination=address)
         self._recover(error)
-        self._backoff = min(2 * self._backoff or FIRST_BACKOFF, MAX_BACKOFF)
+        self._backoff = next_delay(self._backoff, FIRST_BACKOFF, MAX_BACKOFF)
         self._pause(self._backoff)
 
     def _clear_problem(self) -> None:

@@ -11,6 +11,7 @@ from collections import OrderedDict
 from dataclasses import dataclass
 from types import TracebackType
 
+from jmsclient.concurrency.backoff import backoff_delay
 from jmsclient.transport.contract import Arrival
 
 FIRST_WAIT = 0.1
@@ -60,7 +61,7 @@ class Failures:
 
 def wait_after(failures: int) -> float:
     """Seconds that a message waits which has failed so often: the first time it may come again at once."""
-    return 0.0 if failures < 2 else min(LONGEST_WAIT, FIRST_WAIT * 2.0 ** min(failures - 2, 10))
+    return 0.0 if failures < 2 else backoff_delay(failures - 1, FIRST_WAIT, LONGEST_WAIT)
 
 
 def _place(trace: TracebackType | None) -> tuple[str, int]:

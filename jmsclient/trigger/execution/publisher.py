@@ -13,6 +13,7 @@ from itertools import groupby
 from typing import Any
 
 from jmsclient.clock import Clock
+from jmsclient.concurrency.backoff import next_delay
 from jmsclient.destination import Destination
 from jmsclient.errors import ConnectionLostError, DestinationPausedError, JmsClientError, SendError, TransactionRolledBackError
 from jmsclient.instrumentation import instruments
@@ -154,7 +155,7 @@ class Publisher:
                     raise
                 if not delay:
                     self.queue.warn_of_delay(part.destination, error)
-            delay = min(MAX_DELAY, 2 * delay or FIRST_DELAY)
+            delay = next_delay(delay, FIRST_DELAY, MAX_DELAY)
             self._clock.bell().wait(delay)
 
     def _find_refused(self, senders: SenderCache, part: PublicationPart) -> dict[str, BaseException] | None:

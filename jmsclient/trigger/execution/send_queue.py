@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 
 from jmsclient.clock import Clock, SystemBell, Wakeup
+from jmsclient.concurrency.backoff import next_delay
 from jmsclient.destination import Destination
 from jmsclient.errors import JmsClientError, RequestTimeoutError, SendError
 from jmsclient.events import emit
@@ -226,7 +227,7 @@ class SendQueue:
         backlog.waiting[:0] = again
         blocked = bool(again) and error is not None and not is_permanent(error)
         backlog.error = error if blocked else None
-        backlog.delay = min(MAX_DELAY, 2 * backlog.delay or FIRST_DELAY) if blocked and not confirmed else 0.0
+        backlog.delay = next_delay(backlog.delay, FIRST_DELAY, MAX_DELAY) if blocked and not confirmed else 0.0
         backlog.retry_at = self._clock.monotonic() + backlog.delay
         self._drop_if_empty(backlog)
         return blocked

@@ -12,6 +12,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
+from jmsclient.concurrency.backoff import next_delay
 from jmsclient.concurrency.standstill import Standstill
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.events import emit
@@ -106,7 +107,7 @@ class Outage:
         if first:
             self._pause = FIRST_PROBE
         self._probe_at = self._clock.monotonic() + self._pause
-        self._pause = min(LONGEST_PROBE, self._pause * 2)
+        self._pause = next_delay(self._pause, FIRST_PROBE, LONGEST_PROBE)
         unclaimed, self._unclaimed = self._unclaimed, []
         if self._policy == "suspend":
             self._pause = min(LONGEST_PROBE_SUSPENDED, self._pause)

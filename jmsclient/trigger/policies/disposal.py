@@ -11,6 +11,7 @@ from collections.abc import Callable, Generator
 from dataclasses import replace
 from typing import Any
 
+from jmsclient.concurrency.backoff import next_delay
 from jmsclient.destination import Destination, Queue, Topic
 from jmsclient.errors import (
     ConfigurationError,
@@ -183,7 +184,7 @@ class Disposal:
                 return Redeliver(RETRY)
             if not (yield Wait(delay, interruptible=True)) or (self._in_flight.detached and not taken):
                 return Redeliver(RELEASE)
-            delay = min(2 * delay, LONGEST_COPY_DELAY)
+            delay = next_delay(delay, COPY_AGAIN, LONGEST_COPY_DELAY)
         return None
 
     def _attempt_copy(
