@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from itertools import filterfalse
 from operator import attrgetter
 from typing import Literal
 
@@ -17,7 +18,7 @@ from jmsclient.transport.contract import Arrival
 
 FIRST_SIZE = 65536
 """Bytes a message is taken to have before the first one arrived: bounds what the first request can flood."""
-_size = attrgetter("size")
+_size, _persistent = attrgetter("size"), attrgetter("persistent")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -269,6 +270,25 @@ class Buffer:
         gone.reverse()
         self._set_mark()
         return gone
+
+    def release(self, which: Callable[[Arrival], bool]) -> list[Arrival]:
+        """Remove the messages that `which` selects, and count them as released."""
+        released = self.remove(which)
+        self.released += len(released)
+        return released
+
+    def discard_taken(self, *, sent_settled: bool) -> tuple[list[Arrival], list[Arrival]]:
+        """Remove all taken messages, and return the discarded ones and the interrupted ones (RA-16).
+
+        Unless the broker settles messages as it sends them, a persistent message is here only because an exception interrupted
+        its receive after the acknowledgement. It counts as delivered, because persistent messages are never discarded.
+        """
+        taken = self.remove(lambda arrival: arrival.settled)
+        interrupted = [] if sent_settled else list(filter(_persistent, taken))
+        discarded = list(filterfalse(_persistent, taken)) if interrupted else taken
+        self.discarded += len(discarded)
+        self.delivered += len(interrupted)
+        return discarded, interrupted
 
     def aged(self, now: float, least: float) -> dict[int, float]:
         """Seconds that each message at the head has waited which waited at least `least`, by identity (RA-11). By batches; where

@@ -2,7 +2,7 @@
 
 `Intake` decides under its lock and acts outside it. It holds two callbacks but no reference to its consumer or trigger, so an
 abandoned consumer can be garbage collected. `take`, `put_back` and the lock-free pop of `queue` are for one thread at a time;
-the rest is thread-safe.
+the rest is thread-safe. `LossReporter` reports the messages that it discards or finds expired.
 
 `unsure` means that a signal handler raised while demand was changing, so the outstanding demand is unknown. The next wait
 resolves it with a drain. Rules RA-5, RA-10 to RA-16, RA-26, IF-9, IF-16 to IF-18, IF-27.
@@ -12,8 +12,7 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from operator import attrgetter
 from typing import Literal
@@ -21,8 +20,10 @@ from typing import Literal
 from jmsclient.clock import Clock
 from jmsclient.concurrency.waits import WaitSteps, later, waits
 from jmsclient.errors import ConnectionLostError, JmsClientError, UnsupportedFeatureError
-from jmsclient.events import NAMED_TOGETHER, emit, emit_messages
+from jmsclient.events import emit
 from jmsclient.prefetch.buffer import Buffer, BufferCounters
+from jmsclient.prefetch.losses import LossCallback, LossReporter, loss_emitter, report_interrupted
+from jmsclient.prefetch.settlement import group_by_receiver, settle_all
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import ACCEPT, EXPIRE, RELEASE, Arrival, Outcome, Receiver, Verb
 
@@ -39,29 +40,12 @@ class CloseReport:
     """Messages lost because they were already acknowledged."""
 
 
-_persistent, _settled = attrgetter("persistent"), attrgetter("settled")
+_settled = attrgetter("settled")
+named_in = loss_emitter
 
 
-def _unheard(*_: object) -> None:
-    """Nobody asked to hear of messages that are gone."""
-
-
-_GONE = {
-    "unread": ("discarded", "discarded (acknowledged by read ahead, and the consumer closed before delivery)", logging.WARNING),
-    "failed": ("discarded", "discarded (acknowledged by read ahead, and the listener raised)", logging.WARNING),
-    "expired": ("expired", "expired unread", logging.INFO),
-}
-"""The event, its text and its level, by why a message is gone."""
-
-
-def named_in(area: str, destination: str) -> Callable[[str, Sequence[str | None]], None]:
-    """An `on_gone` that tells events of `area`."""
-
-    def told(why: str, message_ids: Sequence[str | None]) -> None:
-        name, text, level = _GONE[why]
-        emit_messages(area, name, f"of {destination} {text}", message_ids, level=level, destination=destination)
-
-    return told
+def _ignore(*_: object) -> None:
+    """Do nothing; the default for optional callbacks."""
 
 
 class Intake:
@@ -91,8 +75,8 @@ class Intake:
         passing: bool = False,
         clock: Clock,
         on_arrival: Callable[[], None],
-        on_closed: Callable[[Exception | None], None] = _unheard,
-        on_gone: Callable[[str, Sequence[str | None]], None] = _unheard,
+        on_closed: Callable[[Exception | None], None] = _ignore,
+        on_gone: LossCallback = _ignore,
     ) -> None:
         self.buffer = Buffer(window=window, window_bytes=window_bytes, refill=refill, counts_unsettled=counts_unsettled)
         self.queue = self.buffer.queue
@@ -114,13 +98,14 @@ class Intake:
         self._clock = clock
         self._on_arrival = on_arrival
         self._on_closed = on_closed
-        self._on_gone = on_gone
-        self.on_lost: Callable[[Sequence[Arrival]], None] = _unheard
+        self._losses = LossReporter(on_gone)
+        self.note_gone = self._losses.add
+        self.name_gone = self._losses.flush
+        self.on_lost: Callable[[Sequence[Arrival]], None] = _ignore
         """Called with what was kept here when its link was lost, where the provider may count what it sent; on the backend's
         thread."""
         self.on_batch: Callable[[Sequence[Arrival]], None] | None = None
         """Called with each batch before it is buffered; on the backend's thread."""
-        self._unnamed: deque[tuple[str, str | None]] = deque()  # why and id of those that went one by one, to be named together
         self._receiver: Receiver | None = None
         self._present: Receiver | None = None  # of that, the one to ask; None during an outage
         self._lasts = False  # it outlives links
@@ -154,8 +139,7 @@ class Intake:
                 return
             self._present = present
             self.buffer.drained()
-            lost = self.buffer.remove(lambda arrival: not arrival.settled and arrival.receiver is not present)
-            self.buffer.released += len(lost)
+            lost = self.buffer.release(lambda arrival: not arrival.settled and arrival.receiver is not present)
             self.unsure = False
             counts_sent = not self.records_hand_over
             if present is not None and self._asks_records is not None:
@@ -257,7 +241,7 @@ class Intake:
             gone = self.buffer.remove(lambda arrival: id(arrival) in ages and (arrival.settled or releasable))
             self.buffer.purged += len(gone)
         purged = [(arrival, ages[id(arrival)], not arrival.settled) for arrival in gone]
-        _settle([arrival for arrival, _, kept in purged if kept], RELEASE)
+        settle_all([arrival for arrival, _, kept in purged if kept], RELEASE)
         self._on_arrival()
         return purged
 
@@ -269,9 +253,8 @@ class Intake:
             ages = self.buffer.aged(now, age)
             if not ages:
                 return []
-            held = self.buffer.remove(lambda arrival: id(arrival) in ages and not arrival.settled)
-            self.buffer.released += len(held)
-        _settle(held, RELEASE)
+            held = self.buffer.release(lambda arrival: id(arrival) in ages and not arrival.settled)
+        settle_all(held, RELEASE)
         self._on_arrival()
         return held
 
@@ -357,9 +340,8 @@ class Intake:
     def _send_back(self, late: list[Arrival]) -> None:
         """Nobody wants these any more. One that the provider settled when it sent it cannot go back, and is gone."""
         gone = [arrival for arrival in late if arrival.settled]
-        _settle(late, RELEASE)
-        if gone:
-            self._on_gone("unread", _ids(gone))
+        settle_all(late, RELEASE)
+        self._losses.report("unread", gone)
 
     def _make_room(self, receiver: Receiver, surplus: list[Arrival]) -> None:
         """Messages may be larger than the demand was meant for (RA-9): what does not fit goes back, where the provider takes it as
@@ -394,7 +376,7 @@ class Intake:
             self.ended = True
             self._running = False
             self.closed_error = error
-            self.buffer.released += len(self.buffer.remove(lambda arrival: not arrival.settled))
+            self.buffer.release(lambda arrival: not arrival.settled)
         self._on_closed(error)
         self._on_arrival()
 
@@ -424,8 +406,8 @@ class Intake:
 
     def _have_taken(self, expired: Sequence[Arrival]) -> None:
         if expired:
-            _settle(expired, EXPIRE)
-            self._on_gone("expired", _ids(expired))
+            settle_all(expired, EXPIRE)
+            self._losses.report("expired", expired)
         if len(self.queue) <= self.buffer.mark:
             self.top_up()
 
@@ -458,32 +440,14 @@ class Intake:
         """One that a lock-free pop found expired: settled and counted, and named with others before the next wait."""
         with self._lock:
             self.buffer.expired += 1
-        _settle([arrival], EXPIRE)
-        self.note_gone("expired", arrival)
-
-    def note_gone(self, why: str, arrival: Arrival) -> None:
-        """Nobody will handle this one; it is named with others, before the next wait (`name_gone`). For the thread that takes."""
-        self._unnamed.append((why, arrival.content.message_id))
-        if len(self._unnamed) >= NAMED_TOGETHER:
-            self.name_gone()
-
-    def name_gone(self) -> None:
-        """Name what is gone and is not named yet: before a wait, and at the end. Any thread."""
-        by_why: dict[str, list[str | None]] = {}
-        while self._unnamed:
-            try:
-                why, message_id = self._unnamed.popleft()
-            except IndexError:  # another thread was faster
-                break
-            by_why.setdefault(why, []).append(message_id)
-        for why, ids in by_why.items():
-            self._on_gone(why, ids)
+        settle_all([arrival], EXPIRE)
+        self._losses.add("expired", arrival)
 
     def handing_over(self, arrivals: Sequence[Arrival]) -> None:
         """The application is about to see these (IF-11)."""
         if self.records_hand_over:
             persistent = [arrival for arrival in arrivals if arrival.persistent and not arrival.settled]
-            for receiver, group in _by_receiver(persistent):
+            for receiver, group in group_by_receiver(persistent):
                 try:
                     receiver.handing_over(group)
                 except ConnectionLostError:  # they come again; whoever asked decides what to do with these copies
@@ -503,7 +467,7 @@ class Intake:
         """Settle these with one outcome, wherever they came from; settling twice does nothing. Any thread."""
         if not arrivals:
             return
-        _settle(arrivals, outcome)
+        settle_all(arrivals, outcome)
         with self._lock:
             _, unseen = self.buffer.forget(arrivals)
             if outcome.verb is Verb.RELEASE:
@@ -522,33 +486,17 @@ class Intake:
         stay. Returns how many."""
         stay = set() if which is None else {id(arrival) for arrival in tuple(self.queue) if not which(arrival)}
         with self._lock:
-            kept = self.buffer.remove(lambda arrival: not arrival.settled and id(arrival) not in stay)
-            self.buffer.released += len(kept)
-        _settle(kept, RELEASE)
+            kept = self.buffer.release(lambda arrival: not arrival.settled and id(arrival) not in stay)
+        settle_all(kept, RELEASE)
         return len(kept)
 
     def discard_taken(self) -> int:
-        """Drop every taken message that waits, and name it (RA-16). Returns how many.
-
-        A persistent one among them that was not sent settled is one whose receive was struck by an exception after its acknowledge:
-        it counts as delivered, for nothing persistent is ever discarded."""
-        self.name_gone()
+        """Discard and report every buffered taken message (RA-16), and return their number."""
+        self._losses.flush()
         with self._lock:
-            taken = self.buffer.remove(lambda arrival: arrival.settled)
-            struck = [] if self._sent_settled else list(filter(_persistent, taken))
-            self.buffer.discarded += len(taken) - len(struck)
-            self.buffer.delivered += len(struck)
-        for arrival in struck:
-            emit(
-                "intake",
-                "struck",
-                "lost (acknowledged, but an exception interrupted the receive and the consumer was then closed)",
-                level=logging.WARNING,
-                message_id=arrival.content.message_id,
-            )
-        discarded = [arrival for arrival in taken if not arrival.persistent] if struck else taken
-        if discarded:
-            self._on_gone("unread", _ids(discarded))
+            discarded, interrupted = self.buffer.discard_taken(sent_settled=self._sent_settled)
+        report_interrupted(interrupted)
+        self._losses.report("unread", discarded)
         return len(discarded)
 
     # -- the end ----------------------------------------------------------------------------------------------------
@@ -614,25 +562,3 @@ class Intake:
         """The counters of RA-26 at this moment."""
         with self._lock:
             return self.buffer.counters()
-
-
-def _ids(arrivals: Iterable[Arrival]) -> list[str | None]:
-    return [arrival.content.message_id for arrival in arrivals]
-
-
-def _by_receiver(arrivals: Iterable[Arrival]) -> list[tuple[Receiver, list[Arrival]]]:
-    groups: dict[int, tuple[Receiver, list[Arrival]]] = {}
-    for arrival in arrivals:
-        groups.setdefault(id(arrival.receiver), (arrival.receiver, []))[1].append(arrival)
-    return list(groups.values())
-
-
-def _settle(arrivals: Sequence[Arrival], outcome: Outcome) -> None:
-    """Settle arrivals, by one call for each receiver: after a reconnect, those of several may come together."""
-    if arrivals:
-        first = arrivals[0].receiver
-        if len(arrivals) == 1 or not [arrival for arrival in arrivals if arrival.receiver is not first]:
-            first.settle(arrivals, outcome)
-            return
-    for receiver, group in _by_receiver(arrivals):
-        receiver.settle(group, outcome)

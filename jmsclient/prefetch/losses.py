@@ -1,0 +1,73 @@
+"""Reports messages that no application will handle, because they expired or were discarded (RA-11, RA-16)."""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+
+from jmsclient.events import NAMED_TOGETHER, emit, emit_messages
+from jmsclient.transport.contract import Arrival
+
+LossCallback = Callable[[str, Sequence[str | None]], None]
+"""Receives a reason, which is a key of `_EVENTS`, and the ids of the lost messages."""
+
+_EVENTS = {
+    "unread": ("discarded", "discarded (acknowledged by read ahead, and the consumer closed before delivery)", logging.WARNING),
+    "failed": ("discarded", "discarded (acknowledged by read ahead, and the listener raised)", logging.WARNING),
+    "expired": ("expired", "expired unread", logging.INFO),
+}
+"""The event's name, text and level for each reason."""
+
+
+def loss_emitter(area: str, destination: str) -> LossCallback:
+    """Return a callback that emits losses as events of `area`."""
+
+    def emit_loss(reason: str, message_ids: Sequence[str | None]) -> None:
+        name, text, level = _EVENTS[reason]
+        emit_messages(area, name, f"of {destination} {text}", message_ids, level=level, destination=destination)
+
+    return emit_loss
+
+
+class LossReporter:
+    """Passes the ids of lost messages to a callback, and batches single losses so that they do not flood the log. Thread-safe."""
+
+    def __init__(self, callback: LossCallback) -> None:
+        self._callback = callback
+        self._pending: deque[tuple[str, str | None]] = deque()  # reason and message id
+
+    def report(self, reason: str, arrivals: Sequence[Arrival]) -> None:
+        """Report these messages at once."""
+        if arrivals:
+            self._callback(reason, [arrival.content.message_id for arrival in arrivals])
+
+    def add(self, reason: str, arrival: Arrival) -> None:
+        """Report one message with the next batch."""
+        self._pending.append((reason, arrival.content.message_id))
+        if len(self._pending) >= NAMED_TOGETHER:
+            self.flush()
+
+    def flush(self) -> None:
+        """Report the pending batch. Consumers call this before they wait and when they close."""
+        by_reason: dict[str, list[str | None]] = {}
+        while self._pending:
+            try:
+                reason, message_id = self._pending.popleft()
+            except IndexError:  # another thread is flushing too
+                break
+            by_reason.setdefault(reason, []).append(message_id)
+        for reason, message_ids in by_reason.items():
+            self._callback(reason, message_ids)
+
+
+def report_interrupted(arrivals: Iterable[Arrival]) -> None:
+    """Emit an event for each persistent message that was acknowledged by an interrupted receive and never delivered."""
+    for arrival in arrivals:
+        emit(
+            "intake",
+            "struck",
+            "lost (acknowledged, but an exception interrupted the receive and the consumer was then closed)",
+            level=logging.WARNING,
+            message_id=arrival.content.message_id,
+        )
