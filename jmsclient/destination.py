@@ -16,6 +16,7 @@ from typing import Protocol, TypeVar
 from urllib.parse import quote, unquote
 
 from jmsclient.errors import InvalidDestinationError
+from jmsclient.url_parameters import parse_boolean, parse_integer, parse_keyword
 
 EXCHANGE_PREFIXES = ("/exchanges/", "/exchange/")
 """How a name begins that stands for a RabbitMQ exchange: `/exchanges/NAME[/KEY]`."""
@@ -104,11 +105,11 @@ def _parse(value: object, name: str, words: dict[str, E_]) -> E_:
             break  # equal to a number here, and yet another thing
         if value == member or _as_text(value).strip() == str(int(member)):
             return member
-    found = words.get(str(value).strip().upper()) if isinstance(value, str) else None
-    if found is None:
+    keyword = parse_keyword(str(value), words) if isinstance(value, str) else None
+    if keyword is None:
         numbers = ", ".join(sorted({str(int(member)) for member in words.values()}, key=int))
         raise InvalidDestinationError(f"{name}={value!r}: expected one of {', '.join(words)} (or {numbers})")
-    return found
+    return words[keyword]
 
 
 def is_nameable(text: str) -> bool:
@@ -127,10 +128,10 @@ def _parse_bindings(bindings: Iterable[str] | str) -> tuple[str, ...]:
 
 def _parse_offset(offset: int | str | datetime) -> int | str:
     text = _as_text(offset)
-    if text in ("first", "last", "next"):
-        return text
-    if text.isdecimal() and len(text) <= 18:
-        return int(text)
+    if keyword := parse_keyword(text, ("first", "last", "next")):
+        return keyword
+    if (number := parse_integer(text)) is not None and 0 <= number < 10**18:
+        return number
     with suppress(ValueError):
         if (time := datetime.fromisoformat(text)).tzinfo is not None:
             return time.isoformat()
@@ -188,7 +189,8 @@ class Destination:
             raise InvalidDestinationError(f"destination name {name!r}: expected a name that is not empty")
         if not is_nameable(name):
             raise InvalidDestinationError(f"destination name {name!r}: control characters and surrogates are not allowed")
-        if str(jndi).lower() not in ("true", "false"):
+        uses_jndi = jndi if isinstance(jndi, bool) else parse_boolean(_as_text(jndi))
+        if uses_jndi is None:
             raise InvalidDestinationError(f"jndi={jndi!r}: expected true or false")
         if self.scheme == "topic" and (bindings or offset is not None):
             raise InvalidDestinationError(f"topic {name!r}: only a queue has bindings or an offset")
@@ -202,7 +204,7 @@ class Destination:
         put(self, "offset", None if offset is None else _parse_offset(offset))
         put(self, "name", name)
         put(self, "queue_manager", queue_manager or None)
-        put(self, "jndi", str(jndi).lower() == "true")
+        put(self, "jndi", uses_jndi)
         put(self, "properties", vendor)
         put(self, "read_ahead_allowed", _parse(read_ahead_allowed, "readAheadAllowed", _ALLOWED))
         put(self, "read_ahead_close_policy", _parse(read_ahead_close_policy, "readAheadClosePolicy", _POLICIES))

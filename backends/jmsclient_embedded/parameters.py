@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from pathlib import Path
 
 from jmsclient.errors import ConfigurationError
-from jmsclient.options import DefaultReadAhead, seconds
+from jmsclient.options import DefaultReadAhead
+from jmsclient.url_parameters import UrlParameters
 from jmsclient_embedded.pauses import PauseKind
 from jmsclient_embedded.settings import QueueSettings
 
@@ -22,7 +23,7 @@ _PAUSES = {f"{pause.value}_paused": pause for pause in PauseKind}
 _SCAN = "expiration_scan"
 ALLOWED = ("store", "private", "attach", _SCAN, *_PAUSES, *_TEMPLATE)
 _TRUE_FALSE = {"true": True, "false": False, "default": None}
-_YES_NO = {"yes": True, "no": False}
+_KEYWORD_SETTINGS = ("expiration_policy", "delivery_mode_override")
 _READ_AHEAD = {one.value: one for one in DefaultReadAhead if one is not DefaultReadAhead.UNKNOWN}
 
 
@@ -46,20 +47,43 @@ def parse_parameters(parameters: Mapping[str, str]) -> BrokerParameters:
     for name in parameters:
         if name not in ALLOWED:
             raise ConfigurationError(f"unknown parameter {name!r} of an embedded: URL; allowed: {', '.join(ALLOWED)}")
-    store = parameters.get("store")
+    store, typed = parameters.get("store"), UrlParameters(parameters)
+    attach = typed.boolean("attach", default=False)
+    if attach and store is None:
+        raise ConfigurationError("attach=yes without a store: only a store is shared between processes; add store=FILE")
     return BrokerParameters(
         store=None if store is None else _path(store),
-        private=_yes_or_no("private", parameters.get("private", "no")),
-        attach=_attach(parameters.get("attach", "no"), store),
+        private=typed.boolean("private", default=False),
+        attach=attach,
         defaults=_template(parameters),
-        startup={pause: _true_or_false(name, parameters.get(name, "default")) for name, pause in _PAUSES.items()},
-        scan_interval=_seconds(_SCAN, parameters.get(_SCAN, "30")),
+        startup={pause: typed.choice(name, None, _TRUE_FALSE) for name, pause in _PAUSES.items()},
+        scan_interval=typed.number(_SCAN, 30.0, "seconds as a number >= 0", lambda value: value >= 0),
     )
 
 
 def _template(parameters: Mapping[str, str]) -> QueueSettings:
-    given = {name: _READERS[name](name, parameters[name]) for name in _TEMPLATE if name in parameters}
+    given = {name: _setting(parameters, name) for name in _TEMPLATE if name in parameters}
     return QueueSettings(**given) if given else _USUAL  # type: ignore[arg-type]  # checked by QueueSettings itself
+
+
+def _setting(parameters: Mapping[str, str], name: str) -> object:
+    """Convert a template parameter to the type of its `QueueSettings` field."""
+    typed = UrlParameters(parameters)
+    match str(_TEMPLATE[name].type).removesuffix(" | None"):
+        case "int":
+            return typed.integer(name, None, "a whole number, or -1 for none")
+        case "float":
+            return typed.number(name, None)
+        case "bool":
+            return typed.choice(name, None, _TRUE_FALSE)
+        case "DefaultReadAhead":
+            return typed.choice(name, None, _READ_AHEAD, f"one of {', '.join(_READ_AHEAD)}")
+    text = parameters[name]
+    if not text.strip():
+        raise ConfigurationError(f"{name} is empty: expected a value, or none")
+    if name in _KEYWORD_SETTINGS:
+        text = text.strip().lower()
+    return None if text.lower() == "none" else text
 
 
 def _path(text: str) -> Path:
@@ -73,67 +97,3 @@ def _path(text: str) -> Path:
         return found
     except (OSError, RuntimeError, ValueError) as error:  # a ring of links, a character that no path has
         raise ConfigurationError(f"store={text!r}: expected the path of a file ({error})") from error
-
-
-def _yes_or_no(name: str, text: str) -> bool:
-    found = _YES_NO.get(text.lower())
-    if found is None:
-        raise ConfigurationError(f"{name}={text!r}: expected yes or no")
-    return found
-
-
-def _attach(text: str, store: str | None) -> bool:
-    attach = _yes_or_no("attach", text)
-    if attach and store is None:
-        raise ConfigurationError("attach=yes without a store: only a store is shared between processes; add store=FILE")
-    return attach
-
-
-def _true_or_false(name: str, text: str) -> bool | None:
-    if text.lower() not in _TRUE_FALSE:
-        raise ConfigurationError(f"{name}={text!r}: expected true, false or default")
-    return _TRUE_FALSE[text.lower()]
-
-
-def _whole(name: str, text: str) -> int:
-    try:
-        return int(text)
-    except ValueError:
-        raise ConfigurationError(f"{name}={text!r}: expected a whole number, or -1 for none") from None
-
-
-def _seconds(name: str, text: str) -> float:
-    found = _number(name, text)
-    seconds(name, found)
-    return found
-
-
-def _number(name: str, text: str) -> float:
-    try:
-        return float(text)
-    except ValueError:
-        raise ConfigurationError(f"{name}={text!r}: expected a number") from None
-
-
-def _word(name: str, text: str) -> str | None:
-    if not text.strip():
-        raise ConfigurationError(f"{name} is empty: expected a value, or none")
-    return None if text.lower() == "none" else text
-
-
-def _read_ahead(name: str, text: str) -> DefaultReadAhead:
-    found = _READ_AHEAD.get(text.lower())
-    if found is None:
-        raise ConfigurationError(f"{name}={text!r}: expected one of {', '.join(_READ_AHEAD)}")
-    return found
-
-
-_BY_TYPE: dict[str, Callable[[str, str], object]] = {
-    "int": _whole,
-    "int | None": _whole,
-    "float": _number,
-    "float | None": _number,
-    "bool | None": _true_or_false,
-    "DefaultReadAhead": _read_ahead,
-}
-_READERS = {name: _BY_TYPE.get(str(one.type), _word) for name, one in _TEMPLATE.items()}

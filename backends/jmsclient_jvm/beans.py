@@ -9,8 +9,16 @@ from typing import Any
 import jpype
 
 from jmsclient.errors import ConfigurationError
+from jmsclient.url_parameters import parse_boolean
 
-_BOOLEANS = {"true": True, "yes": True, "false": False, "no": False}
+
+def _boolean(text: str) -> Any:
+    value = parse_boolean(text)
+    if value is None:
+        raise ValueError
+    return jpype.JBoolean(value)
+
+
 _CONVERTERS: dict[str, Callable[[str], Any]] = {
     "int": lambda text: jpype.JInt(int(text)),
     "integer": lambda text: jpype.JObject(int(text), "java.lang.Integer"),
@@ -18,7 +26,7 @@ _CONVERTERS: dict[str, Callable[[str], Any]] = {
     "short": lambda text: jpype.JShort(int(text)),
     "double": lambda text: jpype.JDouble(float(text)),
     "float": lambda text: jpype.JFloat(float(text)),
-    "boolean": lambda text: jpype.JBoolean(_BOOLEANS[text.lower()]),
+    "boolean": _boolean,
     "string": str,
     "url": lambda text: jpype.java.net.URL(text),  # noqa: PLW0108  Java is not running yet
     "uri": lambda text: jpype.java.net.URI(text),  # noqa: PLW0108
@@ -49,6 +57,8 @@ def set_property(bean: Any, name: str, text: str) -> None:
         similar = get_close_matches(f"set{name.lower()}", [method for method in methods if method.startswith("set")], 1)
         advice = f"did you mean {methods[similar[0]][3:]}?" if similar else "see the setters in the vendor's documentation"
         raise ConfigurationError(f"{owner} has no property {name!r}; {advice}")
+    if "string" in setters and text.lower() not in ("true", "false", "yes", "no"):
+        setters.pop("boolean", None)  # to a setter that also takes text, `1` or `on` may mean something else
     problem = "cannot be set from text; build the factory in Python and give factory=module:function"
     for kind, convert in _CONVERTERS.items():
         if kind in setters:
@@ -56,7 +66,7 @@ def set_property(bean: Any, name: str, text: str) -> None:
                 setters[kind](convert(text))
             except jpype.JException as error:
                 problem = f"was refused with {error.getClass().getSimpleName()}; check its name and value"
-            except (ValueError, KeyError, OverflowError, TypeError):
+            except (ValueError, OverflowError, TypeError):
                 problem = f"needs a value of type {kind}"
             else:
                 return

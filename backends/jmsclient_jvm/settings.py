@@ -6,13 +6,11 @@ import glob
 import math
 import os
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TypeVar
 
 from jmsclient.errors import ConfigurationError
-
-Number = TypeVar("Number", int, float)
+from jmsclient.url_parameters import UrlParameters
 
 PARAMETERS = ("classpath", "factory", "transactions", "sessions", "poll_interval", "profile")
 _CLASSPATH_ENTRY = re.compile(r"\s*(?:[A-Za-z]:(?=[/\\]))?[^,;:]+")
@@ -39,14 +37,15 @@ def parse_settings(parameters: Mapping[str, str]) -> JvmSettings:
             raise ConfigurationError(f"unknown URL parameter {name!r}; use {', '.join(PARAMETERS)}, set.PROPERTY or jndi.PROPERTY")
     if not parameters.get("factory"):
         raise ConfigurationError("the URL names no connection factory; add factory= with a class, a JNDI name or module:function")
+    typed = UrlParameters(parameters, hide_values=True)
     return JvmSettings(
         factory=parameters["factory"],
         properties=_prefixed(parameters, "set."),
         jndi=_prefixed(parameters, "jndi."),
-        transactions=_switch(parameters, "transactions", "yes", "no"),
-        sessions=_positive(parameters, "sessions", int),
-        poll_interval=_positive(parameters, "poll_interval", float),
-        detects_profile=_switch(parameters, "profile", "auto", "none"),
+        transactions=typed.boolean("transactions", default=True),
+        sessions=typed.integer("sessions", None, "a positive integer", lambda value: value > 0),
+        poll_interval=typed.number("poll_interval", None, "a positive number", lambda value: 0 < value < math.inf),
+        detects_profile=typed.choice("profile", default=True, choices={"auto": True, "none": False}),
         classpath=expand_classpath(parameters.get("classpath") or os.environ.get("CLASSPATH", "")),
     )
 
@@ -71,22 +70,3 @@ def expand_classpath(text: str) -> tuple[str, ...]:
 
 def _prefixed(parameters: Mapping[str, str], prefix: str) -> dict[str, str]:
     return {name.removeprefix(prefix): value for name, value in parameters.items() if name.startswith(prefix)}
-
-
-def _switch(parameters: Mapping[str, str], name: str, on: str, off: str) -> bool:
-    value = parameters.get(name, on)
-    if value not in (on, off):
-        raise ConfigurationError(f"URL parameter {name} must be {on} or {off}")
-    return value == on
-
-
-def _positive(parameters: Mapping[str, str], name: str, convert: Callable[[str], Number]) -> Number | None:
-    if name not in parameters:
-        return None
-    try:
-        value = convert(parameters[name])
-    except ValueError:
-        value = 0
-    if not 0 < value < math.inf:
-        raise ConfigurationError(f"URL parameter {name} must be a positive {'integer' if convert is int else 'number'}")
-    return value

@@ -12,6 +12,7 @@ from jmsclient.clock import Clock
 from jmsclient.concurrency.backoff import next_delay
 from jmsclient.errors import ConfigurationError
 from jmsclient.transport.contract import Endpoint
+from jmsclient.url_parameters import UrlParameters
 
 SCHEME = "failover"
 ATTEMPTS = "max_reconnect_attempts"
@@ -21,6 +22,7 @@ RECONNECT = "reconnect"
 NAMES = (RECONNECT, ATTEMPTS, FIRST, LONGEST)
 LASTED = 10.0
 """Seconds that a link has to live at least for its loss to be a fault of its own."""
+_LIMIT = 1e9
 _AFTER_NONE = 0.1
 """Seconds of the pause that follows one of none."""
 
@@ -133,26 +135,11 @@ def split_failover(url: str) -> tuple[list[str], str]:
 
 def tries_of(parameters: Mapping[str, str], *, on: bool) -> ReconnectPolicy | None:
     """What a URL says about trying again; `on`: where it says nothing, it is tried. Raises ConfigurationError."""
-    said = parameters.get(RECONNECT, "yes" if on or any(name in parameters for name in NAMES) else "no")
-    if said not in ("yes", "no"):
-        raise ConfigurationError(f"{RECONNECT}={said!r}: expected yes or no")
-    usual = ReconnectPolicy()
-    attempts = _number(parameters, ATTEMPTS, usual.attempts)
-    if attempts != int(attempts) or attempts < 1:
-        raise ConfigurationError(f"{ATTEMPTS}={parameters[ATTEMPTS]!r}: expected a whole number >= 1")
-    first = _number(parameters, FIRST, usual.first)
-    tries = ReconnectPolicy(attempts=int(attempts), first=first, longest=max(first, _number(parameters, LONGEST, usual.longest)))
-    return tries if said == "yes" else None
-
-
-def _number(parameters: Mapping[str, str], name: str, usual: float) -> float:
-    text = parameters.get(name)
-    if text is None:
-        return usual
-    try:
-        number = float(text)
-    except ValueError:
-        number = -1.0
-    if not 0 <= number < 1e9:  # NaN is neither
-        raise ConfigurationError(f"{name}={text!r}: expected seconds or a number of attempts, 0 or more")
-    return number
+    typed, default = UrlParameters(parameters), ReconnectPolicy()
+    reconnects = typed.boolean(RECONNECT, default=on or any(name in parameters for name in NAMES))
+    attempts = typed.integer(ATTEMPTS, default.attempts, "a whole number >= 1", lambda value: 1 <= value < _LIMIT)
+    first, longest = (
+        typed.number(name, seconds, "seconds, 0 or more", lambda value: 0 <= value < _LIMIT)
+        for name, seconds in ((FIRST, default.first), (LONGEST, default.longest))
+    )
+    return ReconnectPolicy(attempts=attempts, first=first, longest=max(first, longest)) if reconnects else None

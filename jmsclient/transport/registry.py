@@ -18,6 +18,7 @@ from jmsclient.transport.credentials import PasswordFile, check_text
 from jmsclient.transport.failover import NAMES, SCHEME, FailoverUrls, is_failover, split_failover, tries_of
 from jmsclient.transport.redaction import has_misplaced_parameter
 from jmsclient.transport.url_forms import ALIASES, advice_for, as_url
+from jmsclient.url_parameters import UrlParameters
 
 _GROUP = "jmsclient.backends"
 _NETWORKED = {
@@ -163,13 +164,10 @@ def parse_places(
         return places_of(one(url))
     urls, query = split_failover(url)
     parameters = _parameters(SCHEME, query)
-    randomize = parameters.pop("randomize", "false").lower()
-    if randomize not in ("true", "yes", "false", "no"):
-        raise ConfigurationError("failover: write randomize=true or randomize=false")
-    if randomize in ("true", "yes"):
+    if UrlParameters(parameters, hide_values=True).boolean("randomize", default=False):
         random.shuffle(urls)
     for name in parameters:
-        if name not in NAMES:
+        if name not in (*NAMES, "randomize"):
             raise ConfigurationError(f"failover: has no parameter {name!r}, only {', '.join(NAMES)}; others belong to its URLs")
     endpoints = tuple(one(text) for text in urls)
     if any(name in NAMES for endpoint in endpoints for name in endpoint.parameters):

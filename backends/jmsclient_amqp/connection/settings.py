@@ -13,6 +13,7 @@ from urllib.parse import unquote
 from jmsclient.errors import ConfigurationError
 from jmsclient.transport.contract import Endpoint
 from jmsclient.transport.redaction import HOST_NAME
+from jmsclient.url_parameters import UrlParameters
 
 PORTS: Final = {"amqp": 5672, "amqps": 5671}
 MECHANISMS: Final = ("EXTERNAL", "SCRAM-SHA-512", "SCRAM-SHA-256", "SCRAM-SHA-1", "PLAIN", "ANONYMOUS")
@@ -23,6 +24,7 @@ _LEAST_IDLE_TIMEOUT: Final = 2.0
 _LEAST_DRAIN_TIMEOUT: Final = 1.0
 _LEAST_FRAME: Final = 512
 _LEAST_MESSAGE: Final = 1 << 16
+_DECLARE: Final[dict[str, Literal["quorum", "classic", "no"]]] = {"quorum": "quorum", "classic": "classic", "no": "no"}
 _SERVICE_BUS: Final = ".servicebus.windows.net"
 """How the host names of Azure Service Bus end."""
 _KNOWN: Final = (
@@ -115,6 +117,7 @@ def settings_of(endpoint: Endpoint) -> Settings:
                 raise ConfigurationError(f"{name} is for TLS; write the URL as amqps://…, or leave it out")
     if ("cert_file" in given) != ("key_file" in given) and "key_file" in given:
         raise ConfigurationError("key_file needs cert_file, the matching certificate")
+    parameters = UrlParameters(given)
     return Settings(
         host=host,
         port=port,
@@ -122,21 +125,21 @@ def settings_of(endpoint: Endpoint) -> Settings:
         username=endpoint.username,
         password=endpoint.password,
         mechanisms=_mechanisms(given.get("sasl")),
-        insecure_plain=_switch("insecure_plain", given.get("insecure_plain", "no")),
+        insecure_plain=parameters.boolean("insecure_plain", default=False),
         vhost=_vhost(endpoint),
-        idle_timeout=_number("idle_timeout", given.get("idle_timeout", "30"), _LEAST_IDLE_TIMEOUT, or_zero=True),
-        drain_timeout=_number("drain_timeout", given.get("drain_timeout", "60"), _LEAST_DRAIN_TIMEOUT, or_zero=True),
-        max_frame=int(_number("max_frame_bytes", given.get("max_frame_bytes", "16384"), _LEAST_FRAME)),
-        max_message=int(_number("max_message_bytes", given.get("max_message_bytes", str(1 << 27)), _LEAST_MESSAGE)),
+        idle_timeout=_at_least(parameters, "idle_timeout", 30.0, _LEAST_IDLE_TIMEOUT, or_zero=True),
+        drain_timeout=_at_least(parameters, "drain_timeout", 60.0, _LEAST_DRAIN_TIMEOUT, or_zero=True),
+        max_frame=int(_at_least(parameters, "max_frame_bytes", 16384, _LEAST_FRAME)),
+        max_message=int(_at_least(parameters, "max_message_bytes", 1 << 27, _LEAST_MESSAGE)),
         provider=given.get("provider", "service-bus" if host.lower().endswith(_SERVICE_BUS) else None),
         capabilities=given.get("capabilities"),
-        declare=_declare(given.get("declare", "quorum")),
-        announced_backups=_switch("announced_backups", given.get("announced_backups", "yes")),
+        declare=parameters.choice("declare", _DECLARE["quorum"], _DECLARE),
+        announced_backups=parameters.boolean("announced_backups", default=True),
         ca_file=given.get("ca_file"),
         cert_file=given.get("cert_file"),
         key_file=given.get("key_file"),
         key_password=given.get("key_password"),
-        verify=_switch("verify", given.get("verify", "yes")),
+        verify=parameters.boolean("verify", default=True),
     )
 
 
@@ -180,26 +183,6 @@ def _mechanisms(given: str | None) -> tuple[str, ...]:
     return wanted
 
 
-def _declare(given: str) -> Literal["quorum", "classic", "no"]:
-    for known in ("quorum", "classic", "no"):
-        if given.lower() == known:
-            return known
-    raise ConfigurationError(f"declare={given!r}: expected quorum, classic or no")
-
-
-def _switch(name: str, given: str) -> bool:
-    if given.lower() in ("yes", "true", "1"):
-        return True
-    if given.lower() in ("no", "false", "0"):
-        return False
-    raise ConfigurationError(f"{name}={given!r}: expected yes or no")
-
-
-def _number(name: str, given: str, least: float, *, or_zero: bool = False) -> float:
-    try:
-        value = float(given)
-    except ValueError:
-        value = -1.0
-    if not (least <= value < 1e9 or (or_zero and value == 0)):
-        raise ConfigurationError(f"{name}={given!r}: expected a number >= {least:g}{', or 0 for none' if or_zero else ''}")
-    return value
+def _at_least(parameters: UrlParameters, name: str, default: float, least: float, *, or_zero: bool = False) -> float:
+    expected = f"a number >= {least:g}{', or 0 for none' if or_zero else ''}"
+    return parameters.number(name, default, expected, lambda value: least <= value < 1e9 or (or_zero and value == 0))

@@ -16,6 +16,7 @@ from jmsclient.errors import ConfigurationError, InvalidDestinationError, JmsCli
 from jmsclient.message.conversion import Byte, Int
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Endpoint
+from jmsclient.url_parameters import UrlParameters
 from jmsclient_jvm.profiles.base import Profile
 from jmsclient_jvm.profiles.ibm_mq_inquiry import DEFAULT_PORT, backout_threshold
 from jmsclient_jvm.profiles.ibm_mq_reasons import reason_error
@@ -52,13 +53,11 @@ class IbmMqProfile(Profile):
     def parameters(self, endpoint: Endpoint) -> dict[str, str]:
         given = dict(endpoint.parameters)
         hosts, _, queue_manager = endpoint.address.removeprefix("//").partition("/")
-        ccdt, bindings, tls = given.pop("ccdt", ""), given.pop("bindings", ""), given.pop("tls", "no").lower()
+        ccdt, bindings, _ = (given.pop(name, "") for name in ("ccdt", "bindings", "tls"))
         if sum(map(bool, (hosts, ccdt, bindings))) != 1:
             raise ConfigurationError("an ibmmq: URL needs exactly one of a host, ccdt=FILE and bindings=FOLDER")
-        if tls in ("yes", "true"):
+        if UrlParameters(endpoint.parameters, hide_values=True).boolean("tls", default=False):
             given.setdefault("cipher_suite", "*TLS12ORHIGHER")
-        elif tls not in ("no", "false"):
-            raise ConfigurationError("the URL parameter tls must be yes or no")
         if ccdt and given.keys() & {"channel", "cipher_suite", "peer_name"}:
             raise ConfigurationError("with ccdt=, the channel and its TLS settings come from that file; remove them from the URL")
         if hosts and not given.get("channel"):

@@ -17,6 +17,7 @@ from redis.retry import Retry
 from jmsclient.errors import ConfigurationError
 from jmsclient.history.contract import OPERATION_TIMEOUT
 from jmsclient.transport.redaction import HOST_NAME, has_misplaced_parameter
+from jmsclient.url_parameters import parse_keyword
 
 PORTS = {"": 6379, "sentinel": 26379, "cluster": 6379}
 Host = tuple[str, int]
@@ -52,9 +53,9 @@ class Address:
 
 def parse_confirm(text: str) -> Confirm:
     """`none`, `fsync` or `replicas(N)` with N from 1 on. Raises ConfigurationError."""
-    if text in ("none", "fsync"):
-        return Confirm(fsync=text == "fsync")
-    found = re.fullmatch(r"replicas\((\d{1,3})\)", text)
+    if keyword := parse_keyword(text, ("none", "fsync")):
+        return Confirm(fsync=keyword == "fsync")
+    found = re.fullmatch(r"replicas\((\d{1,3})\)", text.strip().lower())
     if found is None or int(found[1]) < 1:
         raise ConfigurationError(f"confirm={text!r}: expected none, fsync or replicas(N) with N >= 1")
     return Confirm(replicas=int(found[1]))

@@ -23,7 +23,7 @@ def _parse_name(text: str) -> str:
 
 
 def _parse_flag(attribute: str, text: str) -> object:
-    arguments: dict[str, Any] = {attribute: {"true": "YES", "false": "NO"}.get(text.lower(), text)}
+    arguments: dict[str, Any] = {attribute: text}
     return getattr(Queue("any", **arguments), attribute)
 
 

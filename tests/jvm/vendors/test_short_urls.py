@@ -63,7 +63,7 @@ def test_ibm_cipher_names(given, java):
     [
         ("ibmmq://a/QM", "add channel"),
         ("ibmmq:///QM", "exactly one"),
-        ("ibmmq://a?channel=C&tls=1", "yes or no"),
+        ("ibmmq://a?channel=C&tls=maybe", "yes or no"),
         ("ibmmq://a?channel=C&peer_name=x", "add tls"),
         ("ibmmq://?ccdt=missing", "does not exist"),
         ("ibmmq://?ccdt=x&tls=yes", "come from that file"),
