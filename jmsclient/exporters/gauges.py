@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import threading
-import time
-from concurrent.futures import Future, wait
+from functools import partial
 from weakref import WeakKeyDictionary
 
-from jmsclient.concurrency.daemon import call_on_daemon
+from jmsclient.concurrency.queries import CachedQuery, QueryRun
 from jmsclient.exporters.totals import HasTriggers
 from jmsclient.history.contract import DocumentHistory
 from jmsclient.trigger.running import RunningTrigger
@@ -22,49 +21,35 @@ QUERY_TIMEOUT = 2.0
 REFRESH_INTERVAL = 10.0
 """Seconds for which a result is reused, because the query reads every parked message."""
 
-
-class _InDoubtQuery:
-    """Runs on its own thread, so that an unresponsive history cannot make a scrape time out."""
-
-    def __init__(self, history: DocumentHistory, trigger: str) -> None:
-        def run() -> dict[str, float]:
-            ages = [one.age for one in history.in_doubt(trigger)]
-            return {"in_doubt.messages": len(ages), "in_doubt.oldest": max(ages, default=0.0)}
-
-        self._started = time.monotonic()
-        self._result: Future[dict[str, float]] = Future()
-        call_on_daemon("jmsclient-gauges", run, self._result.set_result, self._result.set_exception)
-
-    @property
-    def expired(self) -> bool:
-        return self._result.done() and time.monotonic() - self._started >= REFRESH_INTERVAL
-
-    def values(self) -> dict[str, float]:
-        """Return nothing if the query failed or is late, because a zero would resolve an alert."""
-        done, _ = wait([self._result], max(0.0, self._started + QUERY_TIMEOUT - time.monotonic()))
-        return self._result.result() if done and self._result.exception() is None else {}
-
-
 _lock = threading.Lock()
-_queries: WeakKeyDictionary[RunningTrigger, _InDoubtQuery] = WeakKeyDictionary()
+_queries: WeakKeyDictionary[RunningTrigger, CachedQuery[dict[str, float]]] = WeakKeyDictionary()
 
 
 def gauges(worker: HasTriggers) -> dict[str, dict[str, float]]:
     """Return the available `GAUGES` by trigger. Waits at most `QUERY_TIMEOUT` for the histories. Thread-safe."""
     triggers = dict(worker.triggers)
-    queries = {name: _query(trigger) for name, trigger in triggers.items()}
+    runs = {name: _refresh(trigger) for name, trigger in triggers.items()}
     found = {}
-    for name, query in queries.items():
-        longest = max((seconds for _, seconds in triggers[name].running_for(0)), default=0.0)
-        found[name] = {"handler.longest": longest, **(query.values() if query else {})}
+    for name, run in runs.items():
+        found[name] = {"handler.longest": max((seconds for _, seconds in triggers[name].running_for(0)), default=0.0)}
+        # A failed or late query reports nothing, because a zero would resolve an alert.
+        if run is not None and run.wait(QUERY_TIMEOUT) and run.future.exception() is None:
+            found[name] |= run.future.result()
     return found
 
 
-def _query(trigger: RunningTrigger) -> _InDoubtQuery | None:
+def _refresh(trigger: RunningTrigger) -> QueryRun[dict[str, float]] | None:
+    """Query in the background, so that an unresponsive history cannot make a scrape time out."""
     history = trigger.declaration.history
     if history is None:
         return None
     with _lock:
-        if trigger not in _queries or _queries[trigger].expired:
-            _queries[trigger] = _InDoubtQuery(history, trigger.declaration.name)
-        return _queries[trigger]
+        if trigger not in _queries:
+            query = partial(_in_doubt, history, trigger.declaration.name)
+            _queries[trigger] = CachedQuery(query, max_age=REFRESH_INTERVAL, thread_name="jmsclient-gauges")
+        return _queries[trigger].refresh()
+
+
+def _in_doubt(history: DocumentHistory, trigger: str) -> dict[str, float]:
+    ages = [one.age for one in history.in_doubt(trigger)]
+    return {"in_doubt.messages": len(ages), "in_doubt.oldest": max(ages, default=0.0)}

@@ -12,9 +12,9 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from jmsclient.concurrency.queries import start_query
 from jmsclient.errors import JmsClientError, StoreError
 from jmsclient.operations.console.seen_process import SeenProcess, state_after
-from jmsclient.operations.queries import ask
 from jmsclient.supervisor.assignment import Assignment
 from jmsclient.supervisor.control import remember_request
 from jmsclient.supervisor.slot import ProcessSlot
@@ -50,7 +50,7 @@ class ChildStatuses:
     def __call__(self, request: OperatorRequest | None) -> tuple[list[SeenProcess], list[str]]:
         slots = [one for one in self._slots if request is None or request["trigger"] in one.assignment.triggers]
         answers, failures = [], []
-        for slot, asked in [(one, ask(partial(_ask_child, one, request))) for one in slots]:
+        for slot, asked in [(one, start_query(partial(_ask_child, one, request))) for one in slots]:
             try:
                 answers.append(asked.result())
             except JmsClientError as error:

@@ -20,12 +20,12 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response, StreamingResponse
 from starlette.routing import Route
 
+from jmsclient.concurrency.queries import start_query
 from jmsclient.errors import ConfigurationError, JmsClientError, UnsupportedFeatureError
 from jmsclient.operations.console.actions import ActRequest
 from jmsclient.operations.console.keys import MessageKey
 from jmsclient.operations.console.service import ConsoleService
 from jmsclient.operations.console.text import Json
-from jmsclient.operations.queries import ask
 from jmsclient.web.access import ConsoleAccess
 from jmsclient.web.tokens import AccessTokens
 
@@ -117,7 +117,7 @@ class ConsoleApplication:
 async def _off_the_loop(call: Callable[[], Json]) -> str:
     try:
         async with asyncio.timeout(PATIENCE):
-            return await asyncio.wrap_future(ask(lambda: json.dumps(call(), separators=(",", ":"))))
+            return await asyncio.wrap_future(start_query(lambda: json.dumps(call(), separators=(",", ":"))))
     except JmsClientError as error:
         status = 501 if isinstance(error, UnsupportedFeatureError) else 400 if isinstance(error, ConfigurationError) else 503
         raise HTTPException(status, str(error)) from error

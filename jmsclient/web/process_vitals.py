@@ -16,10 +16,10 @@ from functools import partial
 from typing import Any
 from weakref import WeakKeyDictionary, WeakSet
 
+from jmsclient.concurrency.queries import CachedQuery, start_query
 from jmsclient.errors import JmsClientError
 from jmsclient.events import emit
 from jmsclient.exporters.aggregation import AddedMetrics, ProcessMetrics
-from jmsclient.operations.queries import CachedQuery, ask
 from jmsclient.supervisor.assignment import Assignment
 from jmsclient.supervisor.child import ChildProcess
 from jmsclient.supervisor.parent import Supervisor
@@ -56,18 +56,18 @@ class SupervisorVitals:
         self._added = AddedMetrics()
         self._silent_since: WeakKeyDictionary[ChildProcess, float] = WeakKeyDictionary()
         self._told: WeakSet[ChildProcess] = WeakSet()
-        self._liveness = CachedQuery(self._ask_liveness, lasts=LASTS)
-        self._readiness = CachedQuery(self._ask_readiness, lasts=LASTS)
-        self._metrics = CachedQuery(self._ask_metrics, lasts=LASTS)
+        self._liveness = CachedQuery(self._ask_liveness, max_age=LASTS)
+        self._readiness = CachedQuery(self._ask_readiness, max_age=LASTS)
+        self._metrics = CachedQuery(self._ask_metrics, max_age=LASTS)
 
     async def liveness(self) -> str:
-        return await self._liveness.answered(math.inf)
+        return await self._liveness.result(math.inf)
 
     async def readiness(self) -> str:
-        return "stopping" if self._supervisor.stopping else await self._readiness.answered(math.inf)
+        return "stopping" if self._supervisor.stopping else await self._readiness.result(math.inf)
 
     async def metrics(self) -> str:
-        return await self._metrics.answered(math.inf)
+        return await self._metrics.result(math.inf)
 
     def _ask_liveness(self) -> str:
         answers = self._ask_all("liveness")
@@ -102,7 +102,7 @@ class SupervisorVitals:
     def _ask_all(self, question: str) -> dict[int, dict[str, Any]]:
         """The answers that come in time, by the number of the process."""
         asked = {
-            slot.number: ask(partial(call, slot.assignment.socket(question), {}, QUESTIONS[question]))
+            slot.number: start_query(partial(call, slot.assignment.socket(question), {}, QUESTIONS[question]))
             for slot in self._supervisor.slots
         }
         answers = {}

@@ -8,9 +8,9 @@ from __future__ import annotations
 from functools import partial
 from typing import Protocol
 
+from jmsclient.concurrency.queries import CachedQuery, await_result, start_query
 from jmsclient.errors import JmsClientError
 from jmsclient.exporters.scraping import scraped
-from jmsclient.operations.queries import CachedQuery, answered, ask
 from jmsclient.transport.administration import DestinationStatistics
 from jmsclient.worker import Worker
 from jmsclient.worker.health import Health
@@ -43,8 +43,8 @@ class WorkerVitals:
     def __init__(self, worker: Worker) -> None:
         self._worker = worker
         self._health = Health(worker)
-        self._histories = CachedQuery(self._health.look_at_histories, lasts=LASTS)
-        self._depths = CachedQuery(partial(depths_of, self._health), lasts=LASTS)
+        self._histories = CachedQuery(self._health.look_at_histories, max_age=LASTS)
+        self._depths = CachedQuery(partial(depths_of, self._health), max_age=LASTS)
 
     async def liveness(self) -> str:
         return "stands" if self._health.stands() else "alive"
@@ -56,7 +56,7 @@ class WorkerVitals:
         if readiness != "ready":
             return readiness
         try:
-            await self._histories.answered(HISTORY_PATIENCE)
+            await self._histories.result(HISTORY_PATIENCE)
         except (JmsClientError, TimeoutError):
             return self._health.standstill() or "history"
         if standstill := self._health.standstill():
@@ -67,11 +67,11 @@ class WorkerVitals:
 
     async def metrics(self) -> str:
         try:
-            depths = await self._depths.answered(BROKER_PATIENCE)
+            depths = await self._depths.result(BROKER_PATIENCE)
         except (JmsClientError, TimeoutError):  # old numbers must not look like new ones
             depths = {}
         connected = self._health.connected
-        text = await answered(ask(partial(scraped, self._worker, connected=connected, depths=depths)), SCRAPE_PATIENCE)
+        text = await await_result(start_query(partial(scraped, self._worker, connected=connected, depths=depths)), SCRAPE_PATIENCE)
         return text.decode()
 
 

@@ -18,6 +18,7 @@ from functools import partial
 from itertools import islice
 from typing import NamedTuple
 
+from jmsclient.concurrency.queries import start_query
 from jmsclient.destination import parse_destination
 from jmsclient.errors import JmsClientError, UnsupportedFeatureError
 from jmsclient.message import Message
@@ -28,7 +29,6 @@ from jmsclient.operations.console.destinations import DestinationFigures
 from jmsclient.operations.console.keys import MessageKey
 from jmsclient.operations.console.text import Json, as_text, short
 from jmsclient.operations.dead_letters import LOOKS_AT, failed_at, look_at, shown_origin
-from jmsclient.operations.queries import ask
 from jmsclient.trigger.execution import dead_letters as names
 from jmsclient.trigger.execution.dead_letters import dead_letter_id
 
@@ -154,7 +154,7 @@ class DeadLetterIndex:
         with self._lock:
             if self._scan is None or (anew and self._scan.done()):
                 before, self._groups, self._begun = self._groups, {}, time.monotonic()
-                self._scan = ask(partial(self._read, before, may_take=may_take))
+                self._scan = start_query(partial(self._read, before, may_take=may_take))
             return self._scan
 
     def _read(self, before: dict[object, FailureGroup], *, may_take: bool) -> None:
