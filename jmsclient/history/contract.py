@@ -2,142 +2,47 @@
 
 `exchange(commands) -> replies` is the primitive: one call to the store for a group, completions and next claims together. The
 others are one-element calls. Time is the store's own (TR-43). Thread-safe, unless a class says otherwise; usable without a worker.
-Source: rules TR-32 to TR-45.
+Rules: TR-32 to TR-45. This module also exports the names of `ids`, `results` and `tokens`.
 """
 
 from __future__ import annotations
 
-import hashlib
-import secrets
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
-from itertools import count, islice
+from itertools import islice
 from types import TracebackType
-from typing import Any, Self
+from typing import Self
 
 from jmsclient.concurrency.standstill import Standstill
 from jmsclient.errors import ConfigurationError, IllegalStateError, LeaseLostError, UnsupportedFeatureError
 from jmsclient.history.entries import Alike, Claim, Command, Complete, Decide, Entry, Park, Release, Renew, Reply, State, Status
+from jmsclient.history.ids import LISTED, LONGEST_ID, SOURCES, as_listed, stored_id
 from jmsclient.history.notices import NoticeBoard
 from jmsclient.history.outbox import OutboxStore
-from jmsclient.system.fork import after_fork
+from jmsclient.history.results import Claimed, HistoryTransaction, ParkedMessage, Sent
+from jmsclient.history.tokens import new_token, token_maker
+
+__all__ = [
+    "Claimed",
+    "DocumentHistory",
+    "HistoryTransaction",
+    "LISTED",
+    "LONGEST_ID",
+    "MANY",
+    "OPERATION_TIMEOUT",
+    "ParkedMessage",
+    "SOURCES",
+    "Sent",
+    "as_listed",
+    "new_token",
+    "stored_id",
+    "token_maker",
+]
 
 MANY = 1_000_000_000
 OPERATION_TIMEOUT = 2.0
 """Seconds that one call to a store may take, unless it is said otherwise (TR-49)."""
-LONGEST_ID = 200
-"""Bytes of an id that is stored as it is; longer ones are stored as `sha256:` and hex (TR-32)."""
-
-
-SOURCES = ("uuid", "JMSMessageID", "key")
-"""Where the ids of messages come from (TR-32)."""
-LISTED = len("sha256:") + 64
-
-
-def stored_id(id: str) -> str:  # noqa: A002  the field's word
-    """The id as it is kept (TR-32). One that no UTF-8 can hold is hashed too, so that every store can keep it."""
-    raw = id.encode("utf-8", "surrogatepass")
-    if len(raw) > LONGEST_ID or id.startswith("sha256:") or (not id.isascii() and any("\ud800" <= char <= "\udfff" for char in id)):
-        return "sha256:" + hashlib.sha256(raw).hexdigest()
-    return id
-
-
-def as_listed(id: str) -> str:  # noqa: A002
-    """The id as it is kept, where it was taken from a list, which shows one that is hashed already."""
-    return id if len(id) == LISTED and id.isascii() and id.startswith("sha256:") else stored_id(id)
-
-
-class _Tokens:
-    """Which process it is, by chance, and a number: no two are alike, and none costs a call to the system."""
-
-    def __init__(self) -> None:
-        self.begin()
-        after_fork(self.begin)
-
-    def begin(self) -> None:
-        _, self.next = token_maker()
-
-
-def token_maker() -> tuple[str, Callable[[], str]]:
-    """A beginning that no other tokens have, and what makes tokens with it. Thread-safe; not for a process forked from this one."""
-    beginning = secrets.token_hex(8)
-    return beginning, map((beginning + "-{:x}").format, count()).__next__
-
-
-_tokens = _Tokens()
-
-
-def new_token() -> str:
-    """An owner's token, made before the call it is used in (TR-39)."""
-    return _tokens.next()
-
-
-@dataclass(frozen=True, kw_only=True, slots=True)
-class Claimed:
-    """The result of `DocumentHistory.claim`."""
-
-    claimed: bool
-    """Whether the claim succeeded."""
-    entry: Entry | None
-    """The entry before the claim, or None."""
-    token: str
-    """The token that completes, renews or releases the claim."""
-    fencing_token: int
-    attempt: int
-
-
-@dataclass(frozen=True, kw_only=True, slots=True)
-class ParkedMessage:
-    """A stored copy of an In Doubt message."""
-
-    trigger: str
-    id: str
-    source: str
-    reason: str
-    delivery_count: int
-    age: float
-    """Seconds since the message was parked."""
-    copies: int
-    owner: str | None
-    attempt: int
-    envelope: bytes
-    """The encoded message. Read it with `jmsclient.message.envelope.decode`."""
-    decision: str | None = None
-    """Either "new" or "duplicate", or None if undecided."""
-    decided_by: str | None = None
-    decided: float = 0.0
-    """Seconds since the decision."""
-
-
-class HistoryTransaction:
-    """The database transaction in which a handler's work and its history entry commit together.
-
-    A handler requests it by annotation, uses it only on its own thread, and neither commits nor rolls back. The worker commits
-    after the handler returns, and rolls back if the handler raises or another owner has claimed the message.
-    """
-
-    __slots__ = ("connection",)
-
-    def __init__(self, connection: Any) -> None:
-        self.connection = connection
-        """The DB-API or SQLAlchemy connection for the handler's work."""
-
-
-def _nothing() -> None:
-    """Abandon an exchange that has not been sent yet: there is nothing to give up."""
-
-
-@dataclass(slots=True)  # not frozen: it is made once a group, and would cost twice as much
-class Sent:
-    """A pending batch of commands. Call either `replies` or `abandon`, once."""
-
-    replies: Callable[[], list[list[Reply]]]
-    """Waits and returns a list of replies per `Alike`, or raises like `exchange`. Equal replies may be one object without a
-    token."""
-    abandon: Callable[[], None] = _nothing
-    """Returns at once, leaving the batch's outcome unknown."""
 
 
 class DocumentHistory(ABC):

@@ -1,0 +1,34 @@
+"""Creates the unique tokens that identify claims."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable
+from itertools import count
+
+from jmsclient.system.fork import after_fork
+
+
+class _Tokens:
+    """This process's tokens: a random prefix and a counter, so that a token costs no system call."""
+
+    def __init__(self) -> None:
+        self.begin()
+        after_fork(self.begin)
+
+    def begin(self) -> None:
+        _, self.next = token_maker()
+
+
+def token_maker() -> tuple[str, Callable[[], str]]:
+    """Return a unique prefix and a thread-safe function that creates tokens with it. Do not use the function after a fork."""
+    prefix = secrets.token_hex(8)
+    return prefix, map((prefix + "-{:x}").format, count()).__next__
+
+
+_tokens = _Tokens()
+
+
+def new_token() -> str:
+    """Return a new token. The owner creates it before the call that uses it, so that the call can be repeated (TR-39)."""
+    return _tokens.next()

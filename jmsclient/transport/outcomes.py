@@ -1,0 +1,52 @@
+"""The outcomes with which the core settles a delivery. Part of the backend contract; import them from `contract`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import Enum
+from types import MappingProxyType
+
+from jmsclient.message import PropertyValue
+
+
+class Verb(Enum):
+    """The ways to settle a delivery."""
+
+    ACCEPT = "accept"
+    """Remove the message."""
+    RELEASE = "release"
+    """Requeue a message that the application never saw, in its original position and with its count unchanged."""
+    RETRY = "retry"
+    """Requeue a failed message in its original position, increment its count and apply the redelivery limit."""
+    RETRY_ELSEWHERE = "retry_elsewhere"
+    """Like RETRY, but do not offer the message to this receiver again."""
+    DEAD_LETTER = "dead_letter"
+    """Reject the message. `Capabilities.reject` says what the broker does with it."""
+    EXPIRE = "expire"
+    """Treat an unseen message as expired. If it is still valid by the broker's clock, offer it only to other receivers."""
+
+
+_NO_PROPERTIES: Mapping[str, PropertyValue] = MappingProxyType({})
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Outcome:
+    """An explicit settlement. Only backends that declare `delayed_release` receive delays."""
+
+    verb: Verb
+    delay: float = 0.0
+    """The session's redelivery delay in seconds. The destination's own delay overrides it."""
+    back_off: float = 0.0
+    """The minimum delay in seconds."""
+    reason: str | None = None
+    """A short explanation."""
+    properties: Mapping[str, PropertyValue] = field(default_factory=lambda: _NO_PROPERTIES)
+    """Properties to add to a dead-lettered copy."""
+
+
+ACCEPT = Outcome(verb=Verb.ACCEPT)
+RELEASE = Outcome(verb=Verb.RELEASE)
+RETRY = Outcome(verb=Verb.RETRY)
+RETRY_ELSEWHERE = Outcome(verb=Verb.RETRY_ELSEWHERE)
+EXPIRE = Outcome(verb=Verb.EXPIRE)

@@ -1,0 +1,257 @@
+"""The receiving side of the backend contract: receivers and deliveries. `contract` has the rules for threads and deadlines."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any, Literal, Protocol
+
+from jmsclient.destination import Destination
+from jmsclient.errors import UnsupportedFeatureError
+from jmsclient.message import Content
+from jmsclient.options import DefaultReadAhead
+from jmsclient.transport.outcomes import ACCEPT, Outcome
+
+
+class Arrival:
+    """One delivery, represented by the same object from the socket to the settlement.
+
+    Args:
+        receiver: The receiver that delivers it.
+        tag: Any value that the backend needs.
+        content: The message.
+        delivery_count: 1 for the first delivery, or -1 if unknown.
+        persistent: Whether the broker stores the message durably.
+        size: The size in bytes.
+        count_derived: Whether the count was derived from a redelivered flag.
+        settled: Whether it is already settled. The buffer also sets this for taken messages.
+        expires_at: The wall clock time at which the message expires.
+        locked_until: The monotonic time at which the broker's lock ends.
+    """
+
+    __slots__ = (
+        "content",
+        "count_derived",
+        "delivery_count",
+        "exceeded_limit",
+        "expires_at",
+        "handed_over",
+        "locked_until",
+        "order_key",
+        "persistent",
+        "receiver",
+        "settled",
+        "size",
+        "tag",
+    )
+    order_key: str | None
+    """Unset until a trigger caches the result of its `order_by` function here."""
+    exceeded_limit: str
+    """Unset unless that function met a limit, which this describes."""
+
+    def __init__(
+        self,
+        receiver: Receiver,
+        tag: Any,
+        content: Content,
+        *,
+        delivery_count: int,
+        persistent: bool,
+        size: int,
+        count_derived: bool = False,
+        settled: bool = False,
+        expires_at: float | None = None,
+        locked_until: float | None = None,
+    ) -> None:
+        self.receiver = receiver
+        self.tag = tag
+        self.content = content
+        self.delivery_count = delivery_count
+        self.persistent = persistent
+        self.size = size
+        self.count_derived = count_derived
+        self.settled = settled
+        self.expires_at = expires_at
+        self.locked_until = locked_until
+        self.handed_over = False
+        """Set by the core before the application sees the message. If it stays unsettled, the delivery counts only if this is
+        set."""
+
+    def __repr__(self) -> str:
+        return f"<Arrival {self.content.message_id} count={self.delivery_count}{' settled' if self.settled else ''}>"
+
+
+class Sink(Protocol):
+    """The core's callbacks for one receiver."""
+
+    def delivered(self, batch: list[Arrival]) -> None:
+        """Take a batch of deliveries. Returns quickly, may call `request` and `settle`, and never raises.
+
+        Args:
+            batch: The deliveries in transport order.
+        """
+
+    def closed(self, error: Exception | None) -> None:
+        """Report that the broker closed the receiver or refused to reopen it. Called once, after the last `delivered`.
+
+        Args:
+            error: The cause, if known.
+        """
+
+    def recall(self) -> None:
+        """Release the kept messages in the buffer, as for a consumption pause. Demand is unchanged.
+
+        Call it from any thread, without holding a lock. It never raises.
+        """
+
+
+SubscriptionKind = Literal["queue", "topic", "durable", "shared", "shared_durable", "browse"]
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class ReceiverSpec:
+    """The parameters needed to open a receiver, or to reopen it after a reconnect."""
+
+    destination: Destination
+    selector: str | None = None
+    kind: SubscriptionKind = "queue"
+    """The receiver's type. "browse" delivers settled copies of a queue's available messages, without locking or counting them.
+    Its drain returns once all messages that were visible at the start have arrived."""
+    name: str | None = None
+    """The name of a durable or shared subscription."""
+    no_local: bool = False
+    pre_settled: bool = False
+    takes_all: bool = False
+    """The core settles every message on arrival, because it reads ahead from a non-persistent destination.
+
+    A backend with a reliable drain may then pre-settle, unless it reports its own read ahead default, which can still change
+    the decision.
+    """
+    default_outcome: str | None = "accepted"
+    resume: object = field(default=None, compare=False, repr=False)
+    """After a reconnect, the previous receiver's `Receiver.resume_state`. It may come from another backend."""
+    settled_together: bool = False
+    """The application acknowledges any number of messages at once (CLIENT, DUPS_OK), so `max_unsettled` must not apply."""
+    read_ahead: bool = False
+    """The core takes non-persistent messages on arrival, so a backend may acknowledge them before it delivers them.
+
+    If the receiver reports its own read ahead default, that can still change the decision.
+    """
+    pool_role: Literal["first", "spare"] | None = None
+    """Set if receivers of this source, each with its own transacted session, are added while the others are busy.
+
+    A backend then keeps no messages for a busy one. If it is short of sessions, it may let a spare one wait for a session.
+    """
+
+
+class Receiver(ABC):
+    """Receives from one destination. It starts without demand, so nothing arrives before `request`."""
+
+    default_read_ahead = DefaultReadAhead.UNKNOWN
+    """The destination's read ahead default. This and the next two attributes are set once the receiver is open."""
+    error_destination: Destination | None = None
+    """The destination's dead letter queue, or None if unknown."""
+    redelivery_delay = 0.0
+    """The destination's minimum redelivery delay in seconds, if known."""
+    may_drop_released = False
+    """Messages were waiting when the receiver opened, and the broker may delete those that are released too often."""
+    release_counts = False
+    """This destination marks a released message as redelivered or counts it towards a delivery limit, even if the connection
+    declares `release_without_count`."""
+    read_ahead_note = ""
+    """A sentence about the provider's own read ahead, which `ReadAhead.explain` appends."""
+    hold_limit: float | None = None
+    """This destination's value of `Capabilities.hold_limit`, once known. Ignored if the provider has no limit."""
+    resume_state: object = None
+    """Backend state for the receiver that replaces this one after a reconnect, such as a stream position."""
+    hand_over_waits = False
+    """`handing_over` waits for another process, so an event loop must not call it directly."""
+
+    @property
+    def present(self) -> Receiver | None:
+        """The receiver on the current connection. A backend returns itself; the reconnecting wrapper returns None during an
+        outage."""
+        return self
+
+    @abstractmethod
+    def request(self, count: int) -> None:
+        """Allow more messages to arrive.
+
+        Args:
+            count: The number to add to the demand.
+        """
+
+    @abstractmethod
+    def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
+        """Settle deliveries and set their `settled` flag. Skips settled ones and those of a dead receiver.
+
+        A crash may lose a pending settlement, in which case the message is redelivered.
+
+        Args:
+            arrivals: The deliveries.
+            outcome: The outcome for all of them.
+        """
+
+    def accept(self, arrival: Arrival) -> None:
+        """Settle one delivery with ACCEPT. AUTO mode calls this per message, so a backend may add a fast path.
+
+        Args:
+            arrival: The delivery.
+        """
+        self.settle((arrival,), ACCEPT)
+
+    def handing_over(self, arrivals: Sequence[Arrival]) -> None:  # noqa: B027  a default that is right for most backends
+        """Record deliveries so that they count even if the process is killed. Called only with `records_hand_over`.
+
+        Args:
+            arrivals: Persistent deliveries that the application is about to see.
+        """
+
+    def drain(self, deadline: float | None) -> None:
+        """Cancel all demand and wait until the sink has every message in transit. Nothing more arrives before `request`.
+
+        Args:
+            deadline: The monotonic time at which to stop waiting.
+
+        Raises:
+            UnsupportedFeatureError: The broker does not support the request.
+            RequestTimeoutError: The broker did not respond in time.
+        """
+        raise UnsupportedFeatureError("this broker cannot drain a receiver")
+
+    def withdraw(self) -> int:
+        """Cancel as much demand as is possible at once. Messages in transit still arrive, and count as cancelled demand.
+
+        The core calls this inside `Sink.delivered` if messages are larger than expected, and in place of an unavailable
+        `drain`. On a browser it may be called during a drain, and may end it.
+
+        Returns:
+            The amount of cancelled demand.
+        """
+        return 0
+
+    def refuse(self, arrivals: Sequence[Arrival]) -> int | None:
+        """Atomically requeue deliveries that do not fit the buffer, and all later ones, in order and uncounted.
+
+        Called only inside `Sink.delivered`.
+
+        Args:
+            arrivals: The end of the current batch.
+
+        Returns:
+            The amount of cancelled demand, excluding `arrivals`. None if unsupported: they stay delivered, and the backend must
+            bound the excess in another way.
+        """
+        return None
+
+    @abstractmethod
+    def close(self, deadline: float | None) -> None:
+        """Close the receiver. Idempotent. Nothing is delivered after it returns.
+
+        Unsettled deliveries stay with the session if `close_returns_unsettled` is "at_session_end". Otherwise they are
+        requeued, and counted only if `handed_over`.
+
+        Args:
+            deadline: The monotonic time at which to stop waiting.
+        """

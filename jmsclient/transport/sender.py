@@ -1,0 +1,103 @@
+"""The sending side of the backend contract: senders and their confirmations. `contract` has the rules for threads and deadlines."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+
+from jmsclient.errors import UnsupportedFeatureError
+from jmsclient.message import PlainContent
+
+
+class Receipt:
+    """Confirms that the broker has a message, as durably as requested.
+
+    Args:
+        message_id: The message's id at the broker.
+    """
+
+    __slots__ = ("message_id",)
+
+    def __init__(self, message_id: str) -> None:
+        self.message_id = message_id
+
+
+class Begun(ABC):
+    """A pending batch from `Sender.begin`. Use it on the thread that began it."""
+
+    ids: Sequence[str]
+    """The message ids."""
+    size: int
+    """The approximate total size in bytes."""
+
+    @property
+    @abstractmethod
+    def failed(self) -> bool:
+        """Whether `finish` is already known to fail."""
+
+    @abstractmethod
+    def finish(self, *, room_deadline: float | None, confirm_timeout: float | None) -> list[Receipt]:
+        """Wait for the confirmations. Call this once per batch, in the order of `begin`.
+
+        Args:
+            room_deadline: When to stop waiting for quota or credit. Nothing more is sent after it.
+            confirm_timeout: Seconds to wait, from the write or from this call, whichever is later.
+
+        Returns:
+            One receipt per message, in order.
+
+        Raises:
+            JmsClientError: As for `Sender.send`.
+        """
+
+    @abstractmethod
+    def stop(self) -> None:
+        """Cancel the messages that are not written yet. `finish` reports them."""
+
+
+class Sender(ABC):
+    """Sends to one destination."""
+
+    most_ahead = 0
+    """The current limit on the total bytes pending through `begin`. 0 means that only `send` is available."""
+
+    def begin(self, messages: Sequence[PlainContent]) -> Begun:
+        """Queue messages behind all earlier ones, without waiting. Called only within `most_ahead`.
+
+        Args:
+            messages: The contents to send. The backend owns them from now on, so do not change them.
+
+        Returns:
+            The pending batch.
+
+        Raises:
+            UnsupportedFeatureError: The broker does not support the request.
+        """
+        raise UnsupportedFeatureError("this broker does not support pipelined sends")
+
+    @abstractmethod
+    def send(
+        self, messages: Sequence[PlainContent], *, room_deadline: float | None, confirm_timeout: float | None
+    ) -> list[Receipt]:
+        """Send messages in a pipeline and wait for their confirmations.
+
+        Args:
+            messages: The contents to send. The backend owns them from now on, so do not change them.
+            room_deadline: When to stop waiting for quota or credit. Nothing more is sent after it.
+            confirm_timeout: Seconds to wait for the confirmation of a written message.
+
+        Returns:
+            One receipt per message, in order.
+
+        Raises:
+            ResourceAllocationError: `room_deadline` passed before anything was sent.
+            SendError: Some messages were not sent or not confirmed in time.
+            DestinationPausedError: Production or insertion is paused.
+        """
+
+    def close(self, deadline: float | None) -> None:  # noqa: B027  a default that is right for most backends
+        """Close the sender. Idempotent.
+
+        Args:
+            deadline: The monotonic time at which to stop waiting.
+        """
