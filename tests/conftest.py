@@ -25,6 +25,7 @@ from jmsclient_embedded import registry
 
 from .brokers.fixtures import *  # noqa: F403  fixtures for every room
 from .brokers.launching import mortal
+from .embedded.shutdown import close_broker
 from .ending import (  # noqa: F401  hooks
     pytest_configure,
     pytest_runtest_teardown,
@@ -74,7 +75,7 @@ def _brokers_in_memory_end() -> Iterator[None]:
     yield
     for broker in list(registry._brokers.values()):
         if broker.store is None:
-            registry.close_broker(broker)
+            close_broker(broker)
 
 
 def unavailable(reason: str) -> None:

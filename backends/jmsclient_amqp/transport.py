@@ -364,9 +364,3 @@ class AmqpTransport(Transport):
             self._loop.after(
                 self.context.product.end_patience, lambda: self._loop.stop(ConnectionLostError("this transport is closed"))
             )
-
-
-def cut(transport: Transport) -> None:
-    """Break the link of a transport as a pulled cable does. For tests."""
-    assert isinstance(transport, AmqpTransport)
-    transport.context.loop.cut()

@@ -100,14 +100,6 @@ def release_broker(broker: Broker, deadline: float | None = None) -> None:
             del _ending[key]
 
 
-def close_broker(broker: Broker) -> None:
-    """End a broker whoever uses it, for tests and tools: what is in memory only is gone."""
-    with _lock:
-        if broker in _users:
-            _forget(broker)
-    _end(broker, None)
-
-
 def _forget(broker: Broker) -> _Key:
     key = next(key for key, one in _brokers.items() if one is broker)
     del _brokers[key], _users[broker], _parameters[broker]

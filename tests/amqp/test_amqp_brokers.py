@@ -29,10 +29,10 @@ from jmsclient.errors import (
 )
 from jmsclient.message import Message, MessageKind
 from jmsclient.transport.contract import ACCEPT
-from jmsclient_amqp import transport as amqp
 
 from ..lightning import lightning
 from .conftest import Client, wait_for
+from .faults import cut
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
 
@@ -592,7 +592,7 @@ def test_s08_a_connection_lost_before_the_commit(artemis: Any, connect_to: Calla
     queue = Queue(f"live.{secrets.token_hex(6)}")
     client = connect_to(artemis.url, transacted=True)
     client.send("never", to=queue)
-    amqp.cut(client.transport)
+    cut(client.transport)
     lost(client)
     with pytest.raises(TransactionRolledBackError):
         client.session.commit(client.deadline())

@@ -12,9 +12,9 @@ import jmsclient
 from jmsclient import AcknowledgeMode, Connection
 from jmsclient.destination import Queue
 from jmsclient.transport.contract import ACCEPT, Outcome, Verb
-from jmsclient_amqp import transport as amqp
 
 from .conftest import Client, wait_for
+from .faults import cut
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
 PATIENCE = 20.0
@@ -38,7 +38,7 @@ def test_if_11_what_a_broken_connection_makes_of_the_count(
     receiver, sink = first.receive(destination=queue)
     receiver.request(2)
     wait_for(sink, 2)
-    amqp.cut(first.transport)
+    cut(first.transport)
     again = connect_to(url)
     receiver, sink = again.receive(destination=queue)
     receiver.request(2)

@@ -10,8 +10,8 @@ import pytest
 from jmsclient import AcknowledgeMode, Queue, Topic, Worker, connect
 from jmsclient.errors import IllegalStateError, InvalidDestinationError, ResourceAllocationError, SendError
 from jmsclient.transport.contract import NotAQueueError
-from jmsclient_amqp.transport import cut
 
+from .faults import cut
 from .test_safe_copies import count, failing_worker, receive_all, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300), pytest.mark.filterwarnings("ignore:BlockingConnection is deprecated")]

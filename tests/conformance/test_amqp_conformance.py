@@ -10,7 +10,8 @@ from jmsclient.destination import Destination, Queue, Topic
 from jmsclient.testing.conformance import ConformanceSuite, Harness
 from jmsclient.transport.contract import Transport, TransportListener
 from jmsclient.transport.registry import find_backend, parse_url
-from jmsclient_amqp import transport as amqp
+
+from ..amqp.faults import cut
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
 _numbers = count()
@@ -26,7 +27,7 @@ class AmqpHarness(Harness):
         return find_backend(endpoint.scheme).connect(endpoint, listener, deadline=endpoint.clock.deadline(self.patience))
 
     def lose_link(self, transport: Transport) -> None:
-        amqp.cut(transport)
+        cut(transport)
 
     def topic(self) -> Topic:
         """One that exists where topics have to."""

@@ -13,8 +13,9 @@ from jmsclient.transport.contract import Transport, TransportListener
 from jmsclient.transport.registry import find_backend, parse_url
 from jmsclient_embedded.attach.connector import attach
 from jmsclient_embedded.attach.remote import RemoteTransport
-from jmsclient_embedded.broker.invariants import check
 from jmsclient_embedded.transport import EmbeddedTransport
+
+from ..embedded.invariants import check
 
 
 class AttachedHarness(Harness):

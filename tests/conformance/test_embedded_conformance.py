@@ -11,8 +11,9 @@ from jmsclient.destination import Destination, Queue
 from jmsclient.testing.conformance import ConformanceSuite, Harness
 from jmsclient.transport.contract import Transport, TransportListener
 from jmsclient.transport.registry import find_backend, parse_url
-from jmsclient_embedded.registry import close_broker
 from jmsclient_embedded.transport import EmbeddedTransport, simulate_connection_loss
+
+from ..embedded.shutdown import close_broker
 
 
 class EmbeddedHarness(Harness):

@@ -21,10 +21,10 @@ from jmsclient_embedded.attach.frames import Frame, FrameReader, encode
 from jmsclient_embedded.attach.handshake import greeting
 from jmsclient_embedded.attach.remote import RemoteSession, RemoteTransport
 from jmsclient_embedded.attach.remote_receiver import RemoteReceiver
-from jmsclient_embedded.broker.invariants import check
-from jmsclient_embedded.registry import close_broker
 
 from .conftest import PATIENCE, Client, Listener, RecordingSink, content
+from .invariants import check
+from .shutdown import close_broker
 
 _numbers = itertools.count(1)
 

@@ -29,12 +29,13 @@ from jmsclient.transport.administration import DestinationStatistics
 from jmsclient.transport.contract import Arrival, ReceiverSpec
 from jmsclient.transport.registry import parse_url
 from jmsclient_embedded.broker.core import Broker
-from jmsclient_embedded.broker.invariants import check
 from jmsclient_embedded.local.administration import EmbeddedAdministration
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
 from jmsclient_embedded.local.session import EmbeddedSession
-from jmsclient_embedded.registry import close_broker
 from jmsclient_embedded.transport import EmbeddedBackend, EmbeddedTransport
+
+from .invariants import check
+from .shutdown import close_broker
 
 PATIENCE = 30.0
 _numbers = itertools.count(1)

@@ -23,16 +23,16 @@ from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ReceiverSpec
 from jmsclient.transport.registry import parse_url
 from jmsclient_embedded.broker.core import Broker
-from jmsclient_embedded.broker.invariants import check
 from jmsclient_embedded.local.administration import EmbeddedAdministration
-from jmsclient_embedded.registry import close_broker
 from jmsclient_embedded.settings import QueueSettings
 from jmsclient_embedded.transport import EmbeddedBackend
 
 from .conftest import Listener
+from .invariants import check
 from .model_cast import Actor, Cast, ModelSink, Reader
 from .reference_broker import Reference, TopicModel
 from .reference_place import Message, Place, Session, Taker
+from .shutdown import close_broker
 
 T = TypeVar("T")
 TOPIC = Topic("t")

@@ -12,13 +12,13 @@ from hypothesis import strategies as st
 from hypothesis.stateful import invariant, rule
 
 from jmsclient.transport.contract import Outcome, Verb
-from jmsclient_embedded.registry import close_broker
 
 from .conftest import hand
 from .model_cast import Cast
 from .model_machine import PATIENCE, nothing
 from .model_managing import ManagingSteps
 from .model_sending import NUMBER
+from .shutdown import close_broker
 
 
 class Steps(ManagingSteps):

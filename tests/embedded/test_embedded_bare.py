@@ -17,7 +17,6 @@ from hypothesis import strategies as st
 from jmsclient.message import MessageKind, PlainContent, Texts
 from jmsclient.selector import compile_selector
 from jmsclient.transport.contract import Receiver
-from jmsclient_embedded.broker.invariants import check_queue
 from jmsclient_embedded.queues.entry import BareDelivery, Holder, QueueEntry, deliveries
 from jmsclient_embedded.queues.queue import MessageQueue
 from jmsclient_embedded.queues.selection import Selection
@@ -25,6 +24,7 @@ from jmsclient_embedded.settings import QueueSettings
 from jmsclient_embedded.states import MessageState
 
 from ..random_tries import tries
+from .invariants import check_queue
 
 NOW, WALL = 50.0, 1000.0
 RECEIVER: Receiver = None  # type: ignore[assignment]  # nobody asks it for anything

@@ -10,12 +10,12 @@ from jmsclient.destination import Queue, Topic
 from jmsclient.errors import IllegalStateError, InvalidDestinationError, SendError, StoreError, TransactionRolledBackError
 from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT, RELEASE, Outcome, ReceiverSpec, Verb
-from jmsclient_embedded.broker.invariants import check
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
-from jmsclient_embedded.registry import close_broker
 from jmsclient_embedded.transport import simulate_connection_loss
 
 from .conftest import Client, Connect, RecordingSink, content, hand, in_thread, until
+from .invariants import check
+from .shutdown import close_broker
 
 
 @pytest.mark.parametrize("verb", Verb)

@@ -12,10 +12,10 @@ from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.errors import DestinationPausedError, IllegalStateError, ResourceAllocationError
 from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT, RETRY, Outcome, Verb
-from jmsclient_embedded.broker.invariants import check
 from jmsclient_embedded.pauses import PAUSE_TABLE, PAUSED_ERROR, Effect, PauseKind
 
 from .conftest import Background, Client, Connect, content, until
+from .invariants import check
 
 
 @dataclass

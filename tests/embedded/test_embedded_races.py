@@ -11,12 +11,12 @@ import pytest
 
 from jmsclient.destination import Queue
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Arrival, Outcome, ReceiverSpec, Verb
-from jmsclient_embedded.broker.invariants import check
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
 from jmsclient_embedded.transport import simulate_connection_loss
 
 from ..lightning import GUARDED, SWALLOWED, lightning
 from .conftest import PATIENCE, Client, Connect, RecordingSink, content, hand
+from .invariants import check
 
 SENDERS, RECEIVERS, MESSAGES = 3, 4, 600
 

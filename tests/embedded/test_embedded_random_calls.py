@@ -25,10 +25,10 @@ from jmsclient.errors import (
 from jmsclient.options import DefaultReadAhead
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Outcome, ReceiverSpec, Verb
 from jmsclient_embedded.broker.core import Broker
-from jmsclient_embedded.broker.invariants import check
-from jmsclient_embedded.registry import close_broker
 
 from .conftest import Client, RecordingSink, content, hand
+from .invariants import check
+from .shutdown import close_broker
 
 pytestmark = pytest.mark.slow
 

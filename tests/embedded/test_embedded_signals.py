@@ -12,10 +12,10 @@ import pytest
 from jmsclient import AcknowledgeMode, Connection
 from jmsclient import connect as connect_public
 from jmsclient.errors import JmsClientError
-from jmsclient_embedded.broker.invariants import check
 
 from ..lightning import GUARDED, SWALLOWED, Season, lightning
 from .conftest import Background, Client, Connect, until
+from .invariants import check
 
 SECONDS = 1.5
 ENOUGH = 5

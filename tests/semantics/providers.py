@@ -16,9 +16,9 @@ from jmsclient import Connection, ConnectionOptions, Message, MessageConsumer, Q
 from jmsclient.destination import Destination
 from jmsclient.testing import ManualClock
 from jmsclient.transport.registry import parse_url
-from jmsclient_embedded.broker.invariants import check
 from jmsclient_embedded.transport import EmbeddedTransport
 
+from ..embedded.invariants import check
 from .faces import Face, synchronous
 from .model import Delivery
 from .table import Place

@@ -27,11 +27,11 @@ from jmsclient.errors import (
 from jmsclient.message import Content, PlainContent
 from jmsclient.transport import contract
 from jmsclient.transport.contract import Arrival, Outcome, ReceiverSpec, Sink, TransportListener
-from jmsclient_embedded.broker import invariants
 from jmsclient_embedded.broker.core import Broker
 from jmsclient_embedded.settings import QueueSettings
 from jmsclient_embedded.transport import EmbeddedTransport
 
+from ..embedded import invariants
 from .handler import OVERSIZED
 from .network import Link, UnansweredError
 from .scheduler import Process

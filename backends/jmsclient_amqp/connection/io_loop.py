@@ -153,7 +153,7 @@ class Loop:
         self._stopped = error
 
     def cut(self) -> None:
-        """Break the socket as a pulled cable does. Any thread; for tests."""
+        """Break the socket as a pulled cable does. Any thread; the probe uses it."""
         try:
             self._connection.shutdown(socket.SHUT_RDWR)
         except OSError:

@@ -548,10 +548,6 @@ class MessageQueue(Tally):
         yield from self._paused.values()
         yield from self._uncommitted.entries()
 
-    def new_in_order(self) -> Iterator[list[int]]:
-        """The sequence numbers of new visible messages, priority by priority, as they wait (for the checker)."""
-        return self._ready.new_in_order()
-
     @property
     def is_held(self) -> bool:
         """Whether anybody holds a message of the queue."""

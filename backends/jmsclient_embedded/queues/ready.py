@@ -260,11 +260,6 @@ class Ready:
             yield from new
             yield from (entry for _, entry in returned)
 
-    def new_in_order(self) -> Iterator[list[int]]:
-        """The sequence numbers of new messages, priority by priority, as they wait (for the checker)."""
-        for new in self._entries():
-            yield [entry.sequence for entry in new]
-
 
 def _numbered(waiting: list[Waiting], left: dict[int, int]) -> Iterator[tuple[int, Waiting]]:
     """The number of each message, with what stands for it. `left` says how many of each `Texts` count, by its `first`."""

@@ -31,11 +31,6 @@ class Selection:
         self._waiting: dict[int, QueueEntry] = {}
         self._order: list[tuple[int, int]] = []  # priority (highest first), sequence; some may wait no more
 
-    @property
-    def waiting(self) -> set[int]:
-        """The sequence numbers of what waits (for the checker)."""
-        return set(self._waiting)
-
     def wants(self, entry: QueueEntry) -> bool:
         """Whether the receiver may have the message, and selects it."""
         if entry.barred is not None and self._number in entry.barred:

@@ -66,10 +66,6 @@ class UnitsOfOrder:
             if not waiting:
                 del self._waiting[unit]
 
-    def head_of(self, unit: str) -> QueueEntry | None:
-        """The head of a unit."""
-        return self._heads.get(unit)
-
     def heads(self) -> Iterator[tuple[str, QueueEntry, int]]:
         """Each unit with its head and how many wait behind it."""
         for unit, head in self._heads.items():

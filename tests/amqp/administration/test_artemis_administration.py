@@ -26,9 +26,9 @@ from jmsclient.errors import (
 )
 from jmsclient.transport.administration import Administration
 from jmsclient_amqp.administration.artemis.control import BROKER, ArtemisControl
-from jmsclient_amqp.transport import cut
 
 from ...brokers.artemis import CLERK, VISITOR
+from ..faults import cut
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to fetch the broker
 PATIENCE = 20.0

@@ -38,6 +38,7 @@ from jmsclient_amqp.primitives import NULL, Described, binary, described, listed
 
 from .. import conftest as tools
 from ..conftest import QUEUE, Client, wait_for
+from ..faults import cut
 from ..peer import (
     ACCEPTED,
     ATTACH,
@@ -255,7 +256,7 @@ def test_a_settlement_that_comes_too_late_is_counted_and_told_once(peer: Peer, c
     heard: list[str] = []
     stop = subscribe(lambda event: heard.append(event.name))
     try:
-        amqp.cut(client.transport)
+        cut(client.transport)
         end = time.monotonic() + PATIENCE
         while not client.listener.losses:
             assert time.monotonic() < end
@@ -753,7 +754,7 @@ def test_s08_a_commit_that_the_connection_does_not_survive_is_in_doubt(peer: Pee
 def test_s08_a_connection_lost_before_the_commit_has_rolled_it_back(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url, transacted=True)
     client.send("a")
-    amqp.cut(client.transport)
+    cut(client.transport)
     peer.last.wait_for(lambda: client.listener.losses, "the loss was not noticed")
     client.session.rollback(redelivery_delay=0.0, deadline=client.deadline())
     with pytest.raises(TransactionRolledBackError):

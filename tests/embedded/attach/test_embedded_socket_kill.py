@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 
 from jmsclient.transport.contract import ACCEPT
-from jmsclient_embedded.registry import close_broker
 
 from ..attached import Attached, fresh_name, holding, wait_until
 from ..conftest import PATIENCE, Client
+from ..shutdown import close_broker
 
 pytestmark = pytest.mark.slow
 

@@ -18,11 +18,11 @@ from jmsclient.events import Event, subscribe
 from jmsclient.options import DefaultReadAhead
 from jmsclient.testing.manual_clock import ManualClock
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, RETRY_ELSEWHERE, Arrival, Outcome, Verb
-from jmsclient_embedded.broker.invariants import check
 from jmsclient_embedded.registry import open_broker, release_broker
 from jmsclient_embedded.transport import simulate_connection_loss
 
 from ..conftest import PATIENCE, Client, Connect, content, hand, in_thread
+from ..invariants import check
 
 
 def eventually(condition: Callable[[], bool]) -> None:

@@ -17,10 +17,10 @@ from jmsclient.errors import (
     ResourceAllocationError,
 )
 from jmsclient.transport.contract import ACCEPT
-from jmsclient_embedded.broker.invariants import check
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
 
 from ..conftest import Background, Client, Connect, RecordingSink, in_thread, until
+from ..invariants import check
 
 
 def take(sink: RecordingSink, receiver: EmbeddedReceiver, number: int) -> list[object]:

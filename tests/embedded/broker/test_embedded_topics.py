@@ -16,11 +16,11 @@ from jmsclient.errors import (
     InvalidDestinationError,
 )
 from jmsclient.transport.contract import ACCEPT
-from jmsclient_embedded.broker.invariants import check
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
 
 from ...forking import run_python
 from ..conftest import Client, Connect, RecordingSink, content
+from ..invariants import check
 
 T = "topic:///t"
 

@@ -16,10 +16,10 @@ from jmsclient.errors import (
 )
 from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY
-from jmsclient_embedded.broker.invariants import check
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
 
 from ..conftest import Background, Client, Connect, RecordingSink, content, until
+from ..invariants import check
 
 T = "topic:///t"
 

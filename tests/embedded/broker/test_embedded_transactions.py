@@ -14,9 +14,9 @@ from jmsclient.errors import (
     UnsupportedFeatureError,
 )
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Outcome, Verb
-from jmsclient_embedded.broker.invariants import check
 
 from ..conftest import Client, Connect, content
+from ..invariants import check
 
 
 @pytest.fixture

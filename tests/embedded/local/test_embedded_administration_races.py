@@ -19,9 +19,9 @@ from jmsclient.errors import (
     ResourceAllocationError,
     TransactionRolledBackError,
 )
-from jmsclient_embedded.broker.invariants import check
 
 from ..conftest import Background, Client, until
+from ..invariants import check
 
 pytestmark = pytest.mark.slow
 

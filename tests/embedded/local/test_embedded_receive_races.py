@@ -24,12 +24,12 @@ from jmsclient.errors import (
 )
 from jmsclient.jms.consumer import MessageConsumer
 from jmsclient.transport.contract import ACCEPT, RETRY, Arrival, ReceiverSpec
-from jmsclient_embedded.broker.invariants import check
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
 from jmsclient_embedded.local.session import EmbeddedSession
 from jmsclient_embedded.transport import simulate_connection_loss
 
 from ..conftest import PATIENCE, Background, Client, Connect, RecordingSink, content, hand, until
+from ..invariants import check
 
 pytestmark = pytest.mark.slow
 

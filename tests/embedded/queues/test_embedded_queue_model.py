@@ -10,13 +10,13 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from jmsclient.message import MessageKind, PlainContent
-from jmsclient_embedded.broker.invariants import check_queue
 from jmsclient_embedded.queues.entry import Holder, QueueEntry
 from jmsclient_embedded.queues.queue import MessageQueue
 from jmsclient_embedded.settings import QueueSettings
 from jmsclient_embedded.states import MessageState, allowed
 
 from ...random_tries import tries
+from ..invariants import check_queue
 
 OWNERS = (1, 2, 3)
 

@@ -19,9 +19,9 @@ from jmsclient.errors import (
 from jmsclient.message import PlainContent
 from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT, RETRY
-from jmsclient_embedded.broker.invariants import check
 
 from ..conftest import Background, Client, Connect, content, until
+from ..invariants import check
 
 BODY = "x" * 100
 KINDS = {"messages": {"messages_maximum": 5}, "bytes": {"bytes_maximum": 500}}

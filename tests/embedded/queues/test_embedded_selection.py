@@ -19,13 +19,13 @@ from jmsclient.message import MessageKind, PlainContent
 from jmsclient.selector import compile_selector
 from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, RETRY_ELSEWHERE, ReceiverSpec
-from jmsclient_embedded.broker.invariants import check, check_queue
 from jmsclient_embedded.queues.entry import Holder, QueueEntry
 from jmsclient_embedded.queues.queue import MessageQueue
 from jmsclient_embedded.settings import QueueSettings
 from jmsclient_embedded.states import MessageState
 
 from ...random_tries import tries
+from ..invariants import check, check_queue
 
 Client = Any
 Connect = Callable[..., Any]

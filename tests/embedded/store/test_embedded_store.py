@@ -15,13 +15,13 @@ from jmsclient.destination import Queue
 from jmsclient.errors import ConfigurationError, ConnectionLostError, SendError, StoreError, StoreFormatError, StoreInUseError
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Outcome, Verb
 from jmsclient.transport.registry import parse_url
-from jmsclient_embedded.broker.invariants import check
 from jmsclient_embedded.store.database import Store
 from jmsclient_embedded.store.lock import APPLICATION_ID, FORMAT
 from jmsclient_embedded.transport import EmbeddedBackend
 
 from ...forking import run_python
 from ..conftest import PATIENCE, Client, Connect, content, hand, stored
+from ..invariants import check
 
 
 @pytest.fixture

@@ -20,7 +20,6 @@ from hypothesis import strategies as st
 from jmsclient.errors import JmsClientError, SendError, StoreError
 from jmsclient.message import Texts
 from jmsclient.transport.contract import ACCEPT, RETRY
-from jmsclient_embedded.broker.invariants import check, check_queue
 from jmsclient_embedded.queues.entry import Holder, QueueEntry
 from jmsclient_embedded.queues.queue import MessageQueue
 from jmsclient_embedded.settings import QueueSettings
@@ -28,6 +27,7 @@ from jmsclient_embedded.settings import QueueSettings
 from ...forking import run_python
 from ...random_tries import tries
 from ..conftest import PATIENCE, Client, Connect, content
+from ..invariants import check, check_queue
 
 NOW, WALL = 50.0, 1000.0
 HOW: tuple[dict[str, Any], ...] = ({}, {}, {}, {"unit_of_order": "u"}, {"bytes_threshold_high": 10, "bytes_threshold_low": 5})

@@ -77,7 +77,8 @@ def check_queue(queue: MessageQueue, holders: Iterable[Holder]) -> None:
     _check_units(queue, everything)
     for selection in queue.selections:
         selected = {entry.sequence for entry in unheld if entry.state is MessageState.VISIBLE and selection.wants(entry)}
-        assert selection.waiting == selected, f"J-8 {name}: {selection.waiting} waits, but {selected} is selected"
+        waiting = set(selection._waiting)
+        assert waiting == selected, f"J-8 {name}: {waiting} waits, but {selected} is selected"
 
 
 def _check_owner(holder: Holder) -> list[QueueEntry]:
@@ -121,7 +122,7 @@ def _check_kinds(queue: MessageQueue, held: list[QueueEntry]) -> None:
 
 def _check_units(queue: MessageQueue, everything: list[QueueEntry]) -> None:
     for entry in everything:
-        head = None if entry.unit is None else queue.units.head_of(entry.unit)
+        head = None if entry.unit is None else queue.units._heads.get(entry.unit)
         if entry.state is MessageState.ORDERED:
             assert head is not None, f"J-9 {queue.name}: {entry} waits behind nobody"
             assert head is not entry, f"J-9 {queue.name}: {entry} waits behind itself"
@@ -151,7 +152,8 @@ def _check_order(queue: MessageQueue, unheld: list[QueueEntry]) -> None:
     for before, after in pairwise(visible):
         in_order = (-before.priority, before.sequence) < (-after.priority, after.sequence)
         assert in_order, f"J-5 {queue.name}: {before} stands before {after}"
-    for ready in queue.new_in_order():
+    for new in queue._ready._entries():
+        ready = [entry.sequence for entry in new]
         assert all(one < other for one, other in pairwise(ready)), f"J-5 {queue.name}: new messages out of order"
 
 
