@@ -102,19 +102,19 @@ def _check_counters(queue: MessageQueue, everything: list[QueueEntry]) -> None:
     assert queue.uncommitted == len(sending), f"J-2 {name}: {queue.uncommitted} in send, but {len(sending)} found"
     expiring = sum(entry.expires_at is not None for entry in everything if entry.state is not MessageState.SEND)
     assert queue.expiring == expiring, f"J-2 {name}: {queue.expiring} expiring, but {expiring} found"
-    removed = queue.acknowledged + queue.expired + queue.moved + queue.deleted + queue.discarded
+    removed = queue.stats.acknowledged + queue.stats.expired + queue.stats.moved + queue.stats.deleted + queue.stats.discarded
     there = len(everything) - len(sending)
     assert numbers.messages_received == there + removed, f"J-1 {name}: {numbers} but {there} there and {removed} removed"
     size = _size(everything) - _size(sending)
-    assert numbers.bytes_received == size + queue.bytes_removed, f"J-1 {name}: {numbers} but {size} bytes there"
-    assert queue.high >= queue.current, f"J-6 {name}: {numbers}"
-    assert queue.bytes_high >= queue.bytes_current, f"J-6 {name}: {numbers}"
+    assert numbers.bytes_received == size + queue.stats.bytes_removed, f"J-1 {name}: {numbers} but {size} bytes there"
+    assert queue.stats.high >= queue.stats.current, f"J-6 {name}: {numbers}"
+    assert queue.stats.bytes_high >= queue.stats.bytes_current, f"J-6 {name}: {numbers}"
 
 
 def _check_kinds(queue: MessageQueue, held: list[QueueEntry]) -> None:
     kinds = queue.pending_by_kind()
     total = sum(getattr(kinds, one.name) for one in fields(kinds))
-    assert total == queue.pending, f"J-11 {queue.name}: {kinds} is not {queue.pending} pending"
+    assert total == queue.stats.pending, f"J-11 {queue.name}: {kinds} is not {queue.stats.pending} pending"
     transacted = sum(entry.owner is not None and entry.owner.transacted for entry in held)
     assert kinds.uncommitted_received == transacted, f"J-11 {queue.name}: {kinds}, but {transacted} held in transactions"
     assert queue.insertion_paused or not kinds.paused, f"J-10 {queue.name}: {kinds} although insertion is not paused"
@@ -148,7 +148,7 @@ def _check_quota(line: QueueLine) -> None:
 
 def _check_order(queue: MessageQueue, unheld: list[QueueEntry]) -> None:
     visible = [entry for entry in unheld if entry.state is MessageState.VISIBLE]
-    assert len(visible) == queue.visible, f"J-2 {queue.name}: {queue.visible} to be taken, but {len(visible)} found"
+    assert len(visible) == queue.stats.visible, f"J-2 {queue.name}: {queue.stats.visible} to be taken, but {len(visible)} found"
     for before, after in pairwise(visible):
         in_order = (-before.priority, before.sequence) < (-after.priority, after.sequence)
         assert in_order, f"J-5 {queue.name}: {before} stands before {after}"

@@ -99,7 +99,7 @@ class Side:
         found = list(self.queue.browse())
         gone = found[index % len(found)]
         self.queue.take_away([gone])
-        self.queue.deleted += 1  # the part of the caller
+        self.queue.stats.deleted += 1  # the part of the caller
         return gone.sequence
 
 
@@ -117,7 +117,7 @@ def test_j_4_however_they_came_and_are_held_nobody_can_tell(data: st.DataObject)
             arguments = (data.draw(st.integers(0, 1)), data.draw(st.integers(1, 5)))
         elif what == "browse":
             arguments = ()
-            if sides[0].queue.visible and data.draw(st.booleans()):
+            if sides[0].queue.stats.visible and data.draw(st.booleans()):
                 what, arguments = "take_away", (data.draw(st.integers(0, 20)),)
         else:
             arguments = (data.draw(st.sampled_from(held)),)
@@ -148,7 +148,7 @@ def test_t7_what_is_special_goes_the_long_way_and_so_does_what_follows_it(specia
     number = itertools.count(1).__next__
     assert side.queue.put([content(), special, content()], number) == 1
     assert side.queue.put([special], number) == 0
-    assert side.queue.visible == 1
+    assert side.queue.stats.visible == 1
 
 
 def test_j_4_the_same_content_is_never_on_a_queue_twice_under_one_number() -> None:
@@ -236,7 +236,7 @@ def test_what_others_have_to_know_of_is_not_taken_bare(how: str) -> None:
         queue.add([QueueEntry(1, content(expiration=WALL + 5))], WALL)
         assert queue.put_texts(texts("a"), lambda count: 2)
     assert queue.take_bare(owner, 5) == []
-    assert queue.visible == len(list(queue.browse()))
+    assert queue.stats.visible == len(list(queue.browse()))
 
 
 @pytest.mark.parametrize("how", ["entries", "bare", "texts", "deliveries"])

@@ -26,7 +26,7 @@ def test_t12_what_is_accepted_at_once_never_has_an_entry(client: Client) -> None
     receiver, arrivals = client.take(3, hand_over=True)
     for arrival in arrivals:
         receiver.accept(arrival)
-    assert client.broker.executor.ask(lambda: client.broker.dispatcher.lines["q"].queue.acknowledged) == 3
+    assert client.broker.executor.ask(lambda: client.broker.dispatcher.lines["q"].queue.stats.acknowledged) == 3
     assert bare(arrivals) == [True, True, True]
     assert client.numbers() == (0, 0)
 

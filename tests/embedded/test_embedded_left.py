@@ -44,9 +44,9 @@ def test_a_put_waits_for_nobody_and_is_carried_out_by_whoever_is_inside(client: 
     holder = Holder(client)
     put(client, "a", "b")
     put(client, "c")
-    assert client.broker.dispatcher.lines["q"].queue.visible == 1
+    assert client.broker.dispatcher.lines["q"].queue.stats.visible == 1
     holder.leave()
-    assert client.broker.dispatcher.lines["q"].queue.visible == 4  # no further step was made
+    assert client.broker.dispatcher.lines["q"].queue.stats.visible == 4  # no further step was made
     assert client.bodies() == ["made", "a", "b", "c"]
     assert client.stats().messages_received == 4
 
@@ -114,7 +114,7 @@ def test_if_31_a_pause_that_returned_lets_nothing_in(client: Client) -> None:
     pausing = Holder(client, lambda: client.broker.pausing.change(line.flags, [line], line.destination, PauseKind.PRODUCTION, True))
     put(client, "before")
     pausing.leave()
-    assert line.queue.visible == 2
+    assert line.queue.stats.visible == 2
     holder = Holder(client)
     assert not client.broker._leave(line, [content("after")])
     refused = Background(lambda: client.send("after"))

@@ -182,6 +182,6 @@ def test_they_are_left_to_whoever_has_the_lock(client: Client, connection: Conne
     with client.broker.executor.lock:
         in_thread(lambda: [producer.send_many(some) for some in batches])
         client.broker.pausing.change(line.flags, [line], line.destination, PauseKind.PRODUCTION, True)
-        assert line.queue.visible == 1
+        assert line.queue.stats.visible == 1
     client.broker.executor.carry_out_left()
     assert client.bodies() == ["opened", "a", "b", b"c", "d", b"e", "f"]

@@ -80,7 +80,9 @@ class SimulatedBroker(contract.Backend):
         """Describe the queues and subscriptions that have messages, whether visible, delayed or delivered."""
         broker, names = self._broker, [queue.name for queue in ignored]
         lines = broker.dispatcher.lines
-        sizes = broker.executor.ask(lambda: {name: line.queue.current + line.queue.pending for name, line in lines.items()})
+        sizes = broker.executor.ask(
+            lambda: {name: line.queue.stats.current + line.queue.stats.pending for name, line in lines.items()}
+        )
         return [f"{name} has {size} messages" for name, size in sizes.items() if size and name not in names]
 
     def room_for(self, messages: Sequence[PlainContent]) -> int:

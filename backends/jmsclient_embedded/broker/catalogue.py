@@ -210,7 +210,7 @@ class Catalogue:
     def _crossed(self, queue: MessageQueue, what: str, above: bool) -> None:
         where = self._dispatcher.lines[queue.name].destination.address if queue.name in self._dispatcher.lines else queue.name
         name, text = ("threshold_high", "rose to its high") if above else ("threshold_low", "fell to its low")
-        count = queue.bytes_current if what == "bytes" else queue.current
+        count = queue.stats.bytes_current if what == "bytes" else queue.stats.current
         self._deferred.tell(name, f"{what} on {where} {text} threshold", queue=queue.name, what=what, count=count)
 
     # -- loading ----------------------------------------------------------------------------------------------------

@@ -314,7 +314,7 @@ class Broker:
     def discard(self, line: QueueLine, entries: list[QueueEntry], why: str = "deleted by management") -> None:
         """T17: these were taken away by management. They are named, unless nobody can miss them: a subscription that is not
         durable, or a temporary destination, ends with whoever reads it."""
-        line.queue.deleted += len(entries)
+        line.queue.stats.deleted += len(entries)
         self.store_writer.delete(entries)
         if entries and line.stored:
             self._deferred.tell_of(entries, "messages_deleted", f"of {line.destination.address} {why}", queue=line.queue.name)

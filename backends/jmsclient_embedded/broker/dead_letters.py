@@ -114,7 +114,7 @@ class Redirecting:
                 one = f"message {entry.content.message_id} of {where} expired"
                 self._deferred.tell("message_expired", one, queue=queue.name, message_id=entry.content.message_id)
         if target is not None:
-            queue.expired -= len(entries)
+            queue.stats.expired -= len(entries)
             self._redirect(line, target, entries, EXPIRED_REASON, {})
             text += f" and was moved to {target!r}"
         else:
@@ -128,7 +128,7 @@ class Redirecting:
         where, target = line.destination.address, line.queue.settings.error_destination
         if target is None:
             self._store_writer.delete(entries)
-            line.queue.discarded += len(entries)
+            line.queue.stats.discarded += len(entries)
             self._tell("messages_discarded", f"of {where} discarded ({reason}; it has no error destination)", line, entries)
             return
         self._redirect(line, target, entries, reason, properties)
@@ -151,12 +151,12 @@ class Redirecting:
                 expiration=now + time_to_live if time_to_live > 0 and place is not line else None,
             )
 
-        line.queue.moved += len(entries)
+        line.queue.stats.moved += len(entries)
         self.transfer(place, [(entry, copy(entry)) for entry in entries])
 
     def move(self, line: QueueLine, target: QueueLine, entries: Sequence[QueueEntry]) -> None:
         """T17: messages that were taken away from `line` go to `target` as they are, ids kept, expired ones too."""
-        line.queue.moved += len(entries)
+        line.queue.stats.moved += len(entries)
         self.transfer(target, [(entry, entry.content) for entry in entries])
 
     def transfer(self, target: QueueLine, moving: Sequence[tuple[QueueEntry, Content]]) -> None:

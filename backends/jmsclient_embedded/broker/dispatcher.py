@@ -120,7 +120,7 @@ class Dispatcher:
     def grant(self, line: QueueLine) -> None:
         """T10: visible messages to those who want them, in turn."""
         queue, wanting = line.queue, line.wanting
-        if not wanting or not queue.visible or line.consumption_paused:
+        if not wanting or not queue.stats.visible or line.consumption_paused:
             return
         wall = self._clock.wall() if queue.expiring else 0.0
         if len(wanting) == 1:
@@ -128,10 +128,10 @@ class Dispatcher:
             return
         barred: list[BrokerConsumer] = []
         share = turns = 0
-        while wanting and queue.visible:
+        while wanting and queue.stats.visible:
             if not turns:  # a new round: equal shares of what is left
                 turns = len(wanting)
-                share = queue.visible if turns == 1 else min(FAIR_BATCH, max(1, queue.visible // turns))
+                share = queue.stats.visible if turns == 1 else min(FAIR_BATCH, max(1, queue.stats.visible // turns))
             turns -= 1
             consumer = wanting.popleft()
             granted, expired = queue.take(consumer.holder, min(consumer.demand, share), wall)
@@ -145,7 +145,7 @@ class Dispatcher:
                 barred.clear()
             if not consumer.demand:
                 consumer.wanting = False
-            elif granted or expired or not queue.visible:
+            elif granted or expired or not queue.stats.visible:
                 wanting.append(consumer)
             else:
                 barred.append(consumer)
@@ -154,7 +154,7 @@ class Dispatcher:
     def _grant_to(self, consumer: BrokerConsumer, line: QueueLine, wall: float) -> None:
         """Grant a line's messages to the only consumer that wants any. Hot path: nobody's turn has to be kept."""
         queue = line.queue
-        while consumer.demand and queue.visible:
+        while consumer.demand and queue.stats.visible:
             if consumer.pre_settled is None and (contents := queue.take_bare(consumer.holder, consumer.demand)):
                 consumer.demand -= len(contents)
                 consumer.outbox += deliveries(contents, consumer.receiver, consumer.holder)

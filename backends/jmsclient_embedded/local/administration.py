@@ -70,7 +70,7 @@ class EmbeddedAdministration(Administration):
 
         def reset() -> None:
             for line in self._broker.catalogue.lines(where):
-                line.queue.reset_statistics()
+                line.queue.stats.reset_high_marks()
                 line.consumers_high = len(line.consumers)
 
         self._ask(reset)

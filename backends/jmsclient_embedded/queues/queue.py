@@ -16,7 +16,7 @@ from jmsclient_embedded.queues.quota import Quota
 from jmsclient_embedded.queues.ready import Ready
 from jmsclient_embedded.queues.schedule import Timetable
 from jmsclient_embedded.queues.selection import Selection
-from jmsclient_embedded.queues.statistics import Tally, Thresholds
+from jmsclient_embedded.queues.statistics import QueueStatistics, Thresholds
 from jmsclient_embedded.queues.uncommitted import Uncommitted, entries_of
 from jmsclient_embedded.queues.units import UnitsOfOrder
 from jmsclient_embedded.settings import PRIORITIES, QueueSettings
@@ -29,12 +29,12 @@ _VISIBLE, _RECEIVE, _GONE = MessageState.VISIBLE, MessageState.RECEIVE, MessageS
 _size = attrgetter("size")
 
 
-class MessageQueue(Tally):
+class MessageQueue:
     """The state machine of one queue. Not thread-safe: every call under the broker's lock."""
 
     def __init__(self, name: str, settings: QueueSettings) -> None:
-        super().__init__()
         self.name = name
+        self.stats = QueueStatistics()
         self.expiring = 0
         """Messages with an expiry that are not gone: while it is 0, no scan is needed."""
         self.insertion_paused = False
@@ -86,11 +86,11 @@ class MessageQueue(Tally):
             else:
                 self._enter(entry, wall)
         self._ready.put_new(shown)
-        self.received += number
-        self.bytes_received += size
-        self.visible += len(shown)
-        self.bytes_current += shown_size
-        self._note_high()
+        self.stats.received += number
+        self.stats.bytes_received += size
+        self.stats.visible += len(shown)
+        self.stats.bytes_current += shown_size
+        self.stats.update_high_marks()
         self._watch()
 
     def put(self, contents: Sequence[Content], next_sequence: Callable[[], int]) -> int:
@@ -117,11 +117,11 @@ class MessageQueue(Tally):
             entered.append(content)
         self._ready.put_last(entered)
         number = len(entered)
-        self.received += number
-        self.bytes_received += size
-        self.visible += number
-        self.bytes_current += size
-        self._note_high()
+        self.stats.received += number
+        self.stats.bytes_received += size
+        self.stats.visible += number
+        self.stats.bytes_current += size
+        self.stats.update_high_marks()
         return number
 
     def begin_texts(self, texts: Texts, reserve: Callable[[int], int]) -> None:
@@ -130,8 +130,8 @@ class MessageQueue(Tally):
         self._ready.stores = True
         texts.first = reserve(len(texts))
         self._uncommitted.hold_texts(texts)
-        self.pending += len(texts)
-        self.bytes_pending += texts.size
+        self.stats.pending += len(texts)
+        self.stats.bytes_pending += texts.size
 
     def end_texts(self, texts: Texts, wall: float) -> None:
         """T5: they are stored."""
@@ -149,8 +149,8 @@ class MessageQueue(Tally):
             self.quota.freed()
 
     def _release_texts(self, texts: Texts) -> list[QueueEntry] | None:
-        self.pending -= len(texts)
-        self.bytes_pending -= texts.size
+        self.stats.pending -= len(texts)
+        self.stats.bytes_pending -= texts.size
         return self._uncommitted.release_texts(texts)
 
     def put_texts(self, texts: Texts, reserve: Callable[[int], int]) -> bool:
@@ -171,18 +171,18 @@ class MessageQueue(Tally):
         if not self._free or not texts.untouched or not self._ready.put_texts(texts):
             return False
         number = len(texts)
-        self.received += number
-        self.bytes_received += texts.size
-        self.visible += number
-        self.bytes_current += texts.size
-        self._note_high()
+        self.stats.received += number
+        self.stats.bytes_received += texts.size
+        self.stats.visible += number
+        self.stats.bytes_current += texts.size
+        self.stats.update_high_marks()
         return True
 
     def begin_send(self, entries: Iterable[QueueEntry], *, transacted: bool = False) -> None:
         """T4: messages that nobody may see yet: their transaction has not ended, or they must be stored first."""
         number, size = self._uncommitted.hold(entries, transacted=transacted)
-        self.pending += number
-        self.bytes_pending += size
+        self.stats.pending += number
+        self.stats.bytes_pending += size
 
     def renumber(self, entries: Iterable[QueueEntry], next_sequence: Callable[[], int]) -> None:
         """T5: what was sent in a transaction takes its place in the order in which transactions end."""
@@ -202,8 +202,8 @@ class MessageQueue(Tally):
             self.quota.freed()
 
     def _leave_send(self, entries: Sequence[QueueEntry]) -> None:
-        self.pending -= len(entries)
-        self.bytes_pending -= self._uncommitted.release(entries)
+        self.stats.pending -= len(entries)
+        self.stats.bytes_pending -= self._uncommitted.release(entries)
 
     def _enter(self, entry: QueueEntry, wall: float) -> None:
         content = entry.content
@@ -221,8 +221,8 @@ class MessageQueue(Tally):
 
     def _hold_back(self, entry: QueueEntry, state: MessageState) -> None:
         entry.state = state
-        self.pending += 1
-        self.bytes_pending += entry.size
+        self.stats.pending += 1
+        self.stats.bytes_pending += entry.size
 
     def _show(self, entry: QueueEntry) -> None:
         """Nothing but a pause or its unit of order keeps it from being visible."""
@@ -230,18 +230,18 @@ class MessageQueue(Tally):
             self._hold_back(entry, MessageState.PAUSED)
             self._paused[entry.sequence] = entry
             return
-        self.bytes_current += entry.size
+        self.stats.bytes_current += entry.size
         if entry.unit is not None and not self.units.admit(entry):
             entry.state = MessageState.ORDERED
-            self.ordered += 1
+            self.stats.ordered += 1
         else:
             self._make_visible(entry)
-        self._note_high()
+        self.stats.update_high_marks()
 
     def _make_visible(self, entry: QueueEntry) -> None:
         entry.state = _VISIBLE
         self._ready.put(entry)
-        self.visible += 1
+        self.stats.visible += 1
         for selection in self.selections:
             selection.offer(entry)
 
@@ -281,16 +281,16 @@ class MessageQueue(Tally):
             held[entry.sequence] = entry
             size += entry.size
             granted.append(entry)
-        self.visible -= len(granted)
-        self.pending += len(granted)
-        self.bytes_current -= size
-        self.bytes_pending += size
+        self.stats.visible -= len(granted)
+        self.stats.pending += len(granted)
+        self.stats.bytes_current -= size
+        self.stats.bytes_pending += size
         for selection in self.selections:
             selection.withdraw(granted)
         if expired:
             self._leave_current(expired)
             self._end(expired, MessageState.EXPIRED)
-            self.expired += len(expired)
+            self.stats.expired += len(expired)
         if self._thresholds is not None:
             self._watch()
         return granted, expired
@@ -302,10 +302,10 @@ class MessageQueue(Tally):
             return []
         taken = self._ready.take_bare(most)
         number, size = len(taken), sum(map(_size, taken))
-        self.visible -= number
-        self.pending += number
-        self.bytes_current -= size
-        self.bytes_pending += size
+        self.stats.visible -= number
+        self.stats.pending += number
+        self.stats.bytes_current -= size
+        self.stats.bytes_pending += size
         return taken
 
     def begin_selection(self, selection: Selection) -> None:
@@ -328,13 +328,13 @@ class MessageQueue(Tally):
             entry.owner = entry.delivery = None
             entry.state = _GONE
             size += entry.size
-        self.pending -= len(entries)
-        self.bytes_pending -= size
-        self.acknowledged += len(entries)
+        self.stats.pending -= len(entries)
+        self.stats.bytes_pending -= size
+        self.stats.acknowledged += len(entries)
         if self.expiring or self.quota is not None or self.units:
             self._end(entries, _GONE)
         else:
-            self.bytes_removed += size
+            self.stats.bytes_removed += size
 
     def accept_bare(self, owner: Holder, deliveries: Sequence[BareDelivery]) -> None:
         """`accept` of what no entry was made of, which `owner` held."""
@@ -343,10 +343,10 @@ class MessageQueue(Tally):
         for delivery in deliveries:
             del held[delivery.content.sequence]  # type: ignore[attr-defined]  # a bare one's is plain
             size += delivery.size
-        self.pending -= len(deliveries)
-        self.bytes_pending -= size
-        self.acknowledged += len(deliveries)
-        self.bytes_removed += size
+        self.stats.pending -= len(deliveries)
+        self.stats.bytes_pending -= size
+        self.stats.acknowledged += len(deliveries)
+        self.stats.bytes_removed += size
         if self.quota is not None:
             self.quota.freed()
 
@@ -402,7 +402,7 @@ class MessageQueue(Tally):
         for entry in entries:
             self._let_go(entry)
         self._end(entries, MessageState.EXPIRED)
-        self.expired += len(entries)
+        self.stats.expired += len(entries)
 
     def take_away(self, entries: Sequence[QueueEntry]) -> None:
         """T17: management takes away what nobody holds; the caller counts it as moved or deleted."""
@@ -416,8 +416,8 @@ class MessageQueue(Tally):
         del owner.held[entry.sequence]
         entry.owner = None
         entry.delivery = None
-        self.pending -= 1
-        self.bytes_pending -= entry.size
+        self.stats.pending -= 1
+        self.stats.bytes_pending -= entry.size
 
     def _withdraw(self, entries: Sequence[QueueEntry]) -> None:
         """Out of the places where they wait, whatever these are."""
@@ -430,21 +430,21 @@ class MessageQueue(Tally):
             self._leave_current(visible)
         if ordered:
             self.units.remove(ordered)
-            self.ordered -= len(ordered)
-            self.bytes_current -= sum(entry.size for entry in ordered)
+            self.stats.ordered -= len(ordered)
+            self.stats.bytes_current -= sum(entry.size for entry in ordered)
         delayed, paused = by_state.pop(MessageState.DELAYED, []), by_state.pop(MessageState.PAUSED, [])
         if delayed:
             self._timetable.remove(delayed)
         for entry in paused:
             del self._paused[entry.sequence]
         for entry in (*delayed, *paused):
-            self.pending -= 1
-            self.bytes_pending -= entry.size
+            self.stats.pending -= 1
+            self.stats.bytes_pending -= entry.size
         assert not by_state, f"{by_state} cannot be taken away"
 
     def _leave_current(self, visible: Sequence[QueueEntry]) -> None:
-        self.visible -= len(visible)
-        self.bytes_current -= sum(entry.size for entry in visible)
+        self.stats.visible -= len(visible)
+        self.stats.bytes_current -= sum(entry.size for entry in visible)
         for selection in self.selections:
             selection.withdraw(visible)
 
@@ -459,18 +459,18 @@ class MessageQueue(Tally):
             if entry.unit is not None:
                 following = self.units.finished(entry)
                 if following is not None:
-                    self.ordered -= 1
+                    self.stats.ordered -= 1
                     self._make_visible(following)
             entry.state = _GONE
-        self.bytes_removed += size
+        self.stats.bytes_removed += size
         if self.quota is not None:
             self.quota.freed()
 
     def pass_through(self, entries: Sequence[QueueEntry]) -> None:
         """Messages that were this queue's in an earlier process and leave it at once (T15 at start)."""
         for entry in entries:
-            self.received += 1
-            self.bytes_received += entry.size
+            self.stats.received += 1
+            self.stats.bytes_received += entry.size
             self.expiring += entry.expires_at is not None
         self._end(entries, MessageState.REDELIVERY_COUNT_EXCEEDED)
 
@@ -484,8 +484,8 @@ class MessageQueue(Tally):
             held_back = sorted(self._paused.values(), key=lambda entry: entry.sequence)
             self._paused.clear()
             for entry in held_back:
-                self.pending -= 1
-                self.bytes_pending -= entry.size
+                self.stats.pending -= 1
+                self.stats.bytes_pending -= entry.size
                 self._show(entry)
             self._watch()
         if self.quota is not None:
@@ -504,8 +504,8 @@ class MessageQueue(Tally):
         """T8: what is due by monotonic `now` or by `wall` becomes visible, or paused; returns how many."""
         due = self._timetable.take_due(now, wall)
         for entry in due:
-            self.pending -= 1
-            self.bytes_pending -= entry.size
+            self.stats.pending -= 1
+            self.stats.bytes_pending -= entry.size
             self._show(entry)
         if due:
             self._watch()
@@ -521,13 +521,13 @@ class MessageQueue(Tally):
             gone.sort(key=lambda entry: entry.sequence)  # where they go on living, they keep their order
             self._withdraw(gone)
             self._end(gone, MessageState.EXPIRED)
-            self.expired += len(gone)
+            self.stats.expired += len(gone)
             self._watch()
         return gone
 
     def _watch(self) -> None:
         if self._thresholds is not None and self.on_crossing is not None:
-            for what, above in self._thresholds.crossed(self.visible + self.ordered, self.bytes_current):
+            for what, above in self._thresholds.crossed(self.stats.visible + self.stats.ordered, self.stats.bytes_current):
                 self.on_crossing(self, what, above)
 
     # -- what there is ---------------------------------------------------------------------------------------------
@@ -573,4 +573,4 @@ class MessageQueue(Tally):
 
     def statistics(self) -> DestinationStatistics:
         """The numbers of this moment; those of consumers, senders and pauses are not the queue's to know."""
-        return self._statistics(self.pending_by_kind())
+        return self.stats.snapshot(self.pending_by_kind())

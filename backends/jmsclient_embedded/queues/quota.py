@@ -50,12 +50,12 @@ class Quota:
     @property
     def messages(self) -> int:
         """How many messages the quota's destinations hold."""
-        return sum(queue.current + queue.pending for queue in self.members)
+        return sum(queue.stats.current + queue.stats.pending for queue in self.members)
 
     @property
     def bytes(self) -> int:
         """How many bytes the quota's destinations hold."""
-        return sum(queue.bytes_current + queue.bytes_pending for queue in self.members)
+        return sum(queue.stats.bytes_current + queue.stats.bytes_pending for queue in self.members)
 
     def fits_ever(self, size: int) -> bool:
         """Whether a message of `size` bytes would fit if there were nothing else."""

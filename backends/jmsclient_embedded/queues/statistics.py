@@ -35,8 +35,11 @@ class Thresholds:
         return crossings
 
 
-class Tally:
-    """The message and byte counters of one queue. Guarded by the broker's lock."""
+class QueueStatistics:
+    """The message and byte counters of one queue. Guarded by the broker's lock.
+
+    Callers update the attributes directly, because a method call per update would slow down the hot paths.
+    """
 
     def __init__(self) -> None:
         self.visible = 0
@@ -58,22 +61,23 @@ class Tally:
 
     @property
     def current(self) -> int:
-        """Messages that are there and not in flight."""
+        """The number of messages on the queue that are not in flight."""
         return self.visible + self.ordered
 
-    def _note_high(self) -> None:
+    def update_high_marks(self) -> None:
+        """Raise the high-water marks to the current values if those are higher."""
         current = self.visible + self.ordered
         if current > self.high:
             self.high = current
         if self.bytes_current > self.bytes_high:
             self.bytes_high = self.bytes_current
 
-    def reset_statistics(self) -> None:
-        """The high-water marks begin anew at the current values (IF-15)."""
+    def reset_high_marks(self) -> None:
+        """Set the high-water marks to the current values (IF-15)."""
         self.high, self.bytes_high = self.current, self.bytes_current
 
-    def _statistics(self, pending_by_kind: PendingByKind) -> DestinationStatistics:
-        """The numbers of this moment; those of consumers, senders and pauses are not the queue's to know."""
+    def snapshot(self, pending_by_kind: PendingByKind) -> DestinationStatistics:
+        """Return the current values. The caller adds those of consumers, senders and pauses."""
         return DestinationStatistics(
             messages_current=self.current,
             messages_pending=self.pending,

@@ -50,7 +50,7 @@ class Bench:
     def back(self, *entries: QueueEntry, counted: bool = False, **how: Any) -> list[QueueEntry]:
         limit = self.queue.settings.redelivery_limit
         exceeded = self.queue.give_back(entries, counted=counted, now=NOW, limit=-1 if limit is None else limit, **how)
-        self.queue.moved += len(exceeded)  # the caller's part: it says what becomes of them
+        self.queue.stats.moved += len(exceeded)  # the caller's part: it says what becomes of them
         self.check()
         return exceeded
 
@@ -154,7 +154,7 @@ def test_t16_a_receiver_that_may_not_have_it_finds_that_it_has_expired(bench: Be
     bench.add("a", expiration=WALL + 0.5)
     bench.back(*bench.take(1), counted=True, barred=True)
     assert bench.take(1, wall=WALL + 0.7) == []
-    assert (bench.queue.expired, bench.order()) == (1, [])
+    assert (bench.queue.stats.expired, bench.order()) == (1, [])
 
 
 def test_settlement_retry_elsewhere_is_not_offered_to_that_owner_again(bench: Bench) -> None:

@@ -129,13 +129,13 @@ class QueueMachine(RuleBasedStateMachine):
             self.queue.accept(entries)
         elif verb == "dead_letter":
             self.queue.take_out(entries, counted=True)
-            self.queue.moved += len(entries)
+            self.queue.stats.moved += len(entries)
         else:
             counted = verb != "release"
             exceeded = self.queue.give_back(
                 entries, counted=counted, now=self.now, delay=delay, barred=verb == "retry_elsewhere", limit=self.limit
             )
-            self.queue.moved += len(exceeded)
+            self.queue.stats.moved += len(exceeded)
             for one in (self.model[sequence] for sequence in some):
                 one.count += counted
                 if verb == "retry_elsewhere":
@@ -184,7 +184,7 @@ class QueueMachine(RuleBasedStateMachine):
         there = [*self.queue.unheld(), *(one for owner in self.owners.values() for one in owner.held.values())]
         seen = {one.sequence: (one.state, one.count, one.owner.number if one.owner else None) for one in there}
         assert seen == {one.sequence: (one.state, one.count, one.owner) for one in self.model.values()}
-        removed = self.queue.acknowledged + self.queue.expired + self.queue.moved
+        removed = self.queue.stats.acknowledged + self.queue.stats.expired + self.queue.stats.moved
         assert removed == self.gone
         for sequence, entry in self.entries.items():
             before, self.states[sequence] = self.states[sequence], entry.state

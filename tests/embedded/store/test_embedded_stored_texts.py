@@ -141,11 +141,11 @@ def test_t5_texts_that_nobody_looked_at_are_not_made_before_they_are_taken() -> 
     side = Side(together=True)
     sent = texts("a", "b", "c")
     side.queue.begin_texts(sent, lambda count: 7)
-    assert side.queue.uncommitted == side.queue.pending == 3
+    assert side.queue.uncommitted == side.queue.stats.pending == 3
     side.queue.end_texts(sent, WALL)
     assert sent.untouched
     assert side.take(2) == [(7, True, "a"), (8, True, "b")]
-    assert side.queue.visible == 1
+    assert side.queue.stats.visible == 1
 
 
 # -- the broker ----------------------------------------------------------------------------------------------------------------
