@@ -2,7 +2,9 @@
 
 It has no lock or clock: `Intake` guards it and passes the time in. For speed, the receiving thread pops `queue` from the left
 without the lock. All other code must remove from the right (`remove`), so that a thread that has read `queue[0]` either pops
-that message or finds the queue empty. Rules RA-5, RA-6, RA-9 to RA-11, RA-16, RA-26, IF-16, IF-17.
+that message or finds the queue empty. Iterate over `queue.copy()`: unlike `tuple(queue)`, it is atomic even without the GIL.
+
+Rules RA-5, RA-6, RA-9 to RA-11, RA-16, RA-26, IF-16, IF-17.
 """
 
 from __future__ import annotations
@@ -123,7 +125,7 @@ class Buffer:
         size = self._recent_size or FIRST_SIZE
         later = None
         if room > 0 and size * self.window > self._window_bytes:
-            waiting = tuple(self.queue)
+            waiting = self.queue.copy()
             used_bytes = sum(map(_size, waiting)) + self.granted * size
             if used_bytes > self._low_bytes and used > 0:
                 room = 0
@@ -157,7 +159,7 @@ class Buffer:
     def cut(self, count: int) -> list[Arrival]:
         """Take out those of the last `count` messages for which the window in bytes has no room, from the first that does not fit
         on, as if they had not come. One always fits where nothing else waits (RA-9)."""
-        waiting = tuple(self.queue)  # some may leave at the head meanwhile
+        waiting = self.queue.copy()  # some may leave at the head meanwhile
         room, fit = self._window_bytes, 0
         for arrival in waiting:
             room -= arrival.size
@@ -293,10 +295,10 @@ class Buffer:
     def aged(self, now: float, least: float) -> dict[int, float]:
         """Seconds that each message at the head has waited which waited at least `least`, by identity (RA-11). By batches; where
         messages left from the middle, some are found later than they could be, never earlier."""
-        waiting = tuple(self.queue)
+        waiting = list(self.queue.copy())
         found: dict[int, float] = {}
         position = 0
-        for last, at in tuple(self._arrived):
+        for last, at in self._arrived.copy():
             if now - at < least:
                 break
             end = len(waiting) - (self.fetched - last)
@@ -320,17 +322,17 @@ class Buffer:
     @property
     def bytes(self) -> int:
         """Bytes of the messages that wait in the buffer."""
-        return sum(map(_size, tuple(self.queue)))
+        return sum(map(_size, self.queue.copy()))
 
     def oldest_age(self, now: float) -> float:
         """Seconds that the head has waited; 0.0 where nothing waits. By batches, so it may name the batch before."""
         waiting = len(self.queue)
         gone = self.fetched - waiting
-        return next((now - at for last, at in tuple(self._arrived) if last > gone), 0.0) if waiting else 0.0
+        return next((now - at for last, at in self._arrived.copy() if last > gone), 0.0) if waiting else 0.0
 
     def counters(self) -> BufferCounters:
         """All counters at this moment (RA-26)."""
-        waiting = tuple(self.queue)
+        waiting = self.queue.copy()
         return BufferCounters(
             fetched=self.fetched,
             delivered=self.delivered,

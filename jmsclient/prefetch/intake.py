@@ -214,7 +214,7 @@ class Intake:
     @property
     def holds(self) -> bool:
         """Others may miss something: kept messages wait here, or some are asked for."""
-        return not self.ended and (self.buffer.granted > 0 or not all(map(_settled, tuple(self.queue))))
+        return not self.ended and (self.buffer.granted > 0 or not all(map(_settled, self.queue.copy())))
 
     def give_back_idle(self, deadline: float | None) -> int | None:
         """The application takes nothing: take demand back and release what is kept; taken ones stay (RA-13). How many went back;
@@ -484,7 +484,7 @@ class Intake:
     def release_buffered(self, which: Callable[[Arrival], bool] | None = None) -> int:
         """Give back every kept message that waits, or only those that `which` names, their counts unchanged (RA-14); taken ones
         stay. Returns how many."""
-        stay = set() if which is None else {id(arrival) for arrival in tuple(self.queue) if not which(arrival)}
+        stay = set() if which is None else {id(arrival) for arrival in self.queue.copy() if not which(arrival)}
         with self._lock:
             kept = self.buffer.release(lambda arrival: not arrival.settled and id(arrival) not in stay)
         settle_all(kept, RELEASE)
@@ -544,7 +544,7 @@ class Intake:
     @property
     def taken_left(self) -> int:
         """How many messages wait in the buffer that the provider does not have any more."""
-        return sum(arrival.settled for arrival in tuple(self.queue))
+        return sum(arrival.settled for arrival in self.queue.copy())
 
     @property
     def hold_limit(self) -> float | None:

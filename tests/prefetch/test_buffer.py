@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from typing import Any, Literal
 
 import pytest
@@ -311,3 +312,25 @@ def test_ra11_aged_names_the_head_that_waited_long_enough() -> None:
     one.remove(lambda each: each is second[0])
     assert set(one.aged(40.0, 20.0)) <= {id(first[1]), id(second[1])}
     assert len(one.aged(40.0, 10.0)) == 4
+
+
+def test_the_buffer_can_be_read_while_another_thread_pops() -> None:
+    """Without the GIL, iterating over the deque itself raises RuntimeError."""
+    shared = buffer(window=500)
+    shared.add([arrival(number) for number in range(500)], 0.0)
+    done = threading.Event()
+
+    def cycle() -> None:
+        while not done.is_set():
+            shared.queue.append(shared.queue.popleft())
+
+    thread = threading.Thread(target=cycle)
+    thread.start()
+    try:
+        for _ in range(300):
+            assert shared.counters().buffered in (499, 500)
+            assert shared.bytes in (49_900, 50_000)
+            assert len(shared.aged(1.0, 1.0)) in (499, 500)
+    finally:
+        done.set()
+        thread.join()

@@ -75,7 +75,7 @@ class RemoteTransport(Transport):
 
     def close(self, deadline: float | None) -> None:
         try:
-            for session in () if self.link.dead else tuple(self._sessions):
+            for session in () if self.link.dead else self._sessions.copy():
                 session.close(deadline)
         finally:  # a holder that does not answer takes everything back when the link is gone
             self.link.close(deadline)
@@ -135,7 +135,7 @@ class RemoteSession(TransportSession):
     def close(self, deadline: float | None) -> None:
         if self._closed or self._link.dead:
             return
-        for receiver in tuple(self._receivers.values()):
+        for receiver in self._receivers.copy().values():
             receiver.end()
         self._link.ask("close_session", deadline, in_order=True, session=self._number)
         self._closed = True

@@ -109,7 +109,7 @@ class EmbeddedTransport(Transport):
         with ExitStack() as rest:  # what one of these raises, such as on a full disk, is raised when all of them are done
             rest.callback(self._release, self.broker, deadline)
             rest.callback(self._end, deadline)
-            for session in tuple(self._sessions):
+            for session in self._sessions.copy():
                 rest.callback(session.close, deadline)
 
     def _end(self, deadline: float | None) -> None:

@@ -284,7 +284,7 @@ class ReconnectingTransport(Transport):
         )
         self._order.connected(endpoint, transport.backups)
         try:
-            reopened = [session.reopen(transport, step_deadline) for session in tuple(self._sessions)]
+            reopened = [session.reopen(transport, step_deadline) for session in self._sessions.copy()]
             gone = self._install(transport, heard, reopened)
         except BaseException:
             self._discard(transport.close, NOTICE if step_timeout is None else ABANDON_TIMEOUT)

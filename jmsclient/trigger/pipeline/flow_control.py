@@ -136,7 +136,7 @@ class FlowControl:
         """Some message has waited for half of what the provider allows. By the time of each where others may have passed it."""
         if not self._hold:
             return False
-        ends = [arrival.locked_until for arrival in tuple(self._intake.queue) if arrival.locked_until is not None]
+        ends = [arrival.locked_until for arrival in self._intake.queue.copy() if arrival.locked_until is not None]
         return self._intake.buffer.oldest_age(now) >= self._hold or min(ends, default=math.inf) - self._hold <= now
 
     def ask(self, now: float, free: int) -> None:

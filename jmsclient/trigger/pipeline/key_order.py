@@ -66,7 +66,7 @@ class KeyOrder:
 
     def take(self, limit: int, may_run: MayRun) -> list[Arrival]:
         """Up to `limit` messages from the buffer that may run. Where too few may, more are asked for, behind those that wait."""
-        waiting = self._flow_control.stamped(list(self._intake.queue))
+        waiting = self._flow_control.stamped(list(self._intake.queue.copy()))
         chosen: list[Arrival] = []
         for arrival in waiting:
             if len(chosen) == limit:
@@ -82,7 +82,7 @@ class KeyOrder:
 
     def could_take(self) -> bool:
         """Some message that is buffered may run."""
-        return any(map(self.gate(), tuple(self._intake.queue)))
+        return any(map(self.gate(), self._intake.queue.copy()))
 
     def _look_for_keys(self, taken: Collection[Arrival]) -> None:
         """Say once that there are messages without a key: perhaps its name is misspelt, and nothing is in order."""
