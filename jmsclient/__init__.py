@@ -60,6 +60,7 @@ from jmsclient.options import (
 )
 from jmsclient.prefetch.buffer import BufferCounters
 from jmsclient.prefetch.intake import CloseReport
+from jmsclient.system.gil import warn_if_gil_disabled as _warn_if_gil_disabled
 from jmsclient.transport.administration import (
     Administration,
     DestinationStatistics,
@@ -164,3 +165,5 @@ __all__ = [
     "connect",
     "console",
 ]
+
+_warn_if_gil_disabled()
