@@ -77,6 +77,8 @@ class Intake:
         on_arrival: Callable[[], None],
         on_closed: Callable[[Exception | None], None] = _ignore,
         on_gone: LossCallback = _ignore,
+        on_lost: Callable[[Sequence[Arrival]], None] = _ignore,
+        on_batch: Callable[[Sequence[Arrival]], None] | None = None,
     ) -> None:
         self.buffer = Buffer(window=window, window_bytes=window_bytes, refill=refill, counts_unsettled=counts_unsettled)
         self.queue = self.buffer.queue
@@ -101,10 +103,10 @@ class Intake:
         self._losses = LossReporter(on_gone)
         self.note_gone = self._losses.add
         self.name_gone = self._losses.flush
-        self.on_lost: Callable[[Sequence[Arrival]], None] = _ignore
+        self.on_lost = on_lost
         """Called with what was kept here when its link was lost, where the provider may count what it sent; on the backend's
         thread."""
-        self.on_batch: Callable[[Sequence[Arrival]], None] | None = None
+        self.on_batch = on_batch
         """Called with each batch before it is buffered; on the backend's thread."""
         self._receiver: Receiver | None = None
         self._present: Receiver | None = None  # of that, the one to ask; None during an outage
