@@ -6,31 +6,30 @@ Rules: OP-9.
 from __future__ import annotations
 
 import asyncio
-import faulthandler
+import inspect
 import os
-import re
-import sys
 import sysconfig
-import tempfile
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import Future, wait
 from contextlib import suppress
 from traceback import FrameSummary
-from typing import IO, Any
+from typing import Any
 
 from jmsclient.system.fork import awaited
+from jmsclient.trigger.execution.executor import HandlerExecutor
+from jmsclient.trigger.execution.thread_stacks import thread_stacks
 from jmsclient.trigger.state.call_record import CallRecord
 
 LOOP_TIMEOUT = 0.25
 """Seconds after which an event loop that has not answered counts as blocked."""
 UNKNOWN = "an unknown line"
 
-_HANDLERS = os.path.join(os.path.dirname(__file__), "executor.py")
+_EXECUTOR_FILE = inspect.getfile(HandlerExecutor)
+"""The innermost frame in this file is the handler's caller. A dump of a thread's stack identifies frames only by file and name."""
+_AWAITED_ARGUMENT = awaited.__code__.co_varnames[0]
+"""The variable that holds the handler's coroutine. `awaited` steps it with `send`, so it has no `cr_await` to follow."""
 _LIBRARY = os.path.join(os.path.dirname(os.path.dirname(os.path.dirname(__file__))), "")
 _INSTALLED = (_LIBRARY, sysconfig.get_path("stdlib"), sysconfig.get_path("purelib"))
-_THREAD = re.compile(r"^(?:Current thread|Thread) (0x[0-9a-f]+)", re.MULTILINE)
-_FRAME = re.compile(r'^  File "(.*)", line (\d+) in (.*?)\r?$', re.MULTILINE)
-_ESCAPE = re.compile(r"\\(?:x[0-9a-f]{2}|u[0-9a-f]{4}|U000[0-9a-f]{5})")
 
 
 def source_lines(calls: Sequence[CallRecord]) -> list[str]:
@@ -38,32 +37,6 @@ def source_lines(calls: Sequence[CallRecord]) -> list[str]:
     tasks = _task_stacks({call.task for call in calls if call.task is not None})
     threads = thread_stacks() if any(call.task not in tasks for call in calls) else {}
     return [_describe(tasks[call.task] if call.task in tasks else threads.get(call.thread, [])) for call in calls]
-
-
-def thread_stacks() -> dict[int, list[FrameSummary]]:
-    """Return the stacks of the 100 newest threads by their ids, outermost frame first.
-
-    `faulthandler` writes them while it holds the GIL and runs no Python code. A walk over `sys._current_frames()` can start the
-    garbage collector, whose finalizers let the observed thread run and free the frame that is being read.
-    """
-    try:
-        with _scratch_file() as file:
-            faulthandler.dump_traceback(file, all_threads=True)
-            file.seek(0)
-            dump = _ESCAPE.sub(lambda escape: chr(int(escape[0][2:], 16)), file.read().decode("ascii", "replace"))
-    except OSError:
-        return {}
-    _, *threads = _THREAD.split(dump)
-    return {
-        int(ident, 16): [FrameSummary(path, int(line), name, lookup_line=False) for path, line, name in _FRAME.findall(stack)][::-1]
-        for ident, stack in zip(threads[::2], threads[1::2], strict=True)
-    }
-
-
-def _scratch_file() -> IO[bytes]:
-    if sys.platform == "linux" and hasattr(os, "memfd_create"):  # a container may have no writable directory
-        return open(os.memfd_create("stacks"), "w+b")
-    return tempfile.TemporaryFile()
 
 
 def _task_stacks(tasks: Iterable[asyncio.Task[Any]]) -> dict[asyncio.Task[Any], list[FrameSummary]]:
@@ -90,15 +63,15 @@ def _task_stacks(tasks: Iterable[asyncio.Task[Any]]) -> dict[asyncio.Task[Any], 
 def _awaiting(coroutine: Any) -> Iterator[FrameSummary]:
     while (frame := getattr(coroutine, "cr_frame", None) or getattr(coroutine, "gi_frame", None)) is not None:
         yield FrameSummary(frame.f_code.co_filename, frame.f_lineno, frame.f_code.co_name, lookup_line=False)
-        driven_by_hand = frame.f_code is awaited.__code__
-        coroutine = frame.f_locals.get("called") if driven_by_hand else getattr(coroutine, "cr_await", None)
+        is_wrapper = frame.f_code is awaited.__code__
+        coroutine = frame.f_locals.get(_AWAITED_ARGUMENT) if is_wrapper else getattr(coroutine, "cr_await", None)
 
 
 def _describe(stack: list[FrameSummary]) -> str:
     """Name the innermost frame of the application's own code, or the handler's if all its code is installed."""
     if not stack:
         return UNKNOWN
-    stack = stack[max((depth for depth, frame in enumerate(stack) if frame.filename == _HANDLERS), default=0) :]
+    stack = stack[max((depth for depth, frame in enumerate(stack) if frame.filename == _EXECUTOR_FILE), default=0) :]
     own = [frame for frame in stack if not frame.filename.startswith(_INSTALLED)]
     frame = own[-1] if own else next((one for one in stack if not one.filename.startswith(_LIBRARY)), stack[-1])
     return f"{frame.name}() at {os.path.basename(frame.filename)}:{frame.lineno}"

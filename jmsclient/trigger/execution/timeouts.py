@@ -24,14 +24,15 @@ from jmsclient.errors import HandlerTimeoutError, JmsClientError
 from jmsclient.events import emit
 from jmsclient.system.fork import awaited
 from jmsclient.trigger.execution.batch import HandlerItem, Item
-from jmsclient.trigger.execution.long_runs import thread_stacks
 from jmsclient.trigger.execution.thread_jobs import tracking_thread_jobs
-from jmsclient.trigger.execution.threads import IDLE_TIMEOUT
+from jmsclient.trigger.execution.thread_stacks import thread_stacks
 from jmsclient.trigger.execution.transaction import HandlerTransaction
 from jmsclient.trigger.state.call_record import ABANDONED
 from jmsclient.trigger.state.stuck_calls import StuckCalls
 from jmsclient.trigger.state.work_item import ResolverCall
 
+IDLE_TIMEOUT = 20.0
+"""Seconds without a call after which a call thread ends."""
 CLOCK_INTERVAL = 0.1
 """Seconds between checks of an async handler's deadline. The event loop's own timers would ignore a test's clock."""
 

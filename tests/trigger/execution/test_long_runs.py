@@ -9,6 +9,7 @@ import pytest
 
 from jmsclient import Worker
 from jmsclient.exporters.gauges import gauges
+from jmsclient.trigger.execution import long_runs
 
 
 @pytest.fixture
@@ -20,7 +21,14 @@ def release():
 
 @pytest.mark.parametrize(
     ("form", "settings"),
-    [("plain", {}), ("plain", {"timeout": 600}), ("plain", {"transacted": True}), ("awaits", {"timeout": 600}), ("blocks", {})],
+    [
+        ("plain", {}),
+        ("plain", {"timeout": 600}),
+        ("plain", {"transacted": True}),
+        ("awaits", {}),
+        ("awaits", {"timeout": 600}),
+        ("blocks", {}),
+    ],
 )
 def test_a_running_handler_is_located_without_reading_live_frames(jms, until, release, monkeypatch, form, settings):
     def plain(body: str):
@@ -46,3 +54,28 @@ def test_a_running_handler_is_located_without_reading_live_frames(jms, until, re
             until(lambda: gauges(worker)["book"]["handler.longest"] > 0)
         release.set()
         until(lambda: not trigger.long_runs(0))
+
+
+@pytest.mark.parametrize("settings", [{}, {"concurrency": 2}, {"timeout": 600}, {"transacted": True}, {"batch": 2}])
+def test_an_installed_handler_is_located_by_its_callers_frame(jms, until, release, monkeypatch, settings):
+    """No frame is the application's own, so the result depends on recognizing the frame that calls the handler."""
+
+    def single(body: str):
+        release.wait(30)
+
+    def batch(bodies: list[str]):
+        release.wait(30)
+
+    handler = batch if "batch" in settings else single
+    monkeypatch.setattr(long_runs, "_INSTALLED", ("",))
+    worker = Worker(history="memory:")
+    worker.trigger("orders", name="book", **settings)(handler)
+    jms.send("orders", "one")
+    with worker:
+        trigger = worker.triggers["book"]
+        until(
+            lambda: (
+                [line.partition(":")[0] for _, _, line in trigger.long_runs(0)] == [f"{handler.__name__}() at test_long_runs.py"]
+            )
+        )
+        release.set()
