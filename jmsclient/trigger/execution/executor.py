@@ -1,6 +1,6 @@
 """Calls a trigger's handler and resolver: plain functions on threads, `async def` functions on an event loop.
 
-Every call goes through `_execute`, `_execute_async` or the fast path `_execute_with_message`; `_wrap_calls` wraps them.
+Every call goes through `_execute`, `_execute_async` or the fast path `_execute_with_message`; `CallChain` wraps them.
 They advance the call's record and put its item into `finished`, for the pipeline to collect.
 
 Rules: TR-55, TR-57, TR-62.
@@ -12,8 +12,7 @@ import asyncio
 import inspect
 from _thread import get_ident
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from jmsclient.aio import Session as AsyncSession
@@ -29,10 +28,10 @@ from jmsclient.trigger.declaration.binding import Call, CallWithMessage, is_asyn
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.delivery import Delivery
 from jmsclient.trigger.execution.batch import BatchArguments, HandlerItem, Item, MessageArguments, Requests, WorkBatch
-from jmsclient.trigger.execution.call_context import LogContext, TracingMiddleware
-from jmsclient.trigger.execution.middleware_chain import MiddlewareChain, Prepare, with_send_middleware
+from jmsclient.trigger.execution.call_chain import CallChain
+from jmsclient.trigger.execution.middleware_chain import Prepare, with_send_middleware
 from jmsclient.trigger.execution.tasks import HandlerLoop
-from jmsclient.trigger.execution.threads import HandlerThreads
+from jmsclient.trigger.execution.threads import HandlerThreads, ResumeLoop
 from jmsclient.trigger.execution.timeouts import HandlerTimeout
 from jmsclient.trigger.execution.transaction import HandlerTransaction, recording
 from jmsclient.trigger.state.call_record import (
@@ -71,12 +70,10 @@ class HandlerExecutor:
         *,
         peer: Callable[[], Peer],
         may_be_inline: bool = False,
-        go_on: Callable[[], bool] | None = None,
         timeout: HandlerTimeout | None = None,
         reply_rule: ReplyRule = "jms",
     ) -> None:
-        """`may_be_inline`: handlers may run on the thread that starts them; `go_on` is what a handler thread does that takes
-        the place of that one (`HandlerThreads`)."""
+        """`may_be_inline`: handlers may run on the thread that starts them."""
         self._transaction = transaction
         self.finished: deque[Item] = deque()
         self.busy = 0
@@ -86,7 +83,6 @@ class HandlerExecutor:
         self._prepare = with_send_middleware(prepare, declaration.middleware)
         self._send = send
         self._bell = bell
-        self._peer = peer
         self._reply_rule = reply_rule
         self._handler_is_async = is_async(declaration.function)
         self._wraps_async = wraps_async(declaration.function)
@@ -104,14 +100,12 @@ class HandlerExecutor:
         on_threads = not self.inline and (
             not self._handler_is_async or (declaration.resolver is not None and not self._resolver_is_async)
         )
-        self._run_one: Callable[..., None] = self._execute
-        may_be_here = may_be_inline and not self._handler_is_async and declaration.resolver is None
-        number_on_threads = number if on_threads else 0
-        go_on = go_on if may_be_here else None
-        self._threads = HandlerThreads(name, number_on_threads, self._run_one, self.finished, bell.ring, go_on)
+        execute = self._execute if self._function is None else self._execute_with_message
+        self._chain = chain = CallChain(declaration, execute, self._execute_async, peer=peer, timeout=timeout)
+        is_adaptive = may_be_inline and not self._handler_is_async and declaration.resolver is None
+        self._threads = HandlerThreads(name, number if on_threads else 0, chain, self.finished, bell.ring, is_adaptive=is_adaptive)
         on_loop = self._handler_is_async or self._resolver_is_async or self._wraps_async
-        self._loop = HandlerLoop(name, number, self._execute_async, self._done, declaration.loop) if on_loop else None
-        self._wrap_calls()
+        self._loop = HandlerLoop(name, number, chain, self._done, declaration.loop) if on_loop else None
         self._stopped = False
 
     def begin(self) -> None:
@@ -126,7 +120,7 @@ class HandlerExecutor:
             for item in items:
                 if self._stopped:  # by the watchdog, while the handler before outlasted the grace: the provider has the rest back
                     break
-                self._run_one(item)
+                self._chain.execute(item)
                 self.finished.append(item)
         elif self._loop is None:
             self._threads.start(items)
@@ -141,9 +135,9 @@ class HandlerExecutor:
         """Handlers return so quickly that the pipeline runs them itself: call `run_here`, not `start`."""
         return self._threads.inline_mode.now
 
-    def run_here(self, ready: Sequence[WorkItem | ResolverCall]) -> bool:
-        """Run these on the thread that calls. False: one was not quick, and another thread goes on in its place; then `serve`."""
-        return self._threads.run_here(self._calls(ready))
+    def run_here(self, ready: Sequence[WorkItem | ResolverCall], resume_loop: ResumeLoop) -> bool:
+        """Run these on the calling thread: see `HandlerThreads.run_here`."""
+        return self._threads.run_here(self._calls(ready), resume_loop)
 
     def collect(self) -> list[Item]:
         """What has ended since the last time, in that order."""
@@ -190,8 +184,9 @@ class HandlerExecutor:
 
     def _calls(self, ready: Sequence[WorkItem | ResolverCall]) -> Sequence[Item]:
         """Group messages into calls, and give each call a new record. The calls count as started."""
-        if instruments.tracer is not self._tracer or instruments.log_context is not self._log_context:
-            self._wrap_calls()
+        chain = self._chain
+        if instruments.tracer is not chain.tracer or instruments.log_context is not chain.log_context:
+            chain.rebuild()
         size, new_record = self._declaration.batch, self._new_record
         items: Sequence[Item] = ready
         works = [one for one in ready if isinstance(one, WorkItem)]
@@ -203,24 +198,6 @@ class HandlerExecutor:
             items = [*(one for one in ready if isinstance(one, ResolverCall)), *batches]
         self.busy += len(items)
         return items
-
-    def _wrap_calls(self) -> None:
-        """Wrap calls in middleware, log context and timeout, from the inside out. An unused layer is left out."""
-        self._tracer, self._log_context = instruments.tracer, instruments.log_context
-        execute: Callable[[Item], None] = self._execute if self._function is None else self._execute_with_message
-        execute_async: Callable[[Item], Awaitable[None]] = self._execute_async
-        tracing = () if self._tracer is None else (TracingMiddleware(self._peer),)
-        if middleware := (*tracing, *self._declaration.middleware):
-            chain = MiddlewareChain(self._declaration, middleware, execute, execute_async)
-            execute, execute_async = chain.execute, chain.execute_async
-        if self._log_context:
-            context = LogContext(self._declaration.name, execute, execute_async)
-            execute, execute_async = context.execute, context.execute_async
-        if self._timeout is not None:
-            execute, execute_async = partial(self._timeout.execute, execute), partial(self._timeout.execute_async, execute_async)
-        self._run_one = self._threads.execute = execute
-        if self._loop is not None:
-            self._loop.execute = execute_async
 
     def _is_async(self, item: Item) -> bool:
         return self._resolver_is_async if isinstance(item, ResolverCall) else self._handler_is_async

@@ -21,6 +21,7 @@ from jmsclient.concurrency.event_loops import ApplicationLoop, PrivateLoop
 from jmsclient.errors import IllegalStateError
 from jmsclient.system.fork import awaited
 from jmsclient.trigger.execution.batch import Item
+from jmsclient.trigger.execution.call_chain import CallChain
 from jmsclient.trigger.state.call_record import CANCELLED, FAILED
 from jmsclient.trigger.state.work_item import ResolverCall
 
@@ -33,11 +34,11 @@ class HandlerLoop:
         self,
         name: str,
         number: int,
-        execute: Callable[[Item], Awaitable[None]],
+        chain: CallChain,
         done: Callable[[Item], None],
         loop: ApplicationLoop | None = None,
     ) -> None:
-        self.execute = execute
+        self._chain = chain
         self._done = done
         self._room = asyncio.Semaphore(number)
         self._tasks: dict[asyncio.Task[None], Item] = {}  # the loop itself holds tasks weakly
@@ -119,7 +120,7 @@ class HandlerLoop:
         async with self._room:
             if self._cancelled:  # the loop was blocked for the whole grace period, and the message may be another worker's by now
                 raise asyncio.CancelledError
-            await self.execute(item)
+            await self._chain.execute_async(item)
 
     def _end(self, task: asyncio.Task[None]) -> None:
         """Hand the work back. This is a callback, because a task that is cancelled before its first step runs none of its code."""

@@ -18,6 +18,7 @@ from collections.abc import Callable, Sequence
 from enum import Enum
 
 from jmsclient.trigger.execution.batch import Item
+from jmsclient.trigger.execution.call_chain import CallChain
 
 GROUP = 0.001
 """Seconds in which a group is back if its handlers are quick."""
@@ -29,6 +30,10 @@ LOOKS = 10
 """Looks after which a group takes too long, however quick each call is: leases and stops wait for it."""
 IDLE_TIMEOUT = 20.0
 """Seconds without work after which a handler thread ends."""
+
+ResumeLoop = Callable[[], bool]
+"""Continues the pipeline's loop on the calling thread. Returns True when the pipeline has ended, and False if the thread has
+been replaced in turn and is a handler thread again."""
 
 
 class InlineMode:
@@ -117,29 +122,29 @@ class HandlerThreads:
     a thread that leaves work behind wakes the next before it runs its own: handlers that wait get a thread each, and those that
     return at once are not paid for with a wake-up each.
 
-    Where `go_on` is given, the thread that hands work out runs handlers itself while they are quick (`InlineMode`), and `go_on` is
-    what a handler thread does that takes its place. `go_on` returns True when the pipeline has ended, False when the thread is
-    to be a handler thread again.
+    If `is_adaptive`, the pipeline's thread runs the handlers itself while they are fast (`InlineMode`).
     """
 
     def __init__(
         self,
         name: str,
         number: int,
-        execute: Callable[[Item], None],
+        chain: CallChain,
         finished: deque[Item],
         ring: Callable[[], None],
-        go_on: Callable[[], bool] | None = None,
+        *,
+        is_adaptive: bool = False,
     ) -> None:
-        self.execute = execute
+        self._chain = chain
         self._finished = finished
         self._ring = ring
-        self._go_on = go_on if number > 1 else None
+        self._is_adaptive = is_adaptive and number > 1
         self.inline_mode = InlineMode()
         self._works: deque[Item] = deque()  # append and popleft are atomic: no lock
         self._here: deque[Item] = deque()
         """What is not begun of the group that `run_here` runs. No handler thread takes from it before it takes the pipeline's
         place: there would be one call too many, and perhaps nobody left to watch."""
+        self._resume_loop: ResumeLoop | None = None  # of the latest `run_here`
         self._calls: queue.SimpleQueue[Call] = queue.SimpleQueue()
         self._waking = False
         """A thread was woken and has not looked yet; stored before the wake and cleared before the look, so none is missed."""
@@ -168,13 +173,17 @@ class HandlerThreads:
 
     def all_back(self) -> None:
         """All that was started has been run."""
-        if self._go_on is not None and self.inline_mode.returned():
+        if self._is_adaptive and self.inline_mode.returned():
             self._call(Call.WATCH)
 
-    def run_here(self, items: Sequence[Item]) -> bool:
-        """Run these on the thread that calls, which has the pipeline. False: another has it now, and this one is to `serve`."""
-        finished, quick, this = self._finished, self.inline_mode, threading.get_ident()
+    def run_here(self, items: Sequence[Item], resume_loop: ResumeLoop) -> bool:
+        """Run these on the calling thread, which runs the pipeline's loop.
+
+        If a call is slow, a handler thread calls `resume_loop`. This method then returns False, and its caller must `serve`.
+        """
+        execute, finished, quick, this = self._chain.execute, self._finished, self.inline_mode, threading.get_ident()
         here = self._here = deque(items)
+        self._resume_loop = resume_loop
         quick.enter()
         while here:
             try:
@@ -182,7 +191,7 @@ class HandlerThreads:
             except IndexError:
                 break
             quick.calls += 1
-            self.execute(item)
+            execute(item)
             finished.append(item)
             if quick.inside != this:  # whoever has the pipeline now may wait for it
                 self._ring()
@@ -270,7 +279,7 @@ class HandlerThreads:
                 break
             if works:
                 self._wake()
-            self.execute(item)
+            self._chain.execute(item)
             self._finished.append(item)
             self._ring()
 
@@ -287,7 +296,6 @@ class HandlerThreads:
 
     def _watch(self) -> Call:
         """While the pipeline's thread runs handlers: take its place where one is not quick. Returns what to do then."""
-        assert self._go_on is not None
         quick = self.inline_mode
         call_seen = group_seen = -1
         looks = 0
@@ -299,7 +307,8 @@ class HandlerThreads:
                 looks = looks + 1 if groups == group_seen else 0
                 if (calls == call_seen or looks >= LOOKS) and quick.take_over():
                     self._share()
-                    return Call.END if self._go_on() else Call.WORK
+                    assert self._resume_loop is not None
+                    return Call.END if self._resume_loop() else Call.WORK
                 call_seen, group_seen = calls, groups
             else:
                 if call is Call.END:

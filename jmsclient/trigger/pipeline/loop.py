@@ -179,7 +179,6 @@ class Pipeline:
             transaction,
             peer=peer,
             may_be_inline=inline,
-            go_on=self._go_on,
             timeout=timeout,
             reply_rule=capabilities().reply_rule,
         )
@@ -531,7 +530,7 @@ class Pipeline:
             [work.arrival for work in ready if isinstance(work, WorkItem) and not work.retries and work.parked is None]
         )
         if self._executor.quick:
-            return self._executor.run_here(ready)
+            return self._executor.run_here(ready, self._go_on)
         if not self._executor.inline:
             self._executor.start(ready)
             return True

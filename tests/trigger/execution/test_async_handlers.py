@@ -6,6 +6,7 @@ import asyncio
 import threading
 import time
 from collections.abc import AsyncIterator, Callable
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -278,7 +279,7 @@ def test_a_loop_that_is_stopped_as_its_last_handler_ends_has_nothing_left_to_wai
         loops.append(asyncio.get_running_loop())
         loops[0].stop()  # the task has ended then, and the loop has not heard of it yet
 
-    loop = HandlerLoop("test", 1, execute, done.append)
+    loop = HandlerLoop("test", 1, SimpleNamespace(execute_async=execute), done.append)
     loop.begin()
     loop.start([item])
     loop._loop.thread.join(20)
@@ -303,7 +304,7 @@ def test_tr37_work_is_not_handed_back_while_its_rollback_runs_even_after_the_gra
     async def execute(item: Any) -> None:
         await loop.off_loop(roll_back, asyncio.get_running_loop(), to_the_end=True)
 
-    loop = HandlerLoop("test", 1, execute, lambda _: steps.append("handed back"))
+    loop = HandlerLoop("test", 1, SimpleNamespace(execute_async=execute), lambda _: steps.append("handed back"))
     loop.begin()
     loop.start([WorkBatch([], CallRecord())])
     until(lambda: len(steps) == 2)

@@ -2,6 +2,7 @@
 
 import threading
 from collections import deque
+from types import SimpleNamespace
 
 import pytest
 
@@ -20,7 +21,7 @@ def done():
 
 @pytest.fixture
 def threads(done):
-    threads = HandlerThreads("on-demand", 3, lambda call: call(), deque(), done.release)
+    threads = HandlerThreads("on-demand", 3, SimpleNamespace(execute=lambda call: call()), deque(), done.release)
     yield threads
     threads.stop(30)
     assert running() == []

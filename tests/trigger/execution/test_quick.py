@@ -7,6 +7,7 @@ import threading
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterator
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -29,6 +30,11 @@ def _any_group_is_quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(quick, "GROUP", LONG)
 
 
+def chain_of(execute: Callable[[Any], None] = lambda call: call()) -> Any:
+    """Return a stand-in for a `CallChain`."""
+    return SimpleNamespace(execute=execute)
+
+
 class Giver:
     """Hands groups of calls to handler threads, as a pipeline does: it begins on a thread of its own."""
 
@@ -42,7 +48,7 @@ class Giver:
         self._lock = threading.Lock()
         self._back = threading.Event()
         self.finished: deque[Any] = deque()
-        self.threads = HandlerThreads("test", number, self._execute, self.finished, self._back.set, self._go_on)
+        self.threads = HandlerThreads("test", number, chain_of(self._execute), self.finished, self._back.set, is_adaptive=True)
         self.first = threading.Thread(target=self._begin, name="giver", daemon=True)
 
     def begin(self) -> None:
@@ -74,7 +80,7 @@ class Giver:
             self.left = len(group)
             if not self.threads.inline_mode.now:
                 self.threads.start(group)  # type: ignore[arg-type]
-            elif not self.threads.run_here(group):  # type: ignore[arg-type]
+            elif not self.threads.run_here(group, self._go_on):  # type: ignore[arg-type]
                 return False
 
     def _execute(self, call: Any) -> None:
@@ -188,14 +194,14 @@ def test_o01_a_thread_whose_place_was_taken_and_that_comes_back_after_the_end_en
         stopped.set()
         return True
 
-    threads = HandlerThreads("test", 2, lambda call: call(), deque(), lambda: None, taken_over)  # type: ignore[operator]
+    threads = HandlerThreads("test", 2, chain_of(), deque(), lambda: None, is_adaptive=True)
     for _ in range(IN_A_ROW):
         threads.inline_mode.given()
         threads.all_back()
     result: list[bool] = []
 
     def first() -> None:
-        result.append(threads.run_here([lambda: _waited(go_on)]))  # type: ignore[list-item]
+        result.append(threads.run_here([lambda: _waited(go_on)], taken_over))  # type: ignore[list-item]
         threads.serve()
 
     thread = threading.Thread(target=first, daemon=True)
@@ -236,7 +242,7 @@ def test_tr62_a_handler_thread_that_has_not_looked_since_its_last_call_takes_not
         threads.stop(0.0)
         return True
 
-    threads = HandlerThreads("test", number, lambda call: call(), finished, rung, go_on_elsewhere)  # type: ignore[operator]
+    threads = HandlerThreads("test", number, chain_of(), finished, rung, is_adaptive=True)
     meet = threading.Barrier(2, timeout=LONG)
     threads.start([lambda: bool(meet.wait())] * 2)  # type: ignore[list-item]
     for _ in range(number):
@@ -246,7 +252,7 @@ def test_tr62_a_handler_thread_that_has_not_looked_since_its_last_call_takes_not
         threads.all_back()
 
     def first() -> None:
-        assert not threads.run_here([slow] * 5)  # type: ignore[list-item]
+        assert not threads.run_here([slow] * 5, go_on_elsewhere)  # type: ignore[list-item]
         threads.serve()
 
     thread = threading.Thread(target=first, daemon=True)
@@ -287,7 +293,7 @@ def test_tr40_a_group_that_takes_long_is_shared_though_each_of_its_calls_is_quic
 def test_o01_what_waits_behind_handlers_that_outlast_the_end_is_not_begun_after_it() -> None:
     begun, go_on, behind = threading.Semaphore(0), threading.Event(), threading.Event()
     finished: deque[Any] = deque()
-    threads = HandlerThreads("test", 2, lambda call: call(), finished, lambda: None)  # type: ignore[operator]
+    threads = HandlerThreads("test", 2, chain_of(), finished, lambda: None)
 
     def slow() -> None:
         begun.release()
@@ -356,8 +362,8 @@ def test_whoever_has_the_pipeline_hears_of_a_call_that_a_thread_ends_which_had_i
         threads.inline_mode.take_over()
         threads.inline_mode.inside = -1
 
-    threads = HandlerThreads("test", 2, another_runs_a_group, deque(), lambda: rings.append(True), lambda: True)
-    assert not threads.run_here([cast(Any, "one")])
+    threads = HandlerThreads("test", 2, chain_of(another_runs_a_group), deque(), lambda: rings.append(True), is_adaptive=True)
+    assert not threads.run_here([cast(Any, "one")], lambda: True)
     assert rings == [True]
 
 

@@ -1,0 +1,58 @@
+"""Wraps handler calls in middleware, log context and timeout, from the inside out. An unused layer is left out."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+from jmsclient.instrumentation import instruments
+from jmsclient.transport.contract import Peer
+from jmsclient.trigger.declaration.spec import Declaration
+from jmsclient.trigger.execution.batch import Item
+from jmsclient.trigger.execution.call_context import LogContext, TracingMiddleware
+from jmsclient.trigger.execution.middleware_chain import MiddlewareChain
+from jmsclient.trigger.execution.timeouts import HandlerTimeout
+
+Execute = Callable[[Item], None]
+ExecuteAsync = Callable[[Item], Awaitable[None]]
+
+
+class CallChain:
+    """Holds the wrapped `execute` and `execute_async`, which the handler threads and the event loop call.
+
+    Tracing and the log context can be switched on while a trigger runs. `tracer` and `log_context` are the settings that the chain
+    was built for: call `rebuild` if they differ from those of `instruments`.
+    """
+
+    execute: Execute
+    execute_async: ExecuteAsync
+
+    def __init__(
+        self,
+        declaration: Declaration,
+        execute: Execute,
+        execute_async: ExecuteAsync,
+        *,
+        peer: Callable[[], Peer],
+        timeout: HandlerTimeout | None,
+    ) -> None:
+        self._declaration = declaration
+        self._innermost = execute, execute_async
+        self._peer = peer
+        self._timeout = timeout
+        self.rebuild()
+
+    def rebuild(self) -> None:
+        """Wrap the calls for the current instruments."""
+        self.tracer, self.log_context = instruments.tracer, instruments.log_context
+        execute, execute_async = self._innermost
+        tracing = () if self.tracer is None else (TracingMiddleware(self._peer),)
+        if middleware := (*tracing, *self._declaration.middleware):
+            chain = MiddlewareChain(self._declaration, middleware, execute, execute_async)
+            execute, execute_async = chain.execute, chain.execute_async
+        if self.log_context:
+            context = LogContext(self._declaration.name, execute, execute_async)
+            execute, execute_async = context.execute, context.execute_async
+        if self._timeout is not None:
+            execute, execute_async = partial(self._timeout.execute, execute), partial(self._timeout.execute_async, execute_async)
+        self.execute, self.execute_async = execute, execute_async
