@@ -19,23 +19,23 @@ from jmsclient.errors import ConfigurationError, HistoryUnavailableError, JmsCli
 from jmsclient.events import emit, emit_messages, wanted
 from jmsclient.history.retention import warn_of_short_history_ttl
 from jmsclient.jms.read_ahead import ReadAhead, ReadAheadDecision, ReadAheadStatus, decide
-from jmsclient.jms.sending.sender_cache import SenderCache
 from jmsclient.options import AcknowledgeMode, ConsumerOptions, DefaultReadAhead
 from jmsclient.prefetch.buffer import BufferCounters
 from jmsclient.prefetch.intake import Intake, named_in
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Arrival, Receiver, ReceiverSpec, SubscriptionKind, Transport
-from jmsclient.trigger.declaration.binding import call_of, takes_async_session
+from jmsclient.trigger.declaration.binding import takes_async_session
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.execution.async_transaction import AsyncHandlerTransaction
-from jmsclient.trigger.execution.executor import Send
-from jmsclient.trigger.execution.outbox import stage
 from jmsclient.trigger.execution.publisher import Publisher
 from jmsclient.trigger.execution.transaction import HandlerTransaction
 from jmsclient.trigger.execution.watchdog import InlineWatchdog
-from jmsclient.trigger.pipeline.loop import Pipeline
+from jmsclient.trigger.pipeline.build import MessageSource, build_pipeline
 from jmsclient.trigger.pipeline.shutdown import TriggerReport
+from jmsclient.trigger.pipeline.waker import Waker
+from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.counters import Counters
+from jmsclient.trigger.state.in_flight import Unseen
 from jmsclient.trigger.state.lane_group import LaneGroup
 
 OPEN_TIMEOUT = 30.0
@@ -71,16 +71,12 @@ class Lane:
         capabilities.check_destination(declaration.destination)
         _check_timeout(declaration)
         declaration = _with_window(declaration, capabilities)
-        send: Send = publisher.send_and_wait if declaration.same_transaction else publisher.send_later
-        if declaration.outbox:
-            send = partial(stage, declaration.order_key_function())
         self._transaction: HandlerTransaction | None = None
         if declaration.transacted:
             transaction_type = AsyncHandlerTransaction if takes_async_session(declaration.function) else HandlerTransaction
             self._transaction = transaction_type(transport, declaration.name, clock, request_timeout)
             self._transaction.session.context.destination_settings = declaration.destination_settings
             self._session = self._transaction.transport_session
-            send = partial(publisher.send_in_transaction, SenderCache(self._session, clock))
         else:
             self._session = transport.open_session(transacted=False, deadline=deadline)
         bell = clock.bell()
@@ -88,6 +84,8 @@ class Lane:
         capable = capabilities.take_on_arrival
         before = _read_ahead(declaration, default_read_ahead, options, capable=capable)
         takes_all = declaration.destination.persistence is Persistence.NON and before.used
+        unseen = Unseen(declaration.name, declaration.history if declaration.needs_history else None)
+        is_journaled = wanted("trigger", logging.DEBUG)  # a worker opens its journal before its triggers
         intake = Intake(
             window=declaration.window,
             window_bytes=options.buffer_bytes,
@@ -101,8 +99,8 @@ class Lane:
             sent_settled=takes_all,
             passing=declaration.order_key is not None or declaration.batch_wait > 0,
         )
-        if wanted("trigger", logging.DEBUG):  # a journal is there before its worker's triggers are
-            intake.on_batch = partial(_tell_buffered, declaration.name)
+        intake.on_lost = unseen.lost
+        intake.on_batch = partial(_tell_buffered, declaration.name) if is_journaled else None
         kind: SubscriptionKind = "topic" if isinstance(declaration.destination, Topic) else "queue"
         spec = ReceiverSpec(
             destination=declaration.destination,
@@ -124,28 +122,19 @@ class Lane:
         self._intake = intake
         if decision.used:
             intake.set_window(options.read_ahead_messages, takes=True)
-        self.pipeline = Pipeline(
-            declaration,
-            call=call_of(declaration.function, batch=declaration.batch, join=declaration.join, transacted=declaration.transacted),
-            prepare=publisher.prepare,
-            send=send,
-            send_queue=publisher.queue,
-            send_copy=publisher.dead_letter,
-            capabilities=lambda: transport.capabilities,
-            peer=lambda: transport.peer,
-            clock=clock,
-            worker=worker,
-            bell=bell,
-            intake=intake,
-            counters=counters,
-            lane_group=lane_group,
-            flush=self._session.flush,
-            provider_error_destination=receiver.error_destination,
-            transaction=self._transaction,
-            watchdog=watchdog,
-            idle_timeout=options.idle_timeout,
-            is_first=is_first,
+        context = TriggerContext.create(
+            declaration, clock, counters, worker=worker, rate_limiter=lane_group.rate_limiter, stuck_calls=lane_group.stuck_calls
         )
+        source = MessageSource(
+            transport=transport,
+            session=self._session,
+            transaction=self._transaction,
+            intake=intake,
+            unseen=unseen,
+            error_destination=receiver.error_destination,
+            idle_timeout=options.idle_timeout,
+        )
+        self.pipeline = build_pipeline(context, source, publisher, lane_group, Waker(bell, watchdog), is_first=is_first)
         intake.attach(receiver, lambda: transport.capabilities.records_hand_over)
         if is_first:
             _tell(declaration, self.read_ahead)

@@ -61,7 +61,7 @@ PLANTED = {
     # Mended before there was a simulation.
     "settling-commits-for-a-running-handler": PlantedFault(
         "trigger.state.in_flight:InFlight.settle",
-        "self.lent()",
+        "self._is_handler_running()",
         "False",
         "sends_follow_their_run",
         {**DEAD_LETTERING, "transacted": True, "ordered": False, "outputs": 2, "parameter": "session", "faults": [refuse_sends]},
@@ -75,7 +75,7 @@ PLANTED = {
     ),
     "disable-waits-for-a-resolver": PlantedFault(
         "trigger.pipeline.loop:Pipeline.wait_until_gone",
-        " or self._executor.busy",
+        " or parts.executor.busy",
         "",
         "a_halt_keeps_its_word",
         {"resolver": True, "faults": [disable, kill], "points": ["handler", "park"], "lease": 6.0, "seconds": 0.01},
@@ -180,7 +180,7 @@ PLANTED = {
         {**RECORDING, "read_ahead": True, "non_persistent": "bypass", "faults": [lose_history]},
     ),
     "idle-lane-never-asks-again": PlantedFault(
-        "trigger.pipeline.loop:Pipeline._could_take",
+        "trigger.pipeline.admission:AdmissionControl.could_take",
         "self._intake.idle",
         "False",
         "nothing_is_stuck",

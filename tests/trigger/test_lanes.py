@@ -53,7 +53,7 @@ def test_tr59_used_up_retries_suspend_all_lanes_in_one_event_and_one_monitor_is_
         assert told(events, "suspended", "resumed") == [("suspended", "retry_failure")]
         ready.set()
         for number in (1, 2, 3):
-            until(lambda: trigger.pipeline._monitor.due())
+            until(lambda: trigger.pipeline._parts.monitor.due())
             clock.advance(10.0)
             until(lambda number=number: len(asked) == number)
         until(lambda: ran == ["1"])
@@ -104,14 +104,14 @@ def test_tr49_an_outage_is_told_once_though_each_lane_finds_out(
             backend.deliver(Q, str(number))
             until(lambda number=number: trigger.counters["store_errors"] >= number + 1 or policy == "run")
         until(lambda: policy == "suspend" or trigger.counters["completed"] == LANES)
-        found_out = [lane for lane in trigger._lanes if lane.pipeline._outage.due()]
+        found_out = [lane for lane in trigger._lanes if lane.pipeline._parts.outage.due()]
         assert len(found_out) >= 2
         assert (trigger.state == "suspended") is (policy == "suspend")
         history.off = None
         until(lambda: clock.waiters >= len(found_out))
         clock.advance(1.0)
         until(lambda: trigger.counters["completed"] == LANES)
-        until(lambda: not any(lane.pipeline._outage.due() for lane in trigger._lanes))
+        until(lambda: not any(lane.pipeline._parts.outage.due() for lane in trigger._lanes))
         assert trigger.state == "enabled"
     assert [one.name for one in events if one.name in names] == list(names)
 
@@ -220,7 +220,7 @@ def test_tr67_a_copy_answered_as_its_original_leaves_another_lane_is_decided_at_
         def original_leaves() -> None:
             go_on.set()
             until(lambda: trigger.counters["completed"] == 1)
-            until(lambda: not any(lane.pipeline._in_flight.running for lane in trigger._lanes))
+            until(lambda: not any(lane.pipeline._parts.in_flight.running for lane in trigger._lanes))
 
         history.meanwhile = original_leaves
         backend.deliver(places[0], Message("first", properties={"uuid": "1"}))
@@ -246,12 +246,12 @@ def test_tr67_a_run_that_left_its_entry_as_it_was_is_waited_for_like_any_other(
 
     with worker:
         trigger = worker.triggers[Q]
-        history.claim(Q, "1", source="uuid", lease=7.0, token=trigger.pipeline._in_flight.awaited.new_token())
+        history.claim(Q, "1", source="uuid", lease=7.0, token=trigger.pipeline._parts.in_flight.awaited.new_token())
         backend.deliver(Q, Message("first", properties={"uuid": "1"}))
         until(lambda: trigger.counters["in_progress"] == 2)
         backend.deliver(Q, [Message("other", properties={"uuid": str(number)}) for number in range(2, 6)])
         until(lambda: trigger.counters["completed"] == 4)
-        until(lambda: len(trigger.pipeline._deferred) == 1)
+        until(lambda: len(trigger.pipeline._parts.deferred) == 1)
         assert trigger.counters["in_progress"] == 2
         clock.advance(5.0)
         until(lambda: trigger.counters["in_progress"] == 3)

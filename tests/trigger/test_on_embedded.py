@@ -89,7 +89,7 @@ def test_o01_taken_messages_end_as_the_close_policy_says(policy: str, ran_all: b
         assert started.wait(30)
         until(lambda: broker.messages(Q) == [])
         pipeline = worker.triggers[Q].pipeline
-        when(lambda: pipeline._shutdown.asked, go_on.set)
+        when(lambda: pipeline._parts.shutdown.asked, go_on.set)
         (report,) = worker.stop(30.0).triggers
         assert ran == (["1", "2", "3", "4", "5"] if ran_all else ["1"])
         assert report.discarded == (0 if ran_all else 4)
@@ -114,7 +114,7 @@ def test_tr28_with_a_history_nothing_is_taken_ahead_unless_bypassed(until: Until
         assert started.wait(30)
         go_on.set()
         until(lambda: worker.triggers[Q].pipeline.counters.completed == 3)
-        assert worker.triggers[Q].pipeline._intake.counters.taken == 0
+        assert worker.triggers[Q].pipeline._parts.intake.counters.taken == 0
         worker.stop()
 
 
@@ -144,7 +144,7 @@ def test_a_dead_pipeline_ends_the_run_and_says_why(monkeypatch: pytest.MonkeyPat
         def fail(self: object, now: float) -> None:
             raise RuntimeError("a fault of ours")
 
-        monkeypatch.setattr("jmsclient.trigger.pipeline.loop.Pipeline._take", fail)
+        monkeypatch.setattr("jmsclient.trigger.pipeline.admission.AdmissionControl.take", fail)
         report = worker.run()
     assert not report.clean
     assert "a fault of ours" in str(report.errors[0])

@@ -20,7 +20,7 @@ from jmsclient.message.limits import MessageLimitError
 from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.declaration.keys import key_function, may_compute_key
 from jmsclient.trigger.execution.dead_letters import FAILED_AT
-from jmsclient.trigger.pipeline.history_outage import Outage
+from jmsclient.trigger.pipeline.history_status import HistoryStatus
 from jmsclient.trigger.pipeline.leases import Leases
 from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
 from jmsclient.trigger.policies.duplicates import DuplicatePolicy
@@ -41,7 +41,7 @@ class ClaimBatcher:
         in_flight: InFlight,
         *,
         leases: Leases,
-        outage: Outage,
+        history_status: HistoryStatus,
         duplicate_policy: DuplicatePolicy,
         policy_runner: PolicyRunner,
         start: Callable[[Iterable[WorkItem]], None],
@@ -52,7 +52,7 @@ class ClaimBatcher:
         self._clock = context.clock
         self._counters = context.counters
         self._leases = leases
-        self._outage = outage
+        self._history_status = history_status
         self._duplicate_policy = duplicate_policy
         self._policy_runner = policy_runner
         self._start = start
@@ -71,8 +71,6 @@ class ClaimBatcher:
         self._says_run = declaration.in_doubt == "run"
         self._takes_over = duplicate_policy.join_spec is not None or declaration.runs_abandoned or self._says_run
         """An abandoned run is no hindrance; to join twice is to join once."""
-        if context.history is not None:
-            context.history.on_refused = self._refused
 
     def consider(self, arrivals: Iterable[Arrival]) -> None:
         """Claim what is to be checked by the history, those that are alike together; decide the rest at once."""
@@ -174,8 +172,8 @@ class ClaimBatcher:
 
     def _claim(self, work: WorkItem, *, take_over: bool) -> None:
         assert self._context.history is not None
-        if self._outage.decides:
-            self._outage.decide(work)
+        if self._history_status.is_bypassed:
+            self._policy_runner.decide_without_history(work)
             return
         self.waiting[work.token] = work
         command = self._context.commands.claim(
@@ -186,9 +184,9 @@ class ClaimBatcher:
     def _claim_alike(self, works: Sequence[WorkItem]) -> None:
         history = self._context.history
         assert history is not None
-        if self._outage.decides:
+        if self._history_status.is_bypassed:
             for work in works:
-                self._outage.decide(work)
+                self._policy_runner.decide_without_history(work)
             return
         asked = self._context.commands.claims(works, take_over=self._takes_over, despite_loss=self._says_run)
         self.waiting.update(zip(asked.tokens, works, strict=True))
@@ -196,9 +194,10 @@ class ClaimBatcher:
 
     def _unanswered(self, work: WorkItem) -> None:
         del self.waiting[work.token]
-        self._outage.unclaimed(work)
+        self._history_status.add_unclaimed(work)
 
-    def _refused(self, work: WorkItem, command: Command, error: HistoryDataError) -> None:
+    def refused(self, work: WorkItem, command: Command, error: HistoryDataError) -> None:
+        """Fail a message because the history refuses the data of one of its commands."""
         self.waiting.pop(work.token, None)
         self._policy_runner.begin(work, self._duplicate_policy.failure_policy.history_policy.refused(work, command, error))
 

@@ -10,7 +10,6 @@ Requires the pipeline lock. Rules: TR-49, TR-50.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 
 from jmsclient.concurrency.backoff import next_delay
 from jmsclient.concurrency.standstill import Standstill
@@ -18,12 +17,14 @@ from jmsclient.errors import HistoryUnavailableError
 from jmsclient.events import emit
 from jmsclient.history.failures import causes, is_write_outage
 from jmsclient.history.probe import probe_writes
-from jmsclient.transport.contract import RELEASE, RETRY
+from jmsclient.transport.contract import RETRY
+from jmsclient.trigger.pipeline.history_status import HistoryStatus
+from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
 from jmsclient.trigger.pipeline.suspension import Suspension
 from jmsclient.trigger.state.call_record import SUCCEEDED, UNCONFIRMED
 from jmsclient.trigger.state.context import TriggerContext
+from jmsclient.trigger.state.history_client import Refused
 from jmsclient.trigger.state.in_flight import InFlight
-from jmsclient.trigger.state.work_item import WorkItem
 
 FIRST_PROBE = 1.0
 LONGEST_PROBE = 30.0
@@ -35,10 +36,17 @@ REASON = "history_unavailable"
 
 
 class Outage:
-    """`decide` has a message decided without the history."""
+    """Exchanges a lane's commands with the history, and handles an outage. For `on_refused`, see `HistoryClient.exchange`."""
 
     def __init__(
-        self, context: TriggerContext, in_flight: InFlight, suspension: Suspension, *, decide: Callable[[WorkItem], None]
+        self,
+        context: TriggerContext,
+        in_flight: InFlight,
+        status: HistoryStatus,
+        suspension: Suspension,
+        policy_runner: PolicyRunner,
+        *,
+        on_refused: Refused,
     ) -> None:
         self._context = context
         self._in_flight = in_flight
@@ -47,43 +55,32 @@ class Outage:
         self._declaration = context.declaration
         self._intake = in_flight.intake
         self._suspension = suspension
-        self._decide = decide
+        self._status = status
+        self._policy_runner = policy_runner
+        self._on_refused = on_refused
         self._policy = context.declaration.history_unavailable
-        self._probe_at: float | None = None
         self._pause = FIRST_PROBE
         self._refuses_writes = False
-        self._unclaimed: list[WorkItem] = []
         self._record_until: dict[str, float] = {}
         """Until when it is tried for each message that ran, by token."""
 
-    @property
-    def decides(self) -> bool:
-        """The history does not answer, and messages are decided without it: ask `decide`, do not claim."""
-        return self._probe_at is not None and self._policy != "suspend"
-
     def due(self) -> list[float]:
-        if self._probe_at is not None:
-            return [self._probe_at]
+        if self._status.probe_at is not None:
+            return [self._status.probe_at]
         history = self._context.history
         return [0.0] if history is not None and history.pressing else []  # asked for after this turn's exchange
 
-    def unclaimed(self, work: WorkItem) -> None:
-        """The history did not confirm this claim. A stored copy stays where it is."""
-        if work.parked is not None:
-            self._in_flight.give_back(work, RELEASE)
-        else:
-            self._unclaimed.append(work)
-
     def exchange(self, now: float) -> None:
         """Tell the history all that waits; while it does not answer, only when the next probe is due."""
-        if self._context.history is None or (self._probe_at is not None and now < self._probe_at):
+        probe_at = self._status.probe_at
+        if self._context.history is None or (probe_at is not None and now < probe_at):
             return
-        probing = self._probe_at is not None
+        probing = probe_at is not None
         try:
             if probing:
                 assert self._declaration.history is not None
                 probe_writes(self._declaration.history, self._declaration.name)
-            self._context.history.exchange()
+            self._context.history.exchange(self._on_refused)
         except HistoryUnavailableError as error:
             self._failed(error)
             return
@@ -92,23 +89,16 @@ class Outage:
         if probing:
             self._ended()
 
-    def decide(self, work: WorkItem) -> None:
-        """Decide about a message without the history, as `history_unavailable` says. A stored copy stays where it is."""
-        if work.parked is not None:
-            self._in_flight.give_back(work, RELEASE)
-        else:
-            self._decide(work)
-
     def _failed(self, error: HistoryUnavailableError) -> None:
         in_flight = self._in_flight
         self._counters.store_errors += 1
-        first = self._probe_at is None
+        first = self._status.probe_at is None
         self._note_cause(error, first)
         if first:
             self._pause = FIRST_PROBE
-        self._probe_at = self._clock.monotonic() + self._pause
+        self._status.probe_at = self._clock.monotonic() + self._pause
         self._pause = next_delay(self._pause, FIRST_PROBE, LONGEST_PROBE)
-        unclaimed, self._unclaimed = self._unclaimed, []
+        unclaimed = self._status.take_unclaimed()
         if self._policy == "suspend":
             self._pause = min(LONGEST_PROBE_SUSPENDED, self._pause)
             for work in unclaimed:
@@ -126,7 +116,7 @@ class Outage:
                     logging.WARNING,
                 )
             for work in unclaimed:
-                self.decide(work)
+                self._policy_runner.decide_without_history(work)
         if not self._declaration.needs_history:
             self._stop_waiting(self._clock.monotonic())
 
@@ -164,7 +154,7 @@ class Outage:
     def close(self) -> None:
         """Report the results that are lost because the pipeline ends during an outage."""
         self._suspension.lane_group.history_standstills.pop(self, None)
-        if self._probe_at is None:
+        if self._status.probe_at is None:
             return
         for work in self._in_flight.running.values():
             if work.call.state in (SUCCEEDED, UNCONFIRMED):
@@ -174,7 +164,7 @@ class Outage:
                 self._in_flight.tell("completed_not_recorded", work, logging.ERROR, text)
 
     def _ended(self) -> None:
-        self._probe_at, self._refuses_writes = None, False
+        self._status.probe_at, self._refuses_writes = None, False
         self._record_until.clear()
         self._suspension.lane_group.history_standstills.pop(self, None)
         if self._policy == "suspend":

@@ -17,8 +17,11 @@ from jmsclient.transport.contract import RELEASE
 from jmsclient.trigger.declaration.joins import messages
 from jmsclient.trigger.execution.dead_letters import DeadLetters
 from jmsclient.trigger.pipeline.deferred import Deferred
-from jmsclient.trigger.pipeline.history_outage import Outage
+from jmsclient.trigger.pipeline.history_status import HistoryStatus
 from jmsclient.trigger.pipeline.leases import Leases
+from jmsclient.trigger.pipeline.sends import PendingSends
+from jmsclient.trigger.policies.duplicates import DuplicatePolicy
+from jmsclient.trigger.state.call_record import CLAIMED
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.effects import (
     Defer,
@@ -41,7 +44,7 @@ TOGETHER = 0.001
 class PolicyRunner:
     """Drives one lane's policy generators.
 
-    `start` schedules a handler or resolver call. `delays` returns whether the broker can delay a redelivery.
+    Handler and resolver calls are added to `ready`. `delays` returns whether the broker can delay a redelivery.
     """
 
     def __init__(
@@ -52,8 +55,10 @@ class PolicyRunner:
         deferred: Deferred,
         leases: Leases,
         dead_letters: DeadLetters,
-        outage: Outage,
-        start: Callable[[WorkItem | ResolverCall], None],
+        history_status: HistoryStatus,
+        duplicate_policy: DuplicatePolicy,
+        ready: list[WorkItem | ResolverCall],
+        sends: PendingSends,
         delays: Callable[[], bool],
     ) -> None:
         self._context = context
@@ -65,8 +70,10 @@ class PolicyRunner:
         self._deferred = deferred
         self._leases = leases
         self._dead_letters = dead_letters
-        self._outage = outage
-        self._start = start
+        self._history_status = history_status
+        self._duplicate_policy = duplicate_policy
+        self._ready = ready
+        self._sends = sends
         self._delays = delays
         self._resolver_timeout = context.declaration.options.resolver_timeout
         self._one_at_a_time = context.declaration.window == 1
@@ -80,6 +87,13 @@ class PolicyRunner:
         self._in_flight.keep(work)
         work.way = way
         self._go_on(work, None)
+
+    def decide_without_history(self, work: WorkItem) -> None:
+        """Apply `history_unavailable` to a message that cannot be claimed. A parked message stays in the history."""
+        if work.parked is not None:
+            self._in_flight.give_back(work, RELEASE)
+        else:
+            self.begin(work, self._duplicate_policy.without_history(work))
 
     def answered(self, call: ResolverCall) -> None:
         """The resolver returned or raised. Where that took too long, the message was decided without the answer."""
@@ -129,7 +143,7 @@ class PolicyRunner:
             case Resolve(request=request):
                 call = ResolverCall(work, request, self._clock.monotonic())
                 self._calls[call] = call.started + self._resolver_timeout
-                self._start(call)
+                self._ready.append(call)
             case SendCopy(destination=destination, properties=properties):
                 self._dead_letters.send(destination, messages(work.message), properties, lambda error: self._go_on(work, error))
             case Wait(interruptible=True) if self._in_flight.stopping:
@@ -150,10 +164,10 @@ class PolicyRunner:
         answered = self._claimed if isinstance(wanted.command, Claim) else self._answered
         if wanted.patient:
             history.add(wanted.command, work, answered)
-        elif self._outage.decides:
-            self._outage.decide(work)
+        elif self._history_status.is_bypassed:
+            self.decide_without_history(work)
         else:
-            history.add(wanted.command, work, answered, self._outage.unclaimed)
+            history.add(wanted.command, work, answered, self._history_status.add_unclaimed)
 
     def _claimed(self, work: WorkItem, reply: Reply) -> None:
         if reply.done:
@@ -172,7 +186,6 @@ class PolicyRunner:
         in_flight, work.way = self._in_flight, None
         match end:
             case Ending.RUN:
-                work.started = self._clock.monotonic()
                 self._start(work)
             case Ending.ACCEPT:
                 in_flight.accept(work)
@@ -188,6 +201,14 @@ class PolicyRunner:
                 self._give_back(work, end)
             case Defer(seconds=seconds):
                 self._decide_later(work, seconds)
+
+    def _start(self, work: WorkItem) -> None:
+        """Schedule the handler, or only the sends of a parked message whose handler has already run."""
+        work.started = self._clock.monotonic()
+        if work.call.state is CLAIMED and work.call.publication is not None:
+            self._sends.submit([work])
+        else:
+            self._ready.append(work)
 
     def _give_back(self, work: WorkItem, back: Redeliver) -> None:
         """Whoever can keep the message for as long as it has to wait does so (TR-67); the client where order was asked for, by a

@@ -24,7 +24,6 @@ from jmsclient.trigger.pipeline.claims import ClaimBatcher
 from jmsclient.trigger.pipeline.deferred import Deferred
 from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
 from jmsclient.trigger.pipeline.sends import PendingSends
-from jmsclient.trigger.pipeline.suspension import Suspension
 from jmsclient.trigger.pipeline.wind_down import WindDown
 from jmsclient.trigger.policies.failures import FailurePolicy
 from jmsclient.trigger.state.call_record import RETURNED, RUNNING, SENDING, CallPhase, SharedCallRecord
@@ -78,7 +77,6 @@ class Shutdown:
         policy_runner: PolicyRunner,
         failure_policy: FailurePolicy,
         transaction: HandlerTransaction | None,
-        suspension: Suspension,
         wind_down: WindDown,
         capabilities: Callable[[], Capabilities],
     ) -> None:
@@ -94,7 +92,6 @@ class Shutdown:
         self._policy_runner = policy_runner
         self._failure_policy = failure_policy
         self._transaction = transaction
-        self._suspension = suspension
         self._wind_down = wind_down
         self._capabilities = capabilities
         self._winds_down = False
@@ -162,7 +159,7 @@ class Shutdown:
             self._wind_down.end(deadline)
         in_flight.stopping = True
         self._policy_runner.interrupt()
-        self._released += len(self._deferred) + self._suspension.withhold()
+        self._released += len(self._deferred) + in_flight.demand.drain_and_release()
         self._intake.settle(self._deferred.take_all(), RELEASE)
         if self._declaration.destination.read_ahead_close_policy is ReadAheadClosePolicy.DELIVER_CURRENT:
             self._discarded += self._intake.discard_taken()

@@ -13,20 +13,18 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
 
 from jmsclient.clock import Wakeup
 from jmsclient.concurrency.daemon import call_on_daemon
-from jmsclient.errors import JmsClientError, in_words
+from jmsclient.errors import in_words
 from jmsclient.events import emit
 from jmsclient.system.fork import contained
-from jmsclient.transport.contract import Arrival
+from jmsclient.transport.capabilities import Capabilities
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.lane_group import LaneGroup
 
-DRAIN_TIMEOUT = 2.0
 APPLICATION = "application"
 REASON = "retry_failure"
 
@@ -35,12 +33,11 @@ class Suspension:
     """The reasons why one lane takes nothing. True while there is any."""
 
     def __init__(
-        self, context: TriggerContext, in_flight: InFlight, lane_group: LaneGroup, release_counts: Callable[[], bool]
+        self, context: TriggerContext, in_flight: InFlight, lane_group: LaneGroup, capabilities: Callable[[], Capabilities]
     ) -> None:
-        self._release_counts = release_counts
-        self._context = context
+        self._capabilities = capabilities
         self._in_flight = in_flight
-        self._clock = context.clock
+        self._demand = in_flight.demand
         self._intake = in_flight.intake
         self.lane_group = lane_group
         self._name = context.declaration.name
@@ -78,16 +75,28 @@ class Suspension:
             )
         self._reasons.append(reason)  # after the event: whoever sees every lane suspended can have heard of it
         if reason == APPLICATION:
-            self._stop_fetching()
+            self._demand.drain()
         else:
             self.pause()
 
+    def retries_exhausted(self, why: str) -> None:
+        """Suspend this lane because retries are exhausted."""
+        self.begin(REASON, f"retries are exhausted ({why})")
+
+    def suspend_all_lanes(self, why: str) -> None:
+        """Suspend the whole trigger because retries are exhausted in this lane.
+
+        The other lanes get their request first, so that a `resume` in response to the suspension is queued behind it.
+        """
+        self.lane_group.used_up(why)
+        self.retries_exhausted(why)
+
     def pause(self) -> None:
         """Stop fetching, and release the buffer to other workers unless the broker would count that as a delivery."""
-        if self._release_counts():
-            self._stop_fetching()
+        if self.release_counts():
+            self._demand.drain()
         else:
-            self.withhold()
+            self._demand.drain_and_release()
 
     def end(self, reason: str, text: str, *, actor: str) -> None:
         """A reason is gone; with the last one the trigger takes messages again."""
@@ -99,43 +108,9 @@ class Suspension:
         if not self._reasons and not self._in_flight.stopping:
             self._intake.start()
 
-    def withhold(self) -> int:
-        """Take demand back, then give back what is kept: in this order, or it would come again at once. Returns how many."""
-        self._stop_fetching()
-        return self._intake.release_buffered()
-
-    @contextmanager
-    def around(self, heads: Sequence[Arrival]) -> Iterator[None]:
-        """Have these go back inside this. What has to wait behind them goes back behind them, or would be run before: all that a
-        serial trigger has buffered, else what has one of their keys. Nothing is asked for before all have their places again."""
-        in_flight, intake, asks = self._in_flight, self._intake, self._intake.asks
-        keys = {in_flight.key_of(head) for head in heads}
-        behind = None if self._context.declaration.serial else lambda arrival: in_flight.key_of(arrival) in keys
-        self.withdraw_demand()
-        yield
-        with suppress(JmsClientError):  # then the order is all that is lost
-            intake.release_buffered(behind)
-            in_flight.flush(self._clock.monotonic() + DRAIN_TIMEOUT)
-            if intake.release_buffered(behind):  # some brokers cannot say what is still on its way
-                in_flight.flush(self._clock.monotonic() + DRAIN_TIMEOUT)
-        if asks:
-            intake.start()
-            intake.asked()
-
-    def withdraw_demand(self) -> None:
-        """Stop fetching and withdraw outstanding demand, also on a broker that cannot drain."""
-        self._intake.stop()
-        self._end_demand(self._intake.end_demand)
-
-    def _stop_fetching(self) -> None:
-        self._intake.stop()
-        self._end_demand(self._intake.drain)
-
-    def _end_demand(self, end: Callable[[float], object]) -> None:
-        try:
-            end(self._clock.monotonic() + DRAIN_TIMEOUT)
-        except JmsClientError as error:
-            emit("trigger", "drain_failed", f"trigger {self._name!r}: {error}", level=logging.WARNING)
+    def release_counts(self) -> bool:
+        """Return whether the broker counts a release as a delivery."""
+        return self._intake.release_counts(self._capabilities())
 
 
 class Monitor:

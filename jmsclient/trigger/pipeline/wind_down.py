@@ -47,7 +47,7 @@ class WindDown:
         self._released_before = self._intake.buffer.released
         expected = self._intake.buffer.granted
         self._intake.held_off = True
-        self._suspension.withdraw_demand()
+        self._in_flight.demand.withdraw()
         if expected and not drains:
             self._quiet_at = self._clock.monotonic() + IN_TRANSIT
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from jmsclient.clock import Clock
 from jmsclient.trigger.declaration.spec import Declaration
@@ -21,11 +21,20 @@ class TriggerContext:
     counters: Counters
     history: HistoryClient | None
     commands: HistoryCommands
-    rate_limiter: RateLimiter | None = None
-    stuck_calls: StuckCalls = field(default_factory=StuckCalls)
+    rate_limiter: RateLimiter | None
+    stuck_calls: StuckCalls
 
     @classmethod
-    def create(cls, declaration: Declaration, clock: Clock, counters: Counters, *, worker: str) -> TriggerContext:
+    def create(
+        cls,
+        declaration: Declaration,
+        clock: Clock,
+        counters: Counters,
+        *,
+        worker: str,
+        rate_limiter: RateLimiter | None,
+        stuck_calls: StuckCalls,
+    ) -> TriggerContext:
         """Create a context with its own history client. `worker` is the owner recorded in claims."""
         history = None if declaration.history is None else HistoryClient(declaration.history, clock)
-        return cls(declaration, clock, counters, history, HistoryCommands(declaration, worker))
+        return cls(declaration, clock, counters, history, HistoryCommands(declaration, worker), rate_limiter, stuck_calls)

@@ -26,6 +26,7 @@ from jmsclient.trigger.state.work_item import WorkItem
 Answer = Callable[[WorkItem, Reply], None]
 Answers = Callable[[Sequence[WorkItem], Sequence[Reply]], None]
 Unanswered = Callable[[WorkItem], None]
+Refused = Callable[[WorkItem, Command, HistoryDataError], None]
 Item = tuple[Alike, Sequence[WorkItem], Answers, Unanswered | None]
 """What is asked, about whom, and who is to be told."""
 
@@ -51,8 +52,6 @@ class HistoryClient:
         self._sent: deque[tuple[list[Item], Sent]] = deque()
         self._enough = FEW if history.sends_ahead else math.inf
         """When this many commands wait, they are sent ahead."""
-        self.on_refused: Callable[[WorkItem, Command, HistoryDataError], None] | None = None
-        """Called instead of a command's callback if the store refuses its data. Without it, a refusal counts as an outage."""
 
     def __len__(self) -> int:
         return self._number + len(self._sent)
@@ -111,10 +110,11 @@ class HistoryClient:
                     self._wait(asked.part(place, place + 1), [work], answers, unanswered)
         return self._number < before
 
-    def exchange(self) -> None:
+    def exchange(self, on_refused: Refused | None = None) -> None:
         """Send all that waits, and what the answers ask for in turn, until nothing does.
 
-        Raises HistoryUnavailableError when all who wanted to be told of that were told, in the order asked.
+        `on_refused` is called instead of a command's callback if the store refuses its data. Without it, a refusal counts as an
+        outage. Raises HistoryUnavailableError when all who wanted to be told of that were told, in the order asked.
         """
         while self._waiting or self._sent:
             if self._waiting:
@@ -125,7 +125,7 @@ class HistoryClient:
                 try:
                     replies = sent.replies()
                 except HistoryDataError as error:
-                    self._refused(group, error)
+                    self._refused(group, error, on_refused)
                     continue
             except HistoryUnavailableError:
                 self._unanswered(group)
@@ -146,7 +146,7 @@ class HistoryClient:
         if self._enough < math.inf:
             self._enough = min(FEW << len(self._sent), MANY) if len(self._sent) < MOST_AHEAD else math.inf
 
-    def _refused(self, group: list[Item], error: HistoryDataError) -> None:
+    def _refused(self, group: list[Item], error: HistoryDataError, on_refused: Refused | None) -> None:
         """Resend the halves of a refused group, or report its only command.
 
         Raises HistoryUnavailableError if the store fails, or refuses something that all of the trigger's messages share.
@@ -164,13 +164,13 @@ class HistoryClient:
         [command] = asked.commands()
         if answers is _nothing_to_do:
             return
-        if self.on_refused is None or not _has_new_data(command):
+        if on_refused is None or not _has_new_data(command):
             raise error
         try:
             self._history.lookup_many(command.trigger, [(getattr(command, "owner", None) or "probe", "probe")])
         except HistoryDataError as cause:
             raise HistorySetupError(f"{cause}; rename the trigger, worker or namespace, or use a UTF8 database") from cause
-        self.on_refused(work, command, error)
+        on_refused(work, command, error)
 
     def _replies(self, group: list[Item]) -> list[list[Reply]]:
         return self._history.begin([item[0] for item in group]).replies()

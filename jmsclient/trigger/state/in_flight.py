@@ -8,8 +8,8 @@ Requires the pipeline lock. Rules: TR-39, TR-45, TR-53, TR-66.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any
 
@@ -24,6 +24,7 @@ from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import ACCEPT, RELEASE, Arrival, Outcome, Peer, Verb
 from jmsclient.trigger.state.call_record import RECORDED
 from jmsclient.trigger.state.context import TriggerContext
+from jmsclient.trigger.state.demand import DRAIN_TIMEOUT, Demand
 from jmsclient.trigger.state.history_client import LAST_WORD, unclaimed_completion
 from jmsclient.trigger.state.lane_group import Awaited
 from jmsclient.trigger.state.work_item import WorkItem, is_usable_id
@@ -70,20 +71,22 @@ class InFlight:
         self,
         context: TriggerContext,
         intake: Intake,
+        unseen: Unseen,
         *,
         awaited: Awaited,
         peer: Callable[[], Peer],
         flush: Callable[[float | None], None],
-        commit: Callable[[], None] | None = None,
+        commit: Callable[[], None] | None,
+        is_handler_running: Callable[[], bool],
     ) -> None:
-        """`awaited` knows of which messages copies wait, in whatever lane (TR-67); `flush`
-        waits until the provider has carried out what was settled; `commit`, where the lane is transacted, commits what was
-        accepted without a handler."""
+        """`awaited` tracks the copies that wait for a message, in any lane (TR-67). `flush` waits until the broker has processed
+        the settlements. In a transacted lane, `commit` commits the messages that were accepted without a handler. That waits while
+        `is_handler_running`, because it would commit part of the handler's transaction too (TR-37)."""
         self._context = context
         self.intake = intake
         declaration = context.declaration
-        self.unseen = Unseen(declaration.name, declaration.history if declaration.needs_history else None)
-        intake.on_lost = self.unseen.lost
+        self.unseen = unseen
+        self.demand = Demand(context, intake)
         self.failures = Failures()
         self.running: dict[int, WorkItem] = {}
         self.finished = 0
@@ -96,11 +99,6 @@ class InFlight:
         self.flush = flush
         self.replacing = 0
         """Messages that are being replaced by a copy on their own queue. The copy can arrive before its confirmation."""
-        self.lent: Callable[[], bool] = lambda: False
-        """True while a handler has the lane's session: what is accepted then is settled when it has ended, or the commit would take
-        a part of the handler's transaction along (TR-37)."""
-        self.around_heads: Callable[[Sequence[Arrival]], AbstractContextManager[None]] = lambda _: nullcontext()
-        """Gives back what has to wait behind these messages around them, so that they come again first (TR-62, TR-71)."""
         self.heard = wanted("trigger", QUIET)
         """Somebody listens to what happens to every message; looked at once a turn."""
         self.hears_duplicates = wanted("trigger", logging.INFO)
@@ -110,6 +108,7 @@ class InFlight:
         self.key_of = declaration.order_key_function()
         self._peer = peer
         self._commit = commit
+        self._is_handler_running = is_handler_running
         self._accepted: list[Arrival] = []
         self._untold: list[WorkItem] = []
         self._others: list[tuple[Arrival, Outcome]] = []
@@ -220,7 +219,7 @@ class InFlight:
         """All accepts of this turn in one call; the rest one by one."""
         if self.detached:  # the provider has back what was accepted while a handler had the session
             self._accepted, self._untold = [], []
-        if self._accepted and not self.lent():
+        if self._accepted and (self._commit is None or not self._is_handler_running()):
             accepted, self._accepted = self._accepted, []
             fresh = self._commit is not None and any(not arrival.settled for arrival in accepted)
             if instruments.tracer is not None:
@@ -234,12 +233,33 @@ class InFlight:
         if self._others:
             others, self._others = self._others, []
             heads, self.heads_back = self.heads_back, []
-            with self.around_heads(heads) if heads else nullcontext():
+            with self._keeping_order(heads) if heads else nullcontext():
                 for arrival, outcome in others:
                     self._trace([arrival], outcome)
                     self.intake.settle([arrival], outcome)
         if self._afterwards:
             self._tell_afterwards()
+
+    @contextmanager
+    def _keeping_order(self, heads: Sequence[Arrival]) -> Iterator[None]:
+        """Have `heads`, which the block releases, redelivered before the messages that wait behind them (TR-62, TR-71).
+
+        Those messages are released too, or they would run first: the whole buffer of a serial trigger, otherwise the messages
+        with the same keys. Fetching resumes only after the broker has requeued them all.
+        """
+        intake, clock, was_fetching = self.intake, self._context.clock, self.intake.asks
+        keys = {self.key_of(head) for head in heads}
+        behind = None if self._serial else lambda arrival: self.key_of(arrival) in keys
+        self.demand.withdraw()
+        yield
+        with suppress(JmsClientError):  # only the order is lost then
+            intake.release_buffered(behind)
+            self.flush(clock.monotonic() + DRAIN_TIMEOUT)
+            if intake.release_buffered(behind):  # some brokers cannot report the messages in transit
+                self.flush(clock.monotonic() + DRAIN_TIMEOUT)
+        if was_fetching:
+            intake.start()
+            intake.asked()
 
     def accept_now(self, work: WorkItem) -> None:
         """Acknowledge the message, and wait until the provider has processed that."""

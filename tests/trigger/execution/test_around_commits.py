@@ -63,8 +63,8 @@ def test_a_stop_during_an_outage_leaves_in_doubt_only_a_handler_that_is_busy(sho
         return made
 
     def waits():
-        (work,) = pipeline._in_flight.running.values()
-        return kind in ("async_session", "busy") or work.call.state == "sending" or pipeline._shutdown._transaction.waits()
+        (work,) = pipeline._parts.in_flight.running.values()
+        return kind in ("async_session", "busy") or work.call.state == "sending" or pipeline._parts.shutdown._transaction.waits()
 
     shop.order("order")
     with worker() as first:

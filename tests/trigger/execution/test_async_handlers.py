@@ -203,7 +203,7 @@ def test_o01_async_handlers_may_finish_within_the_grace(
     backend.deliver(Q, [message("a", "1"), message("b", "2")])
     assert started.wait(30)
     pipeline = worker.triggers[Q].pipeline
-    when(lambda: pipeline._shutdown.asked, go_on.set)
+    when(lambda: pipeline._parts.shutdown.asked, go_on.set)
     report = worker.stop(30.0)
     assert report.clean
     assert (report.triggers[0].finished, len(backend.waiting(Q))) == (1, 1)

@@ -136,7 +136,7 @@ def test_tr37_a_copy_that_is_sent_commits_nothing_of_the_handler_that_runs_meanw
         until(lambda: worker.triggers[Q].counters["completed"] == 1)
         for lane in worker.triggers[Q]._lanes:  # one more turn: that in which it was completed is over
             lane.pipeline.look()
-        until(lambda: not any(lane.pipeline._asked for lane in worker.triggers[Q]._lanes))
+        until(lambda: not any(lane.pipeline._requests for lane in worker.triggers[Q]._lanes))
         assert full.messages("queue:///invoices") == []
         raises.set()
         hold.set()
@@ -217,10 +217,10 @@ def test_tr67_a_copy_that_is_refused_is_tried_again_after_a_while(
         trigger = worker.triggers[Q]
         backend.refuse_sends(SendError("it is closed", unsent=("1",)))
         backend.deliver(Q, message("1"))
-        until(lambda: trigger.pipeline._policy_runner.due())
+        until(lambda: trigger.pipeline._parts.policy_runner.due())
         clock.advance(1.0)
         until(lambda: len(named(events, "dead_letter_failed")) == 2)
-        until(lambda: trigger.pipeline._policy_runner.due())
+        until(lambda: trigger.pipeline._parts.policy_runner.due())
         assert verbs(backend) == []
         backend.refuse_sends(None)
         clock.advance(2.0)
@@ -334,7 +334,7 @@ def test_o01_a_copy_has_the_grace_to_be_confirmed(
         until(lambda: len(backend.waiting(ERRORS)) == 1)
         pipeline = worker.triggers[Q].pipeline
         worker.request_stop(10.0)
-        until(lambda: pipeline._in_flight.stopping)
+        until(lambda: pipeline._parts.in_flight.stopping)
         backend.release_confirmations()
         report = worker.stop(10.0)
     assert report.clean

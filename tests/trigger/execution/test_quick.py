@@ -490,8 +490,8 @@ def test_tr62_where_messages_come_one_by_one_each_has_a_handler_thread(backend: 
         for one in range(3 * IN_A_ROW):
             backend.deliver(Q, [str(one)])
             until(lambda one=one: worker.triggers[Q].pipeline.counters.completed == one + 1)
-            until(lambda: not worker.triggers[Q].pipeline._executor.quick)
-            until(lambda: not worker.triggers[Q].pipeline._executor._threads.inline_mode._in_a_row)
+            until(lambda: not worker.triggers[Q].pipeline._parts.executor.quick)
+            until(lambda: not worker.triggers[Q].pipeline._parts.executor._threads.inline_mode._in_a_row)
     assert all("-handler-" in name for name in names)
 
 

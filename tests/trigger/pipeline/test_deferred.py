@@ -118,7 +118,7 @@ def test_tr67_a_copy_that_is_due_while_no_handler_is_free_keeps_nobody_busy(
         pipeline = worker.triggers[Q].pipeline
         until(lambda: worker.triggers[Q].counters["new"] == (2 if "concurrency" in settings else 1))
         clock.advance(2)
-        until(lambda: (pause := pipeline._pause()) is not None and pause > 1)
+        until(lambda: (pause := pipeline._time_until_due()) is not None and pause > 1)
         go_on.set()
         until(lambda: worker.triggers[Q].counters["in_doubt"] == 1)
 
@@ -174,7 +174,7 @@ def test_ra15_the_time_in_the_buffer_counts_and_a_serial_trigger_keeps_its_order
         until(lambda: trigger.counters["in_progress"] == 1)
         until(lambda: clock.waiters >= 1)
         clock.advance(1.9)
-        until(lambda: trigger.pipeline._pause() is not None)
+        until(lambda: trigger.pipeline._time_until_due() is not None)
         assert verbs(limited) == [Verb.ACCEPT]
         clock.advance(0.1)
         until(lambda: trigger.counters["in_progress"] == 2)
@@ -248,7 +248,7 @@ def test_tr67_a_suspended_trigger_holds_nothing(
         backend.deliver(Q, copy_of("2", "other"))
         until(lambda: trigger.state == "suspended" and len(backend.waiting(Q)) == 2)
         assert backend.unsettled(Q) == []
-        pause = trigger.pipeline._pause()
+        pause = trigger.pipeline._time_until_due()
         assert pause is not None
         assert pause > 0
         history.complete(Q, "1", source="uuid", token=claim.token)
@@ -302,7 +302,7 @@ def test_tr67_at_most_half_the_window_is_held_and_demand_withheld_until_one_is_d
         trigger = worker.triggers[Q]
         backend.deliver(Q, [copy_of(str(number)) for number in range(4)])
         until(lambda: len(backend.waiting(Q)) == 2 and len(backend.unsettled(Q)) == 2)
-        assert len(trigger.pipeline._deferred) == 2
+        assert len(trigger.pipeline._parts.deferred) == 2
         for number, claim in enumerate(claims):
             history.complete(Q, str(number), source="uuid", token=claim.token)
         assert trigger.counters["duplicate"] == 0

@@ -92,7 +92,7 @@ def test_tr38_of_claims_made_together_one_is_refused_one_known_and_the_others_ru
         backend.deliver(Q, messages("first"))
         assert history.waits.wait(60)
         backend.deliver(Q, [*messages(*new[:5], "known", "elsewhere", new[0]), *messages(*new[5:])])
-        until(lambda: worker.triggers[Q].pipeline._intake.buffered == NUMBER + 3)
+        until(lambda: worker.triggers[Q].pipeline._parts.intake.buffered == NUMBER + 3)
         history.opened.set()
         counters = worker.triggers[Q].pipeline.counters
         until(lambda: counters.completed == NUMBER + 1)
@@ -120,7 +120,7 @@ def test_tr39_of_completions_made_together_one_has_lost_its_lease_and_goes_back_
         backend.deliver(Q, messages("first"))
         assert history.waits.wait(60), "its completion is on its way"
         backend.deliver(Q, messages(*map(str, range(NUMBER))))
-        until(lambda: worker.triggers[Q].pipeline._intake.buffered == NUMBER)
+        until(lambda: worker.triggers[Q].pipeline._parts.intake.buffered == NUMBER)
         history.lost = "5"
         history.opened.set()
         counters = worker.triggers[Q].pipeline.counters

@@ -302,7 +302,7 @@ def test_ra15_what_is_held_too_long_goes_back_in_order(
         worker = by_hand(Worker(backend.url, history=MemoryHistory(clock=clock)))
         worker.trigger(Q, **settings)(ran)
         with worker:
-            intake = worker.triggers[Q].pipeline._intake
+            intake = worker.triggers[Q].pipeline._parts.intake
             backend.deliver(Q, [order("a0"), order("a1")])
             until(lambda: ran.begun == ["a0"] and (intake.buffered or backend.waiting(Q)))
             clock.advance(6.0)

@@ -261,7 +261,7 @@ def test_tr34_it_waits_while_no_handler_is_free_and_while_suspended(
         backend.deliver(Q, "first")
         until(lambda: ran == ["first"])
         history.decide(Q, "1", Status.NEW, "ada")
-        until(lambda: bool(worker.triggers[Q].pipeline._decided))
+        until(lambda: bool(worker.triggers[Q].pipeline._parts.decided))
         assert ran == ["first"]
         go_on.set()
         until(lambda: state(history) is State.COMPLETED)

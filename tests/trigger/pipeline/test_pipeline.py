@@ -403,7 +403,7 @@ def test_o01_stopping_runs_nothing_new_and_gives_back_what_is_buffered(backend: 
     worker.start()
     backend.deliver(Q, ["1", "2", "3", "4"])
     assert started.wait(30)
-    until(lambda: worker.triggers[Q].pipeline._intake.buffered == 3)
+    until(lambda: worker.triggers[Q].pipeline._parts.intake.buffered == 3)
     worker.request_stop(10.0)
     go_on.set()
     report = worker.stop(10.0)

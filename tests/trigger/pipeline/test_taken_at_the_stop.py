@@ -49,7 +49,7 @@ class Busy:
         self.ids = backend.deliver(Q, TEXTS, persistent=False)
         assert self.started.wait(30)
         self.pipeline = self.worker.triggers["t"].pipeline
-        until(lambda: self.pipeline._intake.counters.taken == 5)
+        until(lambda: self.pipeline._parts.intake.counters.taken == 5)
 
 
 @pytest.fixture
@@ -141,7 +141,7 @@ def test_tr57_a_stop_tries_a_taken_message_again_and_gives_up_none(
     worker.start()
     backend.deliver(Q, "tea", persistent=False)
     until(lambda: len(ran) == 1)
-    until(lambda: worker.triggers["t"].pipeline._policy_runner.due())
+    until(lambda: worker.triggers["t"].pipeline._parts.policy_runner.due())
     passing = threading.Event()
 
     def pass_time() -> None:

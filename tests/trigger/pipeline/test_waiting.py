@@ -39,7 +39,7 @@ def test_ra13_what_no_handler_takes_goes_to_others_and_demand_comes_back(
         with slow:
             for number in range(6):
                 broker.send(Q, str(number))
-            until(lambda: slow.triggers[Q].pipeline._intake.counters.delivered == concurrency)
+            until(lambda: slow.triggers[Q].pipeline._parts.intake.counters.delivered == concurrency)
             with quick:
                 until(lambda: len(counts) == 6 - concurrency)
                 assert all(count == 1 for _, count in counts)
@@ -89,7 +89,7 @@ def test_ra9_slow_handlers_hold_no_more_than_they_can_do_soon(until: Until) -> N
         for number in range(12):
             broker.send(Q, str(number))
         with slow:
-            until(lambda: slow.triggers[Q].pipeline._intake.counters.delivered == 1)
+            until(lambda: slow.triggers[Q].pipeline._parts.intake.counters.delivered == 1)
             with free:
                 until(lambda: len(done) == 10)
                 go_on.set()
@@ -113,6 +113,6 @@ def test_ra9_quick_handlers_are_given_the_whole_window(until: Until) -> None:
             broker.send(Q, str(number))
         with worker:
             assert all_there.wait(30)
-            until(lambda: worker.triggers[Q].pipeline._intake.buffered > 5)
+            until(lambda: worker.triggers[Q].pipeline._parts.intake.buffered > 5)
             go_on.set()
             until(lambda: len(ran) == 100)

@@ -146,15 +146,15 @@ def test_tr40_a_lease_is_renewed_for_max_run_time_and_no_longer(
     with worker:
         pipeline = worker.triggers[Q].pipeline
         backend.deliver(Q, message("1"))
-        until(lambda: pipeline._leases.due())
+        until(lambda: pipeline._parts.leases.due())
         for passed in range(10, 50, 10):
             clock.advance(10.0)
-            until(lambda passed=passed: pipeline._leases.due() in ([], [1000.0 + passed + 10.0]))
+            until(lambda passed=passed: pipeline._parts.leases.due() in ([], [1000.0 + passed + 10.0]))
             entry = history.lookup(Q, "1", source="uuid")
             assert entry is not None
             assert entry.lease_alive
         clock.advance(31.0)  # 71 s since the claim, 31 s since the last renewal
-        until(lambda: pipeline._leases.due() == [])
+        until(lambda: pipeline._parts.leases.due() == [])
         entry = history.lookup(Q, "1", source="uuid")
         assert entry is not None
         assert (entry.state, entry.lease_alive) == (State.PROCESSING, False)
@@ -376,7 +376,7 @@ def test_tr40_leases_of_services_that_run_long_are_renewed(
 
     worker.trigger(Q, lease=30.0, concurrency=2)(book_async if is_async else book)
     with worker:
-        leases = worker.triggers[Q].pipeline._leases
+        leases = worker.triggers[Q].pipeline._parts.leases
         backend.deliver(Q, [message("1"), message("2")])
         until(lambda: len(started) == 2)
         for passed in range(10, 200, 10):

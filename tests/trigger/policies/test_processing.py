@@ -46,9 +46,10 @@ from jmsclient.trigger.state.effects import (
     SendCopy,
     Wait,
 )
-from jmsclient.trigger.state.in_flight import InFlight
+from jmsclient.trigger.state.in_flight import InFlight, Unseen
 from jmsclient.trigger.state.lane_group import Awaited
 from jmsclient.trigger.state.publication import SendInDoubtError
+from jmsclient.trigger.state.stuck_calls import StuckCalls
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 ORDERS, ERRORS = Queue("orders"), Queue("errors")
@@ -88,13 +89,18 @@ class Life:
             settings["resolver"] = lambda request: None
         self.declaration = Declaration(**settings)
         intake = Intake(window=10, clock=self.clock, on_arrival=lambda: None)
-        self.context = TriggerContext.create(self.declaration, self.clock, Counters(), worker="w")
+        self.context = TriggerContext.create(
+            self.declaration, self.clock, Counters(), worker="w", rate_limiter=None, stuck_calls=StuckCalls()
+        )
         self.in_flight = InFlight(
             self.context,
             intake,
+            Unseen(self.declaration.name, self.declaration.history if self.declaration.needs_history else None),
             awaited=Awaited(),
             peer=lambda: Peer(product="none", version="1"),
             flush=lambda _: None,
+            commit=None,
+            is_handler_running=lambda: False,
         )
         self.steps: list[str] = []
         self.processing = DuplicatePolicy(

@@ -1,0 +1,146 @@
+"""Decides how many messages a loop iteration takes, and from where, and passes them on to be claimed.
+
+Requires the pipeline lock. Rules: TR-62, TR-67, TR-71.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from jmsclient.trigger.execution.executor import HandlerExecutor
+from jmsclient.trigger.pipeline.claims import ClaimBatcher
+from jmsclient.trigger.pipeline.deferred import Deferred
+from jmsclient.trigger.pipeline.flow_control import FlowControl
+from jmsclient.trigger.pipeline.key_order import KeyOrder
+from jmsclient.trigger.pipeline.parked import DecidedCopies
+from jmsclient.trigger.pipeline.sends import PendingSends
+from jmsclient.trigger.pipeline.shutdown import Shutdown
+from jmsclient.trigger.pipeline.suspension import Suspension
+from jmsclient.trigger.pipeline.throttle import Throttle
+from jmsclient.trigger.state.context import TriggerContext
+from jmsclient.trigger.state.in_flight import InFlight
+from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
+
+
+class AdmissionControl:
+    """Takes one message for each free handler slot.
+
+    A slot is occupied by a message in `claim_batcher`, `ready`, `executor` or `sends`. Messages come from `decided`, `deferred`
+    and the buffer, in that order. `one_per_commit` means that a commit would consume a prefetched message too, so the lane
+    fetches only between transactions.
+    """
+
+    def __init__(
+        self,
+        context: TriggerContext,
+        in_flight: InFlight,
+        *,
+        claim_batcher: ClaimBatcher,
+        ready: Sequence[WorkItem | ResolverCall],
+        executor: HandlerExecutor,
+        sends: PendingSends,
+        decided: DecidedCopies,
+        deferred: Deferred,
+        flow_control: FlowControl,
+        suspension: Suspension,
+        shutdown: Shutdown,
+        one_per_commit: bool,
+    ) -> None:
+        self._declaration = declaration = context.declaration
+        self._in_flight = in_flight
+        self._intake = in_flight.intake
+        self._claim_batcher = claim_batcher
+        self._ready = ready
+        self._executor = executor
+        self._sends = sends
+        self._decided = decided
+        self._deferred = deferred
+        self._flow_control = flow_control
+        self._suspension = suspension
+        self._shutdown = shutdown
+        self.one_per_commit = one_per_commit
+        self.throttle = Throttle(context, in_flight) if declaration.rate_limit or declaration.batch_wait else None
+        self._key_order: KeyOrder | None = None
+        if declaration.order_key is not None:
+            self._key_order = KeyOrder(
+                context, in_flight, claim_batcher=claim_batcher, deferred=deferred, flow_control=flow_control
+            )
+
+    def take(self, now: float) -> None:
+        """Take the messages that may run now, and request more."""
+        if (throttle := self.throttle) is not None:
+            throttle.wake_at = None
+        if self.is_paused():
+            return
+        free = self.free_slots() if throttle is None else throttle.permits(now, self.free_slots())
+        may_run = None if self._key_order is None else self._key_order.gate()
+        if self._may_take_decided() and (not self.one_per_commit or self._flow_control.hold_off()):
+            for arrival in self._decided.take(free, may_run):
+                self._claim_batcher.consider_parked(arrival)
+                free = min(free - 1, self.free_slots())
+        if free > 0:
+            self._flow_control.ask(now, free)
+        arrivals = self._deferred.take(now, free)
+        if throttle is not None and not arrivals:
+            free = throttle.fill(now, free)
+        if free > len(arrivals) and not self._is_buffer_blocked():
+            if self._key_order is None or may_run is None:
+                arrivals += self._flow_control.stamped(self._intake.take(free - len(arrivals)))
+            else:
+                arrivals += self._key_order.take(free - len(arrivals), may_run)
+        if self._in_flight.stopping:
+            arrivals = self._shutdown.taken_ahead(arrivals)
+        if self.one_per_commit and arrivals:
+            self._flow_control.hold_off()
+        if throttle is not None and arrivals:
+            throttle.took(now)
+        self._claim_batcher.consider(arrivals)
+
+    def could_take(self) -> bool:
+        """Return whether another `take` would take or request a message, because a slot has become free since the last one."""
+        if self.is_paused() or self.free_slots() <= 0:
+            return False
+        if self.throttle is not None and self.throttle.wake_at is not None:
+            return False
+        buffered = self._intake.buffered > 0 and not self._is_buffer_blocked()
+        if buffered and self._key_order is not None:
+            buffered = self._key_order.could_take()
+        return buffered or self._intake.idle or self._may_take_decided()
+
+    def fetch_between_commits(self) -> None:
+        """Let an unoccupied `one_per_commit` lane fetch again, unless a decided copy comes first or the trigger is stopping."""
+        if not (self._decided or self._shutdown.asked):
+            self._flow_control.fetch_again()
+
+    def free_slots(self) -> int:
+        """Return how many more messages the handlers could take."""
+        declaration = self._declaration
+        if self._in_flight.replacing:
+            return 0
+        if declaration.serial:
+            for work in self._in_flight.running.values():
+                if (work.call.error is not None or work.copying) and not work.unsendable:
+                    return 0  # keeps the order, because the failed message may be retried or released
+        calls = self._executor.busy + len(self._sends)
+        if declaration.batch > 1:
+            capacity = max(0, declaration.concurrency - calls) * declaration.batch
+        else:
+            capacity = declaration.capacity - calls
+        return capacity - len(self._ready) - len(self._claim_batcher.waiting)
+
+    def is_paused(self) -> bool:
+        """Return whether a suspension forbids taking messages. A stop still runs taken messages until its grace period ends."""
+        return self._shutdown.grace_is_over if self._in_flight.stopping else self._suspension.withheld
+
+    def _may_take_decided(self) -> bool:
+        return bool(self._decided) and not self._shutdown.asked and not (self.one_per_commit and self._intake.buffer.out)
+
+    def _is_buffer_blocked(self) -> bool:
+        """Return whether the buffered messages have to wait for an earlier one.
+
+        A serial trigger waits for a message that it has deferred or is about to release (TR-62, TR-67). Any trigger waits for the
+        parked sends of a batch.
+        """
+        if self._decided.sends_in_order and not self._in_flight.stopping:
+            return True
+        return self._declaration.serial and (bool(self._in_flight.heads_back) or len(self._deferred) > 0)

@@ -1,0 +1,217 @@
+"""Builds a lane's pipeline. Each part depends only on the parts that are created before it."""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass
+from functools import partial
+
+from jmsclient.destination import Destination
+from jmsclient.jms.sending.sender_cache import SenderCache
+from jmsclient.prefetch.intake import Intake
+from jmsclient.transport.capabilities import Capabilities
+from jmsclient.transport.contract import Transport, TransportSession
+from jmsclient.trigger.declaration.binding import call_of
+from jmsclient.trigger.execution.dead_letters import DeadLetters
+from jmsclient.trigger.execution.executor import HandlerExecutor, Send
+from jmsclient.trigger.execution.outbox import stage
+from jmsclient.trigger.execution.publisher import Publisher
+from jmsclient.trigger.execution.timeouts import HandlerTimeout
+from jmsclient.trigger.execution.transaction import HandlerTransaction
+from jmsclient.trigger.pipeline.admission import AdmissionControl
+from jmsclient.trigger.pipeline.claims import ClaimBatcher
+from jmsclient.trigger.pipeline.deferred import Deferred
+from jmsclient.trigger.pipeline.flow_control import FlowControl
+from jmsclient.trigger.pipeline.history_outage import Outage
+from jmsclient.trigger.pipeline.history_status import HistoryStatus
+from jmsclient.trigger.pipeline.leases import Leases
+from jmsclient.trigger.pipeline.loop import Pipeline, PipelineParts
+from jmsclient.trigger.pipeline.parked import DecidedCopies
+from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
+from jmsclient.trigger.pipeline.results import CallResults
+from jmsclient.trigger.pipeline.sends import PendingSends
+from jmsclient.trigger.pipeline.shutdown import Shutdown
+from jmsclient.trigger.pipeline.suspension import Monitor, Suspension
+from jmsclient.trigger.pipeline.waker import Waker
+from jmsclient.trigger.pipeline.wind_down import WindDown
+from jmsclient.trigger.policies.duplicates import DuplicatePolicy
+from jmsclient.trigger.state.context import TriggerContext
+from jmsclient.trigger.state.in_flight import InFlight, Unseen
+from jmsclient.trigger.state.lane_group import LaneGroup
+from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
+
+MAX_DURATIONS = 500
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class MessageSource:
+    """The session and the buffer that a lane has opened for its pipeline."""
+
+    transport: Transport
+    """The peer and capabilities are read on each use, because a failover may lead to another product."""
+    session: TransportSession
+    transaction: HandlerTransaction | None
+    intake: Intake
+    unseen: Unseen
+    error_destination: Destination | None
+    """The broker's own destination for failed messages."""
+    idle_timeout: float
+    """Seconds after which an unused buffer is released, or 0 for never (RA-13)."""
+
+
+def build_pipeline(
+    context: TriggerContext, source: MessageSource, publisher: Publisher, lane_group: LaneGroup, waker: Waker, *, is_first: bool
+) -> Pipeline:
+    """Return a pipeline that is not started. Only a trigger's first lane polls for decided copies and calls the monitor."""
+    declaration, transport, intake, transaction = context.declaration, source.transport, source.intake, source.transaction
+    error_destination = declaration.error_destination or source.error_destination
+    ready: list[WorkItem | ResolverCall] = []
+    durations: deque[float] = deque(maxlen=MAX_DURATIONS)
+
+    def capabilities() -> Capabilities:
+        return transport.capabilities
+
+    executor = _build_executor(context, source, publisher, waker)
+    sends = PendingSends(declaration, publisher.queue, waker.wake)
+    dead_letters = DeadLetters(declaration.name, context.clock, publisher.dead_letter, waker.wake)
+    in_flight = InFlight(
+        context,
+        intake,
+        source.unseen,
+        awaited=lane_group.awaited,
+        peer=lambda: transport.peer,
+        flush=source.session.flush,
+        commit=None if transaction is None else transaction.settle_now,
+        is_handler_running=lambda: executor.busy > 0,
+    )
+    suspension = Suspension(context, in_flight, lane_group, capabilities)
+    deferred = Deferred(context, in_flight, waker.wake, capabilities().hold_limit)
+    decided = DecidedCopies(context, in_flight, looks=is_first)
+    flow_control = FlowControl(context, in_flight, capabilities, source.idle_timeout)
+    leases = Leases(context, in_flight)
+    history_status = HistoryStatus(declaration, in_flight)
+
+    duplicate_policy = DuplicatePolicy(
+        context,
+        in_flight,
+        error_destination=error_destination,
+        fallback=source.error_destination,
+        rejects=lambda: capabilities().reject == "dead_letter",
+        suspend=suspension.suspend_all_lanes,
+        set_completed=lane_group.set_completed,
+    )
+    failure_policy = duplicate_policy.failure_policy
+    policy_runner = PolicyRunner(
+        context,
+        in_flight,
+        deferred=deferred,
+        leases=leases,
+        dead_letters=dead_letters,
+        history_status=history_status,
+        duplicate_policy=duplicate_policy,
+        ready=ready,
+        sends=sends,
+        delays=lambda: capabilities().delayed_release,
+    )
+    claim_batcher = ClaimBatcher(
+        context,
+        in_flight,
+        leases=leases,
+        history_status=history_status,
+        duplicate_policy=duplicate_policy,
+        policy_runner=policy_runner,
+        start=ready.extend,
+    )
+    outage = Outage(context, in_flight, history_status, suspension, policy_runner, on_refused=claim_batcher.refused)
+
+    shutdown = Shutdown(
+        context,
+        in_flight,
+        executor=executor,
+        sends=sends,
+        claim_batcher=claim_batcher,
+        deferred=deferred,
+        policy_runner=policy_runner,
+        failure_policy=failure_policy,
+        transaction=transaction,
+        wind_down=WindDown(context, in_flight, deferred, suspension, durations),
+        capabilities=capabilities,
+    )
+    admission = AdmissionControl(
+        context,
+        in_flight,
+        claim_batcher=claim_batcher,
+        ready=ready,
+        executor=executor,
+        sends=sends,
+        decided=decided,
+        deferred=deferred,
+        flow_control=flow_control,
+        suspension=suspension,
+        shutdown=shutdown,
+        one_per_commit=transaction is not None and capabilities().commit_takes_delivered,
+    )
+    results = CallResults(
+        context,
+        in_flight,
+        executor=executor,
+        sends=sends,
+        policy_runner=policy_runner,
+        failure_policy=failure_policy,
+        shutdown=shutdown,
+        durations=durations,
+    )
+    parts = PipelineParts(
+        intake=intake,
+        admission=admission,
+        claim_batcher=claim_batcher,
+        outage=outage,
+        ready=ready,
+        executor=executor,
+        results=results,
+        sends=sends,
+        in_flight=in_flight,
+        policy_runner=policy_runner,
+        failure_policy=failure_policy,
+        dead_letters=dead_letters,
+        deferred=deferred,
+        decided=decided,
+        leases=leases,
+        flow_control=flow_control,
+        suspension=suspension,
+        monitor=Monitor(context, in_flight, suspension, waker.wakeup, recovered=lane_group.recovered, asks=is_first),
+        shutdown=shutdown,
+        lane_group=lane_group,
+        waker=waker,
+    )
+    lane_group.awaited.join(in_flight.running, claim_batcher.waiting)
+    return Pipeline(context, parts, error_destination=error_destination, durations=durations)
+
+
+def _build_executor(context: TriggerContext, source: MessageSource, publisher: Publisher, waker: Waker) -> HandlerExecutor:
+    declaration, transport, transaction = context.declaration, source.transport, source.transaction
+    timeout = None
+    if declaration.timeout is not None:
+        timeout = HandlerTimeout(declaration.name, declaration.timeout, context.clock, context.stuck_calls, transaction)
+    return HandlerExecutor(
+        declaration,
+        call_of(declaration.function, batch=declaration.batch, join=declaration.join, transacted=declaration.transacted),
+        publisher.prepare,
+        _choose_send(context, source, publisher),
+        waker.wakeup,
+        transaction,
+        peer=lambda: transport.peer,
+        may_be_inline=waker.watchdog is not None and transaction is None,
+        timeout=timeout,
+        reply_rule=transport.capabilities.reply_rule,
+    )
+
+
+def _choose_send(context: TriggerContext, source: MessageSource, publisher: Publisher) -> Send:
+    """Return the function that takes the outgoing messages of a call."""
+    declaration = context.declaration
+    if declaration.transacted:
+        return partial(publisher.send_in_transaction, SenderCache(source.session, context.clock))
+    if declaration.outbox:
+        return partial(stage, declaration.order_key_function())
+    return publisher.send_and_wait if declaration.same_transaction else publisher.send_later

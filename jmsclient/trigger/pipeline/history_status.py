@@ -1,0 +1,41 @@
+"""Records whether a lane's history is available, and the claims that it has not confirmed.
+
+`ClaimBatcher` and `PolicyRunner` consult this before they claim, and `Outage` updates it after each exchange.
+
+Requires the pipeline lock. Rules: TR-49.
+"""
+
+from __future__ import annotations
+
+from jmsclient.transport.contract import RELEASE
+from jmsclient.trigger.declaration.spec import Declaration
+from jmsclient.trigger.state.in_flight import InFlight
+from jmsclient.trigger.state.work_item import WorkItem
+
+
+class HistoryStatus:
+    """The availability of the history, as one lane has observed it."""
+
+    def __init__(self, declaration: Declaration, in_flight: InFlight) -> None:
+        self._suspends = declaration.history_unavailable == "suspend"
+        self._in_flight = in_flight
+        self._unclaimed: list[WorkItem] = []
+        self.probe_at: float | None = None
+        """When to probe the history next, or None while it is available."""
+
+    @property
+    def is_bypassed(self) -> bool:
+        """Whether messages are decided without a claim, because the history is unavailable."""
+        return self.probe_at is not None and not self._suspends
+
+    def add_unclaimed(self, work: WorkItem) -> None:
+        """Record a claim that the history did not confirm. A parked message stays in the history."""
+        if work.parked is not None:
+            self._in_flight.give_back(work, RELEASE)
+        else:
+            self._unclaimed.append(work)
+
+    def take_unclaimed(self) -> list[WorkItem]:
+        """Remove and return the messages whose claims were not confirmed."""
+        unclaimed, self._unclaimed = self._unclaimed, []
+        return unclaimed

@@ -1,0 +1,22 @@
+"""Wakes the thread that runs a pipeline's loop, or the watchdog that stands in for it."""
+
+from __future__ import annotations
+
+from jmsclient.clock import Wakeup
+from jmsclient.trigger.execution.watchdog import InlineWatchdog
+
+
+class Waker:
+    """The loop waits on `wakeup`. Any thread or signal handler may call `wake`."""
+
+    def __init__(self, wakeup: Wakeup, watchdog: InlineWatchdog | None) -> None:
+        self.wakeup = wakeup
+        self.watchdog = watchdog
+        self.in_handler = False
+        """Whether the pipeline's thread has released the pipeline lock to run a handler."""
+
+    def wake(self) -> None:
+        """Have the next loop iteration run at once."""
+        self.wakeup.ring()
+        if self.in_handler and self.watchdog is not None:
+            self.watchdog.ring()
