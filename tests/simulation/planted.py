@@ -95,14 +95,14 @@ PLANTED = {
         {**SENDING, "transacted": True, "faults": [disable], "points": ["handler"]},
     ),
     "paused-queue-fails-the-handler": PlantedFault(
-        "jms.send_errors:is_permanent",
+        "jms.sending.send_errors:is_permanent",
         "ConfigurationError",
         "DestinationPausedError",
         "no_doubt_without_cause",
         {**SENDING, "transacted": False, "faults": [refuse_sends]},
     ),
     "unreachable-broker-is-failed": PlantedFault(
-        "jms.send_errors:is_permanent",
+        "jms.sending.send_errors:is_permanent",
         "ConfigurationError",
         "ConnectionLostError",
         "only_failures_are_dead_letters",
