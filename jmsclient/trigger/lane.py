@@ -21,7 +21,8 @@ from jmsclient.history.retention import warn_of_short_history_ttl
 from jmsclient.jms.read_ahead import ReadAhead, ReadAheadDecision, ReadAheadStatus, decide
 from jmsclient.options import AcknowledgeMode, ConsumerOptions, DefaultReadAhead
 from jmsclient.prefetch.buffer import BufferCounters
-from jmsclient.prefetch.intake import Intake, named_in
+from jmsclient.prefetch.intake import Intake
+from jmsclient.prefetch.losses import loss_emitter
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Arrival, Receiver, ReceiverSpec, SubscriptionKind, Transport
 from jmsclient.trigger.declaration.binding import takes_async_session
@@ -94,13 +95,13 @@ class Lane:
             clock=clock,
             on_arrival=bell.ring,
             on_closed=lambda _: bell.ring(),
-            on_gone=named_in("trigger", declaration.destination.address),
+            on_gone=loss_emitter("trigger", declaration.destination.address),
+            on_lost=unseen.lost,
+            on_batch=partial(_tell_buffered, declaration.name) if is_journaled else None,
             records_hand_over=capabilities.records_hand_over,
             sent_settled=takes_all,
             passing=declaration.order_key is not None or declaration.batch_wait > 0,
         )
-        intake.on_lost = unseen.lost
-        intake.on_batch = partial(_tell_buffered, declaration.name) if is_journaled else None
         kind: SubscriptionKind = "topic" if isinstance(declaration.destination, Topic) else "queue"
         spec = ReceiverSpec(
             destination=declaration.destination,
