@@ -21,6 +21,23 @@ FORWARDERS: dict[str, dict[str, str]] = {
     # aio: connection and producer
     # aio: session and consumer
     # worker
+    "jmsclient.worker.worker.Worker": {
+        "connect_beside": "_config.connect",
+        "declared": "_config.declared",
+        "definitions": "_config.definitions",
+        "grace": "_config.grace",
+        "isolated": "_isolated",
+        "lost": "_run.lost",
+        "options": "_config.options",
+        "outbox": "_config.outbox",
+        "override": "_config.override",
+        "run_listening": "_run_until_stopped",
+        "run_only": "_config.run_only",
+        "settings": "_config.settings",
+        "started": "_run.started",
+        "transport": "_run.transport",
+        "url": "_config.url",
+    },
     # trigger
     # transport
 }

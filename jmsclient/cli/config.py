@@ -18,6 +18,7 @@ from jmsclient.cli.setting_options import given_flags, run_flags
 from jmsclient.settings import CONFIG_VARIABLE, PREFIX, SETTINGS, TABLE_PREFIXES, VARIABLES, LayeredSettings, read_settings
 from jmsclient.transport.redaction import HIDDEN, redact
 from jmsclient.worker.trigger_tables import TriggerTables
+from jmsclient.worker.worker import config_of
 
 
 @click.command(short_help="Show each setting and where it comes from.")
@@ -33,14 +34,15 @@ def config(address: str | None, form: str, **flags: object) -> None:
     of_triggers, worker = [], None
     if address is not None:
         worker = load_worker(address, settings["app_dir"])
-        worker.override(given_flags(flags))
-        settings = worker.settings()
+        configured = config_of(worker)
+        configured.flags = given_flags(flags)
+        settings = configured.settings()
         of_triggers = [
-            _row(worker.settings(trigger), name, trigger)
-            for trigger in worker.declared()
+            _row(configured.settings(trigger), name, trigger)
+            for trigger in configured.declared()
             for name in ("history", "concurrency")
-            if worker.settings(trigger).origin(name) != settings.origin(name)
-            or worker.settings(trigger).overridden(name) != settings.overridden(name)
+            if configured.settings(trigger).origin(name) != settings.origin(name)
+            or configured.settings(trigger).overridden(name) != settings.overridden(name)
         ]
     tables = TriggerTables()
     rows = [*(_row(settings, name) for name in SETTINGS), *of_triggers, *table_rows(tables, worker)]
@@ -48,7 +50,7 @@ def config(address: str | None, form: str, **flags: object) -> None:
         print_json_lines(rows)
     else:
         print_table(("setting", "value", "from"), map(_cells, rows))
-    for warning in () if worker is None else tables.unmatched(worker.definitions.values()):
+    for warning in () if worker is None else tables.unmatched(config_of(worker).definitions.values()):
         say(f"jmsclient: {warning}", err=True)
     _tell_of_unknown_variables()
 

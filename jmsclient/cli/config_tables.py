@@ -11,6 +11,7 @@ from jmsclient.jms.settings.tables import TableValue
 from jmsclient.transport.redaction import redact
 from jmsclient.worker import Worker
 from jmsclient.worker.trigger_tables import TriggerTables
+from jmsclient.worker.worker import config_of
 
 ConfigRow = dict[str, object]
 
@@ -22,8 +23,8 @@ def table_rows(tables: TriggerTables, worker: Worker | None) -> Iterator[ConfigR
     if worker is None:
         yield from (_row(one, one.pattern, one.value) for one in tables.values)
         return
-    for name, declared in worker.declared().items():
-        definition = worker.definitions[name]
+    for name, declared in config_of(worker).declared().items():
+        definition = config_of(worker).definitions[name]
         values = tables.of(definition)
         for key, one in values.items():
             if key.startswith("retry."):

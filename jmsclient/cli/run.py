@@ -27,6 +27,7 @@ from jmsclient.supervisor.parent import Supervisor
 from jmsclient.transport.registry import redirect
 from jmsclient.worker import Worker
 from jmsclient.worker.shutdown import run_with_signals
+from jmsclient.worker.worker import config_of
 
 
 @click.command(short_help="Run a worker until it is stopped.")
@@ -48,7 +49,7 @@ def run(address: str, *, reload: bool, **flags: object) -> int:
     if reload:
         return _run_reloading(command, settings["app_dir"])
     worker = _load(address, settings["app_dir"], flags)
-    if worker.settings()["workers"] > 1:
+    if config_of(worker).settings()["workers"] > 1:
         with Supervisor(worker, command) as supervisor, serving(worker, supervisor):
             return supervisor.run()
     with serving(worker):
@@ -58,12 +59,12 @@ def run(address: str, *, reload: bool, **flags: object) -> int:
 def _load(address: str, app_dir: str, flags: dict[str, object]) -> Worker:
     with ending_on_request():
         worker = load_worker(address, app_dir)
-    worker.override(given_flags(flags))
+    config_of(worker).flags = given_flags(flags)
     return worker
 
 
 def _run_here(worker: Worker) -> int:
-    return run_with_signals(worker, json_line) if worker.settings()["log_format"] == "json" else run_with_signals(worker)
+    return run_with_signals(worker, json_line) if config_of(worker).settings()["log_format"] == "json" else run_with_signals(worker)
 
 
 def _same_command(address: str, flags: dict[str, object]) -> ChildCommand:
@@ -86,13 +87,13 @@ def _run_as_child(address: str, app_dir: str, flags: dict[str, object], assignme
     for url, attaching in assignment.urls.items():
         redirect(url, attaching)
     worker = _load(address, app_dir, {**flags, "control": assignment.socket("control")})
-    worker.run_only(assignment.triggers, partial(pass_to_parent, assignment))
+    config_of(worker).run_only(assignment.triggers, partial(pass_to_parent, assignment))
     with reporting_liveness(worker, assignment.liveness_file):
         return _run_serving_parent(worker, assignment)
 
 
 def _run_serving_parent(worker: Worker, assignment: Assignment) -> int:
-    if worker.settings()["http"] is None:
+    if config_of(worker).settings()["http"] is None:
         return _run_here(worker)
     from jmsclient.supervisor.console import console_socket
     from jmsclient.web.process_vitals import telling_the_parent

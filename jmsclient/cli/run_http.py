@@ -14,6 +14,7 @@ from jmsclient.errors import importing_extra
 from jmsclient.events import emit
 from jmsclient.supervisor.parent import Supervisor
 from jmsclient.worker import Worker
+from jmsclient.worker.worker import config_of
 
 TERMINAL_TOKEN = "_JMSCLIENT_TERMINAL_TOKEN"  # noqa: S105  the name of a variable
 """The parent of `--reload` makes the token for the terminal, so that it stays the same from one restart to the next."""
@@ -23,7 +24,8 @@ TERMINAL_TOKEN = "_JMSCLIENT_TERMINAL_TOKEN"  # noqa: S105  the name of a variab
 def serving(worker: Worker, supervisor: Supervisor | None = None) -> Iterator[None]:
     """Answer where the setting `http` says, if it is set, until the run is over: for the worker, or for all children of its
     `supervisor`. Raises ConfigurationError where that cannot be, before the worker has begun."""
-    where = worker.settings()["http"]
+    settings = config_of(worker).settings()
+    where = settings["http"]
     if where is None:
         yield
         return
@@ -36,8 +38,8 @@ def serving(worker: Worker, supervisor: Supervisor | None = None) -> Iterator[No
         from jmsclient.web.server import HttpServer
         from jmsclient.web.tokens import tokens_from
         from jmsclient.web.vitals import WorkerVitals
-    tokens = tokens_from(worker.settings()).or_one_for_the_terminal(os.environ.pop(TERMINAL_TOKEN, None))
-    scrapers = tokens_from(worker.settings(), "metrics_tokens")
+    tokens = tokens_from(settings).or_one_for_the_terminal(os.environ.pop(TERMINAL_TOKEN, None))
+    scrapers = tokens_from(settings, "metrics_tokens")
     vitals = WorkerVitals(worker) if supervisor is None else SupervisorVitals(supervisor)
     console = ConsoleApplication(service_of(worker, None if supervisor is None else ChildStatuses(supervisor.slots)), tokens)
     # The console is closed first, which ends the streams that the server would wait for.

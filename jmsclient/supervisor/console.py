@@ -22,6 +22,7 @@ from jmsclient.worker import Worker
 from jmsclient.worker.control_socket import ControlSocket, call
 from jmsclient.worker.heartbeat import REMEMBERED
 from jmsclient.worker.status import OperatorRequest, carry_out, status_of
+from jmsclient.worker.worker import current_run
 
 STATUS_TIMEOUT, REQUEST_TIMEOUT = 1.0, 15.0
 
@@ -33,8 +34,8 @@ def console_socket(worker: Worker, assignment: Assignment) -> ControlSocket:
         if worker.starting:
             return {"error": "it is starting, or waiting for its broker"}
         if said["request"] is not None:
-            carry_out(worker, said["request"])
-        return {"status": status_of(worker)}
+            carry_out(current_run(worker), said["request"])
+        return {"status": status_of(current_run(worker))}
 
     return ControlSocket(assignment.socket("console"), answer)
 

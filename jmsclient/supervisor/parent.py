@@ -22,6 +22,7 @@ from jmsclient.supervisor.slot import ProcessSlot
 from jmsclient.worker import Worker
 from jmsclient.worker.control_socket import ControlSocket
 from jmsclient.worker.shutdown import GENTLY, Signals
+from jmsclient.worker.worker import config_of
 
 LOOK_INTERVAL = 0.1
 """Seconds between two looks at the children."""
@@ -40,7 +41,7 @@ class Supervisor:
         self._open = ExitStack()
 
     def __enter__(self) -> Self:
-        settings = self.worker.settings()
+        settings = config_of(self.worker).settings()
         urls = attaching_urls(self.worker)
         with ExitStack() as opened:
             if settings["journal"] is not None:  # what an embedded broker tells, it tells in this process

@@ -18,13 +18,14 @@ from jmsclient.transport.redaction import redact
 from jmsclient.transport.registry import parse_places
 from jmsclient.worker import Worker
 from jmsclient.worker.registry import destinations_of
+from jmsclient.worker.worker import config_of
 
 
 def spread(worker: Worker, processes: int) -> list[list[str]]:
     """The triggers of each process. Those that stay in one process are dealt out in turn; a process without any is left out."""
     shares: list[list[str]] = [[] for _ in range(processes)]
     dealt = 0
-    for name, declared in worker.declared().items():
+    for name, declared in config_of(worker).declared().items():
         why = _why_in_one_process(declared)
         for share in shares if why is None else [shares[dealt % processes]]:
             share.append(name)
@@ -53,8 +54,8 @@ def _why_in_one_process(declared: Mapping[str, Any]) -> str | None:
 def attaching_urls(worker: Worker) -> dict[str, str]:
     """For a worker on an embedded broker: each URL that names this broker, with the one by which a child attaches to the parent.
     Empty for a server. Raises ConfigurationError where several processes cannot share the worker's broker."""
-    url = worker.settings()["url"] or "embedded:"
-    places = parse_places(url, client_id=worker.options.client_id)
+    url = config_of(worker).settings()["url"] or "embedded:"
+    places = parse_places(url, client_id=config_of(worker).options.client_id)
     if places.client_id is not None:
         raise ConfigurationError(
             f"--workers: only one connection at a time can have client_id={places.client_id!r}; leave it out, or run one process"

@@ -24,6 +24,7 @@ from jmsclient.transport.contract import (
     TransportSession,
 )
 from jmsclient.transport.registry import find_backend, parse_url
+from jmsclient.worker.worker import Worker, config_of
 
 LOOK_AT_MOST = 100_000
 """Messages that `messages` returns at most."""
@@ -33,13 +34,20 @@ SILENCE = 0.2
 
 
 class Startable(Protocol):
-    """What a TestBroker runs for the time of its block: a Worker."""
+    """An object that a `TestBroker` can run in place of a `Worker`."""
 
     url: str | None
 
     def start(self) -> None: ...
 
     def stop(self) -> Any: ...
+
+
+def _swap_url(worker: Worker | Startable, url: str | None) -> str | None:
+    """Set the worker's URL, and return the previous one."""
+    owner = config_of(worker) if isinstance(worker, Worker) else worker
+    previous, owner.url = owner.url, url
+    return previous
 
 
 class TestBroker:
@@ -57,7 +65,7 @@ class TestBroker:
 
     __test__ = False  # pytest would take it for a test, by its name
 
-    def __init__(self, worker: Startable | None = None, *, url: str | None = None, request_timeout: float = 30.0) -> None:
+    def __init__(self, worker: Worker | Startable | None = None, *, url: str | None = None, request_timeout: float = 30.0) -> None:
         self.url = url or f"embedded:test-{secrets.token_hex(8)}?private=yes"
         """The broker's URL."""
         self._worker = worker
@@ -75,7 +83,7 @@ class TestBroker:
         self._transport = find_backend(endpoint.scheme).connect(endpoint, self, deadline=self._deadline)
         self._session = self._transport.open_session(transacted=False, deadline=self._deadline)
         if self._worker is not None:
-            self._workers_url, self._worker.url = self._worker.url, self.url
+            self._workers_url = _swap_url(self._worker, self.url)
             try:
                 self._worker.start()
             except BaseException:
@@ -92,7 +100,7 @@ class TestBroker:
 
     def _leave(self) -> None:
         if self._worker is not None:
-            self._worker.url = self._workers_url
+            _swap_url(self._worker, self._workers_url)
         transport, self._transport, self._session = self._transport, None, None
         if transport is not None:
             transport.close(self._deadline)

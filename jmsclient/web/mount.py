@@ -6,10 +6,11 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from jmsclient.errors import importing_extra
+from jmsclient.worker import Worker
+from jmsclient.worker.worker import config_of
 
 if TYPE_CHECKING:
     from jmsclient.web.console import ConsoleApplication
-    from jmsclient.worker import Worker
 
 
 def console(worker: Worker, *, tokens: Mapping[str, str] | None = None, bodies: bool | None = None) -> ConsoleApplication:
@@ -31,6 +32,6 @@ def console(worker: Worker, *, tokens: Mapping[str, str] | None = None, bodies: 
         from jmsclient.operations.console.service import service_of
         from jmsclient.web.console import ConsoleApplication
         from jmsclient.web.tokens import checked_tokens, tokens_from
-    access = (tokens_from(worker.settings()) if tokens is None else checked_tokens(tokens)).or_one_for_the_terminal()
+    access = (tokens_from(config_of(worker).settings()) if tokens is None else checked_tokens(tokens)).or_one_for_the_terminal()
     access.announce("the console", worker.name)
     return ConsoleApplication(service_of(worker, bodies=bodies), access)

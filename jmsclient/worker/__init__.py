@@ -2,6 +2,7 @@
 
 from jmsclient.worker.definition import TriggerSettings
 from jmsclient.worker.router import Router
-from jmsclient.worker.worker import StopReport, Worker
+from jmsclient.worker.stop_report import StopReport
+from jmsclient.worker.worker import Worker
 
 __all__ = ["Router", "StopReport", "TriggerSettings", "Worker"]

@@ -19,7 +19,7 @@ from jmsclient.transport.contract import Transport
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.pipeline.loop import Pipeline
 from jmsclient.trigger.running import RunningTrigger
-from jmsclient.worker.worker import Worker
+from jmsclient.worker.worker import Worker, config_of, current_run
 
 PATIENCE = 30.0
 """Seconds that a turn may last beyond what the provider and the history may take for an answer."""
@@ -71,7 +71,7 @@ class Health:
     @property
     def transport(self) -> Transport | None:
         """The worker's connection; None: it has not reached its provider yet, or has stopped."""
-        return self._worker.transport
+        return current_run(self._worker).transport
 
     @property
     def declarations(self) -> list[Declaration]:
@@ -114,7 +114,7 @@ class Health:
 
     def _limit(self, trigger: RunningTrigger) -> float:
         """A turn may wait for the provider and for the history, neither of which a restart would mend."""
-        return PATIENCE + self._worker.options.request_timeout + trigger.declaration.options.operation_timeout
+        return PATIENCE + config_of(self._worker).options.request_timeout + trigger.declaration.options.operation_timeout
 
     def _tell(self, name: str, pipeline: Pipeline, seconds: float) -> None:
         if pipeline not in self._told:

@@ -18,7 +18,7 @@ from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.errors import JmsClientError
 from jmsclient.events import emit
 from jmsclient.history.notices import NoticeBoard
-from jmsclient.worker.status import OperatorRequest, ProcessStatus, ReportingWorker, carry_out, run_of, status_of
+from jmsclient.worker.status import OperatorRequest, ProcessStatus, ReportingRun, carry_out, run_id, status_of
 
 HEARTBEATS, REQUESTS = "heartbeats.1", "requests.1"
 """The subjects of the notices. Their number rises when the shape changes, so that two versions never misread each other."""
@@ -50,13 +50,13 @@ class Heartbeat:
     """Beats from the moment it is made until `stop`, if there is an `interval` and a history to beat in. `on_request` hears of
     each request before it is carried out."""
 
-    def __init__(self, worker: ReportingWorker, interval: float | None, on_request: Callable[[OperatorRequest], None]) -> None:
+    def __init__(self, run: ReportingRun, interval: float | None, on_request: Callable[[OperatorRequest], None]) -> None:
         self._on_request = on_request
-        self._worker = worker
-        histories = [one.declaration.history for one in worker.triggers.values()]
+        self._worker_run = run
+        histories = [one.declaration.history for one in run.triggers.values()]
         self._boards = {one.notices for one in histories if one is not None and one.notices is not None}
         self._interval = interval or 0.0
-        self._run_id = run_of(worker)
+        self._run_id = run_id(run)
         self._answers: FIFOCache[str, str] = FIFOCache(100)
         self._posted: set[NoticeBoard] = set()
         self._failing: set[NoticeBoard] = set()
@@ -86,7 +86,7 @@ class Heartbeat:
             for notice in sorted(requests, key=lambda one: -one.age):
                 if notice.name != WATCHED and notice.name not in self._answers:
                     self._answers[notice.name] = self._answer(notice.text)
-            beat = Beat(status=status_of(self._worker), interval=self._interval, answers=dict(self._answers))
+            beat = Beat(status=status_of(self._worker_run), interval=self._interval, answers=dict(self._answers))
             board.post(HEARTBEATS, self._run_id, json.dumps(beat), REMEMBERED + self._interval)
         except JmsClientError as error:
             if board not in self._failing:
@@ -106,7 +106,7 @@ class Heartbeat:
             posted: PostedRequest = json.loads(text)
             if self._run_id in posted["runs"]:
                 self._on_request(posted["request"])
-                carry_out(self._worker, posted["request"])
+                carry_out(self._worker_run, posted["request"])
         except (JmsClientError, ValueError, KeyError, TypeError, RecursionError) as error:
             return f"{type(error).__name__}: {error}"
         return ""

@@ -23,7 +23,7 @@ from jmsclient.options import (
 )
 from jmsclient.settings import SettingsSource
 from jmsclient.trigger.declaration.binding import call_of
-from jmsclient.trigger.declaration.joins import JoinSpec
+from jmsclient.trigger.declaration.joins import Activation, JoinKind, JoinSpec
 from jmsclient.trigger.middleware import Middleware, checked_middleware
 from jmsclient.worker.definition import TriggerDefinition, TriggerSettings
 from jmsclient.worker.trigger_tables import TriggerTables
@@ -40,7 +40,7 @@ def _convert_deprecated_retry(settings: dict[str, Any]) -> None:
     seconds("retry_interval", interval)
     settings["retry"] = Retry(times, on=(TransientError,), first=interval, factor=1)
     replacement = f"retry=Retry({times}, on=(TransientError,), first={interval}, factor=1)"
-    warnings.warn(f"max_retries= and retry_interval= are deprecated: use {replacement}", DeprecationWarning, stacklevel=4)
+    warnings.warn(f"max_retries= and retry_interval= are deprecated: use {replacement}", DeprecationWarning, stacklevel=5)
 
 
 def check_history(history: object) -> None:
@@ -116,7 +116,25 @@ class TriggerRegistry:
             said.pop("concurrency", None)
         return SettingsSource(said, lambda _: f"trigger {trigger!r}")
 
-    def decorator(
+    def trigger(self, destination: str | Destination, settings: TriggerSettings) -> Callable[[Function], Function]:
+        """Return the decorator of `Worker.trigger`."""
+        parsed = parse_destination(destination)
+        return self._decorator("trigger", parsed.address, {**settings}, destination=parsed)
+
+    def join(
+        self,
+        destinations: Sequence[str | Destination],
+        kind: JoinKind,
+        activation: Activation,
+        expires: float,
+        settings: TriggerSettings,
+    ) -> Callable[[Function], Function]:
+        """Return the decorator of `Worker.join`."""
+        spec = JoinSpec(kind=kind, destinations=tuple(map(parse_destination, destinations)), activation=activation, expires=expires)
+        addresses = ",".join(one.address for one in spec.destinations)
+        return self._decorator("join", f"{kind}:{addresses}", {**settings}, destination=spec.destinations[0], join=spec)
+
+    def _decorator(
         self, called: str, usual_name: str, settings: dict[str, Any], destination: Destination, join: JoinSpec | None = None
     ) -> Callable[[Function], Function]:
         """Return the decorator that registers a handler.

@@ -21,7 +21,7 @@ from jmsclient.errors import in_words, printable
 from jmsclient.system.fork import around_fork
 from jmsclient.system.lifeline import VARIABLE, read_byte
 from jmsclient.system.signals import STOP_SIGNALS, block, kill_self, unblock
-from jmsclient.worker.worker import Worker
+from jmsclient.worker.worker import Worker, run_until_stopped
 
 INTERRUPTED = 130
 
@@ -111,7 +111,7 @@ def run_with_signals(worker: Worker, line_of: Callable[[int, str], str] = _plain
             worker.request_stop(None if requests == GENTLY else 0.0)
 
     with Signals(stop) as signals:
-        report = worker.run_listening(signals.tell)
+        report = run_until_stopped(worker, signals.tell)
     lines = [line_of(logging.INFO, printable(line)) for line in report.lines()]
     lines += [line_of(logging.ERROR, f"{type(error).__name__}: {in_words(error)}") for error in report.errors]
     for line in lines:

@@ -67,8 +67,8 @@ class OperatorRequest(TypedDict):
     by: str
 
 
-class ReportingWorker(Protocol):
-    """A worker, as far as its status is made of it."""
+class ReportingRun(Protocol):
+    """The members of `WorkerRun` that its status is made of."""
 
     started: float
 
@@ -79,27 +79,27 @@ class ReportingWorker(Protocol):
     def connected(self) -> bool: ...
 
 
-def run_of(worker: ReportingWorker) -> str:
+def run_id(run: ReportingRun) -> str:
     """A name that no other run of any worker has."""
-    return f"{this_process()}#{worker.started}"
+    return f"{this_process()}#{run.started}"
 
 
-def status_of(worker: ReportingWorker) -> ProcessStatus:
+def status_of(run: ReportingRun) -> ProcessStatus:
     """The status of a worker of this process. Waits for nothing."""
-    uptime = time.monotonic() - worker.started
+    uptime = time.monotonic() - run.started
     return ProcessStatus(
-        run=run_of(worker),
+        run=run_id(run),
         owner=this_process(),
         uptime=uptime,
-        connected=worker.connected,
-        triggers=[_of_trigger(trigger) for trigger in list(worker.triggers.values())],
+        connected=run.connected,
+        triggers=[_of_trigger(trigger) for trigger in list(run.triggers.values())],
         warnings=[(age, text) for age, text in latest_warnings() if age <= uptime],
     )
 
 
-def carry_out(worker: ReportingWorker, request: OperatorRequest) -> None:
+def carry_out(run: ReportingRun, request: OperatorRequest) -> None:
     """Do what is asked, if the worker runs that trigger. May take some seconds; raises what `RunningTrigger.enable` does."""
-    trigger, actor = worker.triggers.get(request["trigger"]), f"user {request['by']}"
+    trigger, actor = run.triggers.get(request["trigger"]), f"user {request['by']}"
     if trigger is None:
         return
     if request["act"] == "suspend":

@@ -1,125 +1,53 @@
-"""A worker: connects, runs the pipelines of the triggers that were declared on it, and stops them gently.
+"""The public `Worker`. Its settings are in `WorkerConfig`, and the resources of one start in `WorkerRun`.
 
-It installs no signal handlers (the command line does, see `shutdown`) and its threads are named and joined. `trigger`,
-`start` and `run` belong to one thread; `stop` may be called from any, and `request_stop` also from a signal handler.
-Source: rules TR-28, TR-45, TR-72, RA-16.
+A worker installs no signal handlers (`shutdown` does), and its threads are named and joined. `trigger`, `start` and `run` belong
+to one thread. Any thread may call `stop`, and a signal handler may call `request_stop`.
+
+Other packages reach the internals only through the four functions at the end of this module.
+
+Rules: TR-28, TR-45, TR-72, RA-16.
 """
 
 from __future__ import annotations
 
-import logging
-import math
 import os
 import threading
-import time
-import warnings
 from _thread import get_ident
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, ExitStack
-from dataclasses import dataclass, replace
-from functools import cached_property, partial
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
+from functools import cached_property
 from types import EllipsisType, TracebackType
 from typing import Any, Self, Unpack
 
-from jmsclient.clock import SYSTEM_CLOCK, Clock
-from jmsclient.concurrency.event_loops import ApplicationLoop
+from jmsclient.deprecated import forward_deprecated_members
+from jmsclient.destination import Destination
 from jmsclient.errors import (
     ConfigurationError,
-    ConnectionLostError,
-    HistorySetupError,
-    HistoryUnavailableError,
     IllegalStateError,
-    JmsClientError,
 )
-from jmsclient.events import emit, logger_of
-from jmsclient.exporters.journal import SharedJournal
 from jmsclient.history.contract import DocumentHistory
-from jmsclient.history.outbox import APPLICATION, OutboxStore
-from jmsclient.history.owner import this_process
-from jmsclient.history.registry import open_history
-from jmsclient.jms.connection import Connection, default_url
 from jmsclient.options import (
-    ConnectionOptions,
     WorkerOptions,
     key_part,
-    seconds,
 )
 from jmsclient.outbox import Outbox
-from jmsclient.outbox.relay import NO_BROKER, STOP_TIMEOUT, Relay
-from jmsclient.settings import LayeredSettings, SettingsSource, read_settings
-from jmsclient.transport.contract import Transport
-from jmsclient.transport.failover import FailoverUrls
-from jmsclient.transport.registry import parse_places
-from jmsclient.trigger.declaration.spec import Declaration
-from jmsclient.trigger.execution.watchdog import InlineWatchdog
+from jmsclient.outbox.relay import Relay
+from jmsclient.trigger.declaration.joins import Activation, JoinKind
 from jmsclient.trigger.middleware import Middleware, checked_middleware
-from jmsclient.trigger.pipeline.shutdown import GRACE, TriggerReport
-from jmsclient.trigger.running import RunningTrigger, TriggerState
+from jmsclient.trigger.running import RunningTrigger
 from jmsclient.worker.async_host import HostedRun
-from jmsclient.worker.connector import Connector, StoppedEarly
-from jmsclient.worker.control import answer
-from jmsclient.worker.control_socket import ControlSocket
-from jmsclient.worker.definition import TriggerDefinition
-from jmsclient.worker.heartbeat import Heartbeat
-from jmsclient.worker.isolation import DeclaredTrigger, Surroundings, isolated
-from jmsclient.worker.lifespan import AsyncLifespan
-from jmsclient.worker.registry import TriggerRegistry, check_history
-from jmsclient.worker.relays import Relays
-from jmsclient.worker.router import TriggerCollection
-from jmsclient.worker.status import OperatorRequest
-from jmsclient.worker.trigger_tables import TriggerTables
+from jmsclient.worker.config import WorkerConfig
+from jmsclient.worker.connector import StoppedEarly
+from jmsclient.worker.definition import TriggerSettings
+from jmsclient.worker.environment import DeclaredTrigger, WorkerEnvironment
+from jmsclient.worker.registry import Function
+from jmsclient.worker.router import Router, registry_of
+from jmsclient.worker.run import WorkerRun
+from jmsclient.worker.stop_report import StopReport
 
 
-@dataclass(frozen=True, slots=True)
-class StopReport:
-    """The result of stopping a worker."""
-
-    triggers: tuple[TriggerReport, ...]
-    """For each trigger, the numbers of `finished`, `released`, `discarded` and `unfinished` messages."""
-    errors: tuple[BaseException, ...] = ()
-    """The errors that ended a trigger or occurred during the stop."""
-
-    @property
-    def clean(self) -> bool:
-        """Whether all handlers finished within the grace period and nothing failed."""
-        return not self.errors and not any(one.unfinished or one.cut_short for one in self.triggers)
-
-    def lines(self) -> list[str]:
-        """Format the report for display.
-
-        Returns:
-            One line per trigger.
-        """
-        return [
-            f"{one.trigger}: {one.finished} finished, {one.released} given back, {one.discarded} discarded, "
-            f"{one.unfinished} unfinished during shutdown"
-            for one in self.triggers
-        ]
-
-
-class CurrentRun:
-    """One `run` under way: whose thread it is, and what its stop came to, for others that wait for it."""
-
-    def __init__(self, clock: Clock) -> None:
-        self.thread = get_ident()
-        self.ended = clock.bell()
-        self.report = StopReport(())
-
-    def wait(self) -> StopReport:
-        self.ended.wait()
-        self.ended.ring()  # for whoever else waits
-        return self.report
-
-
-class Triggers(dict[str, RunningTrigger]):
-    """The triggers that run, by name; empty while the worker does not run."""
-
-    def __missing__(self, name: str) -> RunningTrigger:
-        there = f"available triggers are {', '.join(map(repr, self))}" if self else "the worker is not running"
-        raise KeyError(f"no trigger is named {name!r}: {there}; a trigger without name= is named after its destination")
-
-
-class Worker(TriggerCollection):
+@forward_deprecated_members
+class Worker:
     """Runs triggers on one broker connection.
 
     Call `run` in a standalone program, or use `with worker:` or `async with worker:` inside an application. Omitted settings
@@ -140,6 +68,9 @@ class Worker(TriggerCollection):
         ConfigurationError: An argument is invalid.
     """
 
+    _config: WorkerConfig
+    _run: WorkerRun
+
     def __init__(
         self,
         url: str | None = None,
@@ -152,172 +83,128 @@ class Worker(TriggerCollection):
         outbox: Outbox | None = None,
         options: WorkerOptions | None = None,
     ) -> None:
-        seconds("grace", grace, none=True)
-        if name is not None:
-            key_part("name", name)
-        check_history(None if history is ... else history)
-        if not isinstance(options, WorkerOptions | None):
-            raise ConfigurationError(f"options=<{type(options).__name__}>: expected WorkerOptions(…) or None")
-        if not isinstance(outbox, Outbox | None):
-            raise ConfigurationError(f"outbox=<{type(outbox).__name__}>: expected Outbox(…); outbox=True is a setting of a trigger")
-        self.outbox = outbox
-        self.relays = Relays()
-        """The running outbox relays by trigger name. That of `outbox` has the empty name."""
-        self.url = url
-        self._given_name = name
-        self.grace = grace
-        self.options = options or WorkerOptions()
+        self._config = WorkerConfig(
+            url,
+            name=name,
+            history=history,
+            grace=grace,
+            lifespan=None if lifespan is None else lambda: lifespan(self),
+            outbox=outbox,
+            options=options,
+        )
         self.middleware = list(checked_middleware(middleware))
         """The middleware of all triggers. Changes apply at the next start."""
-        self.triggers = Triggers()
-        """The `RunningTrigger` objects by name."""
-        self.started = 0.0
-        """When the worker was last started, by `time.monotonic`."""
-        self._registry = TriggerRegistry()
-        self._first_states: Mapping[str, TriggerState] = {}
-        self._on_request: Callable[[OperatorRequest], None] = lambda _: None
-        self._history = history
-        self._flags = SettingsSource({}, str)
-        self._read_settings: Callable[[], LayeredSettings] = read_settings
-        self._grace = grace  # as the settings had it at the start: a signal handler must read no file
-        self._lifespan = lifespan
-        self._clock: Clock = SYSTEM_CLOCK
-        self._opened: dict[tuple[str, float], DocumentHistory] = {}
-        self._process = os.getpid()
-        self._transport: Transport | None = None
-        self._connector: Connector | None = None
-        self._journal: SharedJournal | None = None
-        self._control: ControlSocket | None = None
-        self._heartbeat: Heartbeat | None = None
-        self._living: AbstractContextManager[Any] | None = None
-        self._bell = self._clock.bell()
-        self._watchdog = InlineWatchdog(name or "default", self._clock)  # replaced at the start
-        self._stop_graces: list[float] = []  # appended to only, so that a signal on top of a stop cannot be overwritten
-        self._lost: Exception | None = None
-        self._current_run: CurrentRun | None = None
+        self._run = WorkerRun(self._config)
         self._hosted: HostedRun | None = None
-        self._stopping = False
+
+    # -- declaring --------------------------------------------------------------------------------------------------
+
+    def trigger(self, destination: str | Destination, **settings: Unpack[TriggerSettings]) -> Callable[[Function], Function]:
+        """Declare the decorated function as the handler of a destination's messages.
+
+        The handler and resolver may be `async def`. They run on the application's event loop inside `async with worker`, and
+        otherwise on the trigger's own loop. A handler that outlasts the grace period is cancelled, and its message is In Doubt
+        when redelivered.
+
+        Args:
+            destination: A queue name, a URI or a destination.
+            **settings: See `TriggerSettings`. Their values are validated when the worker starts.
+
+        Returns:
+            A decorator that returns the function unchanged.
+
+        Raises:
+            ConfigurationError: The destination or the function's annotations are invalid.
+        """
+        return self._config.registry.trigger(destination, settings)
+
+    def join(
+        self,
+        destinations: Sequence[str | Destination],
+        kind: JoinKind,
+        activation: Activation,
+        expires: float = 86400.0,
+        **settings: Unpack[TriggerSettings],
+    ) -> Callable[[Function], Function]:
+        """Declare the decorated function as the handler of messages from several destinations.
+
+        "and" and "xor" joins need a durable history. Each message is stored there and acknowledged, so sets survive a restart
+        and one worker runs each set. In an "and" join, a second message from the same destination is parked as `join_taken`.
+
+        Args:
+            destinations: The destinations to consume from.
+            kind: "or" handles each message separately. "and" waits for one message per destination with the same activation id,
+                and passes a list in the order of `destinations`. "xor" handles only the first message per activation id.
+            activation: The property that holds the activation id, or a function of the message. "and" and "xor" dead-letter
+                messages without one.
+            expires: Seconds from a set's first message until "and" parks the incomplete set as `join_expired`, or "xor" accepts
+                the id again.
+            **settings: See `TriggerSettings`. Their values are validated when the worker starts.
+
+        Returns:
+            A decorator that returns the function unchanged.
+
+        Raises:
+            ConfigurationError: An argument is invalid.
+        """
+        return self._config.registry.join(destinations, kind, activation, expires, settings)
+
+    def include(self, router: Router) -> None:
+        """Add a router's triggers, including those that it declares later. A running worker gets them at its next start.
+
+        Args:
+            router: Its triggers keep their names, and so their history.
+
+        Raises:
+            ConfigurationError: A trigger's name is taken, or the router is already included. No trigger is added.
+        """
+        self._config.registry.include(registry_of(router))
+
+    # -- state ------------------------------------------------------------------------------------------------------
 
     @cached_property
     def name(self) -> str:
         """The worker's namespace in the history: the argument `name`, else the setting `namespace` as it is at first use."""
-        name: str = self._given_name or self.settings()["namespace"]
+        name: str = self._config.name or self._config.settings()["namespace"]
         key_part("namespace", name)
         return name
 
-    def run_only(self, triggers: Mapping[str, TriggerState], on_request: Callable[[OperatorRequest], None]) -> None:
-        """For a child of `--workers` (not for applications): forget all other triggers, and have these begin in these states.
-        `on_request` hears what consoles ask through the history. Raises ConfigurationError where a trigger is not declared."""
-        self._registry.keep_only(triggers)
-        self._first_states = triggers
-        self._on_request = on_request
-
-    def override(
-        self,
-        flags: SettingsSource | None = None,
-        *,
-        url: str | None = None,
-        concurrency: int | None = None,
-        control: str | None = None,
-    ) -> None:
-        """Override the module's settings. Call this before `start`. None changes nothing.
-
-        Args:
-            flags: The flags of the command line (not for applications).
-            url: Deprecated: use `Worker(url)`.
-            concurrency: Deprecated: use `trigger(concurrency=…)`. Applies to all triggers declared so far.
-            control: Deprecated: use `WorkerOptions(control=…)`.
-        """
-        if flags is not None:
-            self._flags = flags
-        if (url, concurrency, control) != (None, None, None):
-            advice = "pass these settings to Worker, trigger and WorkerOptions"
-            warnings.warn(
-                f"Worker.override(url=, concurrency=, control=) is deprecated: {advice}", DeprecationWarning, stacklevel=2
-            )
-        if url is not None:
-            self.url = url
-        if control is not None:
-            self.options = replace(self.options, control=control)
-        if concurrency is not None:
-            definitions = self._registry.definitions
-            for name, definition in definitions.items():
-                definitions[name] = definition.with_settings(concurrency=concurrency)
-
-    def settings(self, trigger: str | None = None) -> LayeredSettings:
-        """The settings of the worker or of one trigger as they hold now (not for applications). Raises ConfigurationError."""
-        options = self.options
-        given = {"url": self.url, "namespace": self._given_name, "grace": self.grace, "password": options.password}
-        paths = {"journal": options.journal, "control": options.control}
-        said: dict[str, object] = {name: value for name, value in (given | paths).items() if value not in (None, "")}
-        if self._history is not ...:
-            said["history"] = self._history
-        settings, module = self._read_settings(), SettingsSource(said, lambda _: "the module")
-        if trigger is None:
-            return settings.below(module).below(self._flags)
-        table = TriggerTables().source(self.definitions[trigger])
-        return settings.below(table).below(module).below(self._flags).below(self._registry.settings_of(trigger, self._flags))
+    @property
+    def triggers(self) -> dict[str, RunningTrigger]:
+        """The `RunningTrigger` objects by name."""
+        return self._run.triggers
 
     @property
-    def definitions(self) -> Mapping[str, TriggerDefinition]:
-        """The triggers by name, as the code declares them (not for applications)."""
-        return self._registry.definitions
-
-    def declared(self) -> dict[str, dict[str, Any]]:
-        """What `Declaration` takes for each trigger, by name, with the settings filled in and no history opened (not for
-        applications). Raises ConfigurationError."""
-        tables = TriggerTables()
-        return {name: self._configured(name, tables).arguments() for name in self._registry.definitions}
-
-    def isolated(self, **surroundings: Unpack[Surroundings]) -> AbstractContextManager[tuple[DeclaredTrigger, ...]]:
-        """For tests (not for applications): while the block lasts, the worker starts in these surroundings and not in its own."""
-        return isolated(self, surroundings)
-
-    @property
-    def transport(self) -> Transport | None:
-        """The worker's connection (not for applications); None: it has not reached its provider yet, or has stopped."""
-        return self._transport
-
-    @property
-    def connect_failure(self) -> str | None:
-        """Why connecting to the broker keeps failing, or None. Thread-safe."""
-        transport, connector = self._transport, self._connector
-        if transport is not None:
-            return transport.reconnect_failure()
-        return None if connector is None or self.stopping else connector.failures.reason
+    def relays(self) -> dict[str, Relay]:
+        """The running outbox relays by trigger name. That of `outbox` has the empty name."""
+        return self._run.relays
 
     @property
     def connected(self) -> bool:
         """Whether the worker is connected to its broker. Thread-safe and non-blocking."""
-        transport = self._transport
-        try:
-            if transport is not None:
-                transport.ready(self._clock.monotonic())
-        except JmsClientError:
-            return False
-        return transport is not None
+        return self._run.connected
 
-    def connect_beside(self) -> Connection:
-        """For the console (not for applications): another connection to the worker's provider, as its user but without its client
-        id. Raises what `connect` does."""
-        return Connection(self._places(None), start=True, request_timeout=self.options.request_timeout, options=ConnectionOptions())
+    @property
+    def connect_failure(self) -> str | None:
+        """Why connecting to the broker keeps failing, or None. Thread-safe."""
+        return self._run.connect_failure
 
     @property
     def starting(self) -> bool:
         """True until all declared triggers have started."""
-        return len(self.triggers) < len(self._registry.definitions)
-
-    @property
-    def stopping(self) -> bool:
-        """True from a `request_stop` until the next start."""
-        return self._stopping
-
-    # -- running ----------------------------------------------------------------------------------------------------
+        return len(self._run.triggers) < len(self._config.definitions)
 
     @property
     def running(self) -> bool:
         """True from start to stop, including while the worker waits for its broker. Thread-safe."""
-        return self._transport is not None or self._current_run is not None
+        return self._run.running
+
+    @property
+    def stopping(self) -> bool:
+        """True from a `request_stop` until the next start."""
+        return self._run.stopping
+
+    # -- running ----------------------------------------------------------------------------------------------------
 
     def start(self) -> None:
         """Connect, open the histories and start all triggers.
@@ -330,66 +217,8 @@ class Worker(TriggerCollection):
             StoreError: A store file is unusable.
             ConnectionLostError: The broker is unreachable.
         """
-        self._start(patient=False)
-
-    def _start(self, *, patient: bool, listening: Callable[[], object] | None = None) -> None:
-        self._forget_if_forked()
-        if self.running:
-            raise IllegalStateError("the worker is already running")
-        if not self._registry.definitions:
-            raise ConfigurationError("the worker has no trigger: decorate a function with @worker.trigger(destination)")
-        settings = self.settings()
-        self._grace = settings["grace"]
-        self.started = time.monotonic()
-        self._lost = None
-        self._stopping = False
-        self._stop_graces = []
-        self._bell = self._clock.bell()
-        self._watchdog = InlineWatchdog(self.name, self._clock)
-        if listening is not None:
-            listening()
-        if settings["journal"] is not None:
-            self._journal = SharedJournal(settings["journal"])
-            self._journal.start()
-        try:
-            declarations = self._declarations()
-            self._transport = self._connect(patient=patient)
-            if (loop := self._enter_lifespan(patient=patient)) is not None:
-                declarations = [replace(declaration, loop=loop) for declaration in declarations]
-            for history in {id(one.history): one.history for one in declarations if one.history is not None}.values():
-                if patient and self._stopping:  # each may wait for a server that does not answer
-                    raise StoppedEarly
-                self._look_at(history, strict=any(one.options.strict for one in declarations if one.history is history))
-            durable = (one.outbox and one.history is not None and one.history.durable for one in declarations)
-            if not settings["url"] and (self.outbox is not None or any(durable)):
-                raise ConfigurationError(NO_BROKER)
-            if self.outbox is not None:
-                self._start_relay(self.outbox.store, APPLICATION)
-            for declaration in declarations:
-                if patient and self._stopping:
-                    raise StoppedEarly
-                self.triggers[declaration.name] = RunningTrigger.start(
-                    self._with_relay(declaration),
-                    self._transport,
-                    worker=this_process(),
-                    clock=self._clock,
-                    on_failed=self._bell.ring,
-                    on_recovered=partial(self._recovered, declaration.monitor),
-                    request_timeout=self.options.request_timeout,
-                    watchdog=self._watchdog,
-                    default_read_ahead=self.options.default_read_ahead,
-                    state=self._first_states.get(declaration.name, "enabled"),
-                )
-            if settings["control"] is not None:
-                self._control = ControlSocket(settings["control"], partial(answer, self))
-                self._control.start()
-            if self._clock is SYSTEM_CLOCK:  # a heartbeat goes by the real time, which a test with its own clock has not
-                self._heartbeat = Heartbeat(self, self.options.heartbeat_interval, self._on_request)
-        except BaseException:
-            self._close(0.0)
-            self._stop_journal()
-            raise
-        emit("worker", "started", f"worker {self.name!r} runs {', '.join(self.triggers)}", worker=self.name)
+        self._run = run = self._new_run(thread=None)
+        run.start()
 
     def stop(self, timeout: float | None = None) -> StopReport:
         """Stop gracefully: finish running handlers, release buffered messages and close everything. Idempotent.
@@ -407,28 +236,16 @@ class Worker(TriggerCollection):
         Raises:
             IllegalStateError: The call came from one of the worker's handlers or their event loop. Use `request_stop` there.
         """
-        self._forget_if_forked()
-        hosted = self._hosted
+        self._discard_inherited_run()
+        run, hosted = self._run, self._hosted
         if hosted is not None and hosted.loop.thread is threading.current_thread():
             raise IllegalStateError("stop() would block the handlers' event loop: leave `async with`, or call request_stop()")
-        if any(running.inside for running in list(self.triggers.values())):
+        if any(trigger.inside for trigger in list(run.triggers.values())):
             raise IllegalStateError("stop() waits for running handlers, so a handler cannot call it: call request_stop()")
-        run = self._current_run
-        if run is not None and run.thread != get_ident():
-            self.request_stop(timeout)
-            return run.wait()
-        try:
-            report = self._close(timeout)
-            for line in report.lines():
-                emit("worker", "stopped", line, level=logging.DEBUG, worker=self.name)
-        except BaseException:
-            self._close(0.0)
-            raise
-        finally:
-            self._stop_journal()
-        if run is not None:
-            run.report = report
-        return report
+        if run.thread in (None, get_ident()):
+            return run.stop(timeout)
+        self.request_stop(timeout)
+        return run.join()
 
     def run(self) -> StopReport:
         """Start the worker, block until `request_stop`, and stop it.
@@ -443,38 +260,7 @@ class Worker(TriggerCollection):
             ConnectionLostError: The connection is permanently lost.
             JmsClientError: As for `start`.
         """
-        return self.run_listening(lambda: None)
-
-    def run_listening(self, listening: Callable[[], object]) -> StopReport:
-        """`run` (not for applications); calls `listening` once a `request_stop` counts: one that came before is forgotten."""
-        run = CurrentRun(self._clock)
-
-        def heard() -> None:
-            self._current_run = run
-            listening()
-
-        try:
-            return self._run(heard)
-        finally:
-            if self._current_run is run:  # else it was refused, and another goes on
-                self._current_run = None
-            run.ended.ring()
-
-    def _run(self, listening: Callable[[], object]) -> StopReport:
-        try:
-            self._start(patient=True, listening=listening)
-        except StoppedEarly:
-            return StopReport((), ())
-        try:
-            self._let_application_in()
-            self.wait()
-        except BaseException:  # such as Ctrl-C in a program of one's own
-            self.stop(min(self._stop_graces, default=None))
-            raise
-        report = self.stop(min(self._stop_graces, default=None))
-        if self._lost is not None:
-            raise self._lost
-        return report
+        return self._run_until_stopped(lambda: None)
 
     def wait(self, timeout: float | None = None) -> bool:
         """Wait until a stop is requested or the connection is permanently lost.
@@ -485,7 +271,7 @@ class Worker(TriggerCollection):
         Returns:
             False if the timeout expired.
         """
-        return self._bell.wait(timeout)
+        return self._run.wait(timeout)
 
     def request_stop(self, grace: float | None = None) -> None:
         """Ask the worker to stop, without waiting. Safe in any thread and in signal handlers.
@@ -494,25 +280,7 @@ class Worker(TriggerCollection):
             grace: Seconds that handlers get, by default the worker's `grace`. A later call can shorten it. 0 discards read
                 ahead messages.
         """
-        self._stopping = True
-        if grace is not None:
-            self._stop_graces.append(grace)
-        connector = self._connector
-        if connector is not None:
-            connector.stop()
-        self._stop_triggers(grace)
-        self._bell.ring()
-
-    def _stop_triggers(self, grace: float | None) -> None:
-        grace = self._grace if grace is None else grace
-        deadline = self._clock.deadline(GRACE if grace is None else grace)
-        for running in list(self.triggers.values()):
-            running.stop(deadline, patient=grace is None)
-
-    def lost(self, error: Exception) -> None:
-        """The transport's listener (not for applications): the provider is gone."""
-        self._lost = error if isinstance(error, ConnectionLostError) else ConnectionLostError(str(error))
-        self._bell.ring()
+        self._run.request_stop(grace)
 
     def __enter__(self) -> Self:
         self.start()
@@ -526,7 +294,7 @@ class Worker(TriggerCollection):
     async def __aenter__(self) -> Self:
         """Start, with `async def` handlers on the running loop and in a copy of the present context. A provider that is away is
         waited for as by `run`, while the application goes on. Raises what waiting does not mend, such as ConfigurationError."""
-        self._forget_if_forked()
+        self._discard_inherited_run()
         if self.running or self._hosted is not None:
             raise IllegalStateError("the worker is already running; to test an application that starts it, use jms.isolate(worker)")
         self._hosted = HostedRun(self.name, self._run_hosted, self.request_stop)
@@ -559,156 +327,76 @@ class Worker(TriggerCollection):
             raise IllegalStateError("wait_stopped() belongs inside `async with worker:`")
         await self._hosted.wait()
 
+    # -- internals --------------------------------------------------------------------------------------------------
+
+    def _new_run(self, thread: int | None) -> WorkerRun:
+        self._discard_inherited_run()
+        if self.running:
+            raise IllegalStateError("the worker is already running")
+        if not self._config.definitions:
+            raise ConfigurationError("the worker has no trigger: decorate a function with @worker.trigger(destination)")
+        return WorkerRun(self._config, self.name, self.middleware, self._hosted, thread)
+
+    def _discard_inherited_run(self) -> None:
+        """Drop the parent's run after a fork. Its resources belong to the parent, and its threads do not exist in the child."""
+        if self._run.process != os.getpid():
+            self._run, self._hosted = WorkerRun(self._config), None
+
+    def _run_until_stopped(self, listening: Callable[[], object]) -> StopReport:
+        run = self._new_run(thread=get_ident())
+        try:
+            self._run = run  # inside `try`, so that an interruption cannot leave the worker marked as running
+            listening()
+            try:
+                run.start()
+            except StoppedEarly:
+                return StopReport(())
+            try:
+                run.unblock_application()
+                self.wait()
+            finally:  # also after an exception such as KeyboardInterrupt
+                report = self.stop(run.requested_grace)
+            if run.connection_error is not None:
+                raise run.connection_error
+            return report
+        finally:
+            run.finish()
+
     def _run_hosted(self, listening: Callable[[], object]) -> None:
-        if errors := self.run_listening(listening).errors:
+        if errors := self._run_until_stopped(listening).errors:
             raise errors[0]
 
-    def _let_application_in(self) -> None:
-        if self._hosted is not None:
-            self._hosted.let_in()
-
-    # -- inside -----------------------------------------------------------------------------------------------------
-
-    def _enter_lifespan(self, *, patient: bool) -> ApplicationLoop | None:
-        """Enter the lifespan, and return its event loop if it is async."""
-        if self._lifespan is None:
-            return None
-        context = self._lifespan(self)
-        if isinstance(context, AbstractContextManager):
-            context.__enter__()
-            self._living = context
-            return None
-        if not isinstance(context, AbstractAsyncContextManager):
-            raise ConfigurationError(
-                f"lifespan returned {context!r}: expected a context manager; add @contextmanager or @asynccontextmanager to it"
-            )
-        host, wakeup = None if self._hosted is None else self._hosted.loop, self._bell
-        lifespan = AsyncLifespan(self.name, context, host, lambda: patient and self._stopping)
-        loop = lifespan.__enter__()
-        self._living = lifespan
-        lifespan.ended.add_done_callback(lambda _: wakeup.ring())
-        return loop
-
-    def _configured(self, name: str, tables: TriggerTables) -> TriggerDefinition:
-        """Return a trigger's definition with flags, environment and settings file applied."""
-        settings = self.settings(name)
-        return tables.apply(self.definitions[name]).with_settings(history=settings["history"], concurrency=settings["concurrency"])
-
-    def _declarations(self) -> list[Declaration]:
-        tables, declarations = TriggerTables(), []
-        if not self._first_states:  # a child of `--workers` has only some of the triggers
-            for warning in tables.unmatched(self.definitions.values()):
-                logger_of("worker").warning("%s", warning)
-        for name, definition in self.definitions.items():
-            with tables.citing_origins(definition):
-                declarations.append(self._declaration(name, tables))
-        return declarations
-
-    def _declaration(self, name: str, tables: TriggerTables) -> Declaration:
-        definition, destinations = self._configured(name, tables), tables.destinations
-        options = definition.settings["options"]
-        assert options is not None
-        history = self._open(definition.settings["history"], options.operation_timeout)
-        middleware = checked_middleware([*self.middleware, *definition.settings.get("middleware", ())])
-        return Declaration(
-            **definition.with_settings(history=history, middleware=middleware).arguments(),
-            destination_settings=destinations,
-            buffers={destinations.resolve(one): destinations.options(one) for one in self.definitions[name].destinations},
-            loop=None if self._hosted is None else self._hosted.loop,
-        )
-
-    def _with_relay(self, declaration: Declaration) -> Declaration:
-        if not declaration.outbox or declaration.history is None or declaration.history.outbox is None:
-            return declaration
-        return replace(declaration, relay=self._start_relay(declaration.history.outbox, declaration.name))
-
-    def _start_relay(self, store: OutboxStore, trigger: str) -> Relay:
-        assert self._transport is not None
-        return self.relays.start(store, trigger, self._transport, self._clock, self._bell.ring)
-
-    def _open(self, history: str | DocumentHistory | None, operation_timeout: float) -> DocumentHistory | None:
-        """One history object a URL and time limit; an object given is the caller's and is not closed."""
-        if not isinstance(history, str):
-            return history
-        key = (history, 0.0 if history.startswith("memory:") else operation_timeout)  # one memory, whatever the limit
-        if key not in self._opened:
-            self._opened[key] = open_history(history, namespace=self.name, operation_timeout=operation_timeout)
-        return self._opened[key]
-
-    def _recovered(self, monitor: Callable[[], bool] | None) -> None:
-        """A monitor said True, on some pipeline's thread: every trigger that shares it resumes (TR-60)."""
-        for running in list(self.triggers.values()):
-            if running.declaration.monitor == monitor:
-                running.resume("monitor")
-
-    def _stop_journal(self) -> None:
-        journal, self._journal = self._journal, None
-        if journal is not None:
-            journal.stop()
-
-    def _places(self, client_id: str | None) -> FailoverUrls:
-        url, options = self.settings()["url"] or default_url(), self.options
-        return parse_places(url, username=options.username, password=options.password, client_id=client_id, clock=self._clock)
-
-    def _connect(self, *, patient: bool) -> Transport:
-        options = self.options
-        places = self._places(options.client_id)
-        self._connector = Connector(places, self, clock=self._clock, timeout=options.request_timeout, name=self.name)
-        if self._stopping:
-            raise StoppedEarly
-        return self._connector.patiently(self._let_application_in) if patient else self._connector.once()
-
-    def _look_at(self, history: DocumentHistory, *, strict: bool) -> None:
-        """Tell at once what would else be found out with the first message, such as a wrong password. Once a history, however many
-        triggers it has, for one that does not answer is waited for. `strict`: one of them is; then it has to know that."""
+    @contextmanager
+    def _isolated(self, **environment: Unpack[WorkerEnvironment]) -> Iterator[tuple[DeclaredTrigger, ...]]:
+        """Implement `isolated`. A framework's subclass may override this to adapt the environment."""
+        if self.running:
+            raise IllegalStateError("the worker is already running with its own URL and history: stop it first")
+        own = self._config
+        self._config = own.within(environment, self.name)
         try:
-            history.lookup_many("probe", [("probe", "probe")])
-        except HistoryUnavailableError as error:
-            text = (
-                f"worker {self.name!r}: {error}; "
-                "until the history is available, messages wait or follow the history_unavailable setting"
-            )
-            emit("worker", "history_not_there", text, level=logging.WARNING, worker=self.name)
-            if not strict and not isinstance(error, HistorySetupError):
-                return  # it checks itself when it answers
-        history.check(strict=strict)
+            yield self._config.subscriptions()
+        finally:
+            self._config = own
 
-    def _close(self, grace: float | None) -> StopReport:
-        control, self._control = self._control, None
-        if control is not None:
-            control.stop()
-        self._stop_triggers(grace)
-        began = self._clock.monotonic()
-        running = list(self.triggers.values())
-        reports = tuple(one.join() for one in running)  # an exception that strikes here leaves all of it to be closed again
-        self._watchdog.stop()
-        heartbeat, self._heartbeat = self._heartbeat, None
-        if heartbeat is not None:
-            heartbeat.stop()
-        errors = tuple(error for one in running if (error := one.error) is not None)
-        limit = min(one for one in (self._grace if grace is None else grace, *self._stop_graces, math.inf) if one is not None)
-        errors += self.relays.stop(0.0 if errors else min(STOP_TIMEOUT, began + limit - self._clock.monotonic()), self._clock)
-        self.triggers = Triggers()
-        with ExitStack() as left:  # the last first; what one raises keeps no other open
-            opened, self._opened = self._opened, {}
-            for history in opened.values():
-                left.callback(history.close)
-            transport, self._transport = self._transport, None
-            if transport is not None:
-                left.callback(transport.close, self._clock.monotonic() + 5.0)
-            living, self._living = self._living, None
-            if living is not None:
-                left.callback(living.__exit__, None, None, None)
-        return StopReport(reports, errors)
 
-    def _forget_if_forked(self) -> None:
-        """In a fork's child there is none of the parent's threads, which would be waited for without an end, and all that it has
-        open is the parent's."""
-        if self._process == os.getpid():
-            return
-        self._process = os.getpid()
-        self.triggers = Triggers()
-        self._transport = self._journal = self._control = self._heartbeat = self._living = self._current_run = self._hosted = None
-        self._opened = {}
-        self.relays = Relays()
-        self._watchdog = InlineWatchdog(self.name, self._clock)
+def config_of(worker: Worker) -> WorkerConfig:
+    """Return the worker's configuration. Do not keep it, because `isolated` replaces it."""
+    return worker._config
+
+
+def current_run(worker: Worker) -> WorkerRun:
+    """Return the worker's current or last run. Do not keep it, because each start replaces it."""
+    return worker._run
+
+
+def run_until_stopped(worker: Worker, listening: Callable[[], object]) -> StopReport:
+    """Do the same as `Worker.run`, and call `listening` once `request_stop` applies to this run. Earlier requests are ignored."""
+    return worker._run_until_stopped(listening)
+
+
+def isolated(worker: Worker, environment: WorkerEnvironment) -> AbstractContextManager[tuple[DeclaredTrigger, ...]]:
+    """Make the worker start in `environment` until the block ends, and yield its triggers.
+
+    Raises IllegalStateError if the worker is running, and ConfigurationError if a history cannot be replaced.
+    """
+    return worker._isolated(**environment)

@@ -9,6 +9,7 @@ import jmsclient
 from jmsclient.errors import ConfigurationError, TransientError
 from jmsclient.events import subscribe
 from jmsclient.history import open_history
+from jmsclient.worker.worker import config_of
 
 
 @pytest.mark.parametrize("join", [False, True])
@@ -54,7 +55,7 @@ def test_overrides_accumulate_and_replace_the_modules_settings():
     for name, value in overrides.items():
         with pytest.deprecated_call():
             worker.override(**{name: value})
-    assert {name: worker.settings("a")[name] for name in overrides} == overrides
+    assert {name: config_of(worker).settings("a")[name] for name in overrides} == overrides
 
 
 def test_listeners_receive_serial_waits_and_the_journal_does_not(tmp_path, request):

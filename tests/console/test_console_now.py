@@ -21,6 +21,7 @@ from jmsclient.operations.console.problems import problems_of
 from jmsclient.operations.console.service import service_of
 from jmsclient.worker.heartbeat import HEARTBEATS
 from jmsclient.worker.status import status_of
+from jmsclient.worker.worker import current_run
 
 from .shop import TOKEN, Shop, until
 
@@ -45,7 +46,7 @@ def test_op10_a_silent_worker_is_named_and_so_is_an_act_that_has_not_reached_it(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jmsclient.operations.console.seen_process.LEAST_SILENCE", 0.0)
-    status = status_of(shop.worker) | {"run": "far", "owner": "far:7"}
+    status = status_of(current_run(shop.worker)) | {"run": "far", "owner": "far:7"}
     shop.history.notices.post(HEARTBEATS, "far", json.dumps({"status": status, "interval": 0.0, "answers": {}}), 600)
     shop.history.notices.post(HEARTBEATS, "rubbish", "[", 600)
     assert shop.problem("Worker far:7 is not responding")["level"] == "wrong"
@@ -115,7 +116,7 @@ def test_op9_the_place_of_any_kind_of_handler_is_found(shop: Shop, kind: str) ->
     with worker:
         shop.session.create_producer("slow").send("x")
         until(waits.is_set)
-        until(lambda: [run["where"][:8] for run in status_of(worker)["triggers"][0]["long_runs"]] == ["charge()"])
+        until(lambda: [run["where"][:8] for run in status_of(current_run(worker))["triggers"][0]["long_runs"]] == ["charge()"])
         shop.go_on.set()
 
 

@@ -17,6 +17,7 @@ from jmsclient.exporters.opentelemetry import OpenTelemetryExporter
 from jmsclient.exporters.prometheus import PrometheusExporter
 from jmsclient.exporters.totals import BUFFER_COUNTERS, COUNTERS
 from jmsclient.testing import TestBroker
+from jmsclient.worker.worker import config_of
 
 
 def work() -> None:
@@ -93,7 +94,7 @@ def busy_worker(look: Callable[[Worker], None]) -> None:
     worker = Worker(history="memory:")
     worker.trigger("queue:///orders", name="book")(lambda: None)
     with TestBroker() as broker:
-        worker.url = broker.url
+        config_of(worker).url = broker.url
         with worker:
             for uuid in ("a", "b", "c", "a"):
                 broker.send("queue:///orders", uuid, properties={"uuid": uuid})

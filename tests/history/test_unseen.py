@@ -16,6 +16,7 @@ from jmsclient import Delivery, Worker
 from jmsclient.events import Event
 from jmsclient.history import open_history
 from jmsclient.history.redis.encoding import MARK
+from jmsclient.worker.worker import current_run
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
 COUNT = 6
@@ -56,7 +57,7 @@ def test_tr53_a_lost_link_makes_no_message_in_doubt(
         assert running.wait(60)
         (trigger,) = worker.triggers.values()
         wait_for(lambda: trigger.buffer["buffered"] == COUNT - 1)
-        link: Any = worker._transport
+        link: Any = current_run(worker).transport
         link.present.context.loop._connection.shutdown(socket.SHUT_RDWR)
         wait_for(lambda: trigger.buffer["released"] == COUNT - 1)
         if lost_again:

@@ -1,4 +1,5 @@
 from jmsclient import Worker
+from jmsclient.worker.worker import config_of
 
 
 def test_the_fixture_relays_only_the_outbox_that_the_test_passes(jms, outbox, database):
@@ -15,4 +16,4 @@ def test_the_fixture_relays_only_the_outbox_that_the_test_passes(jms, outbox, da
         jms.settled()
         assert bodies == expected
         jms.stop()
-        assert worker.outbox is outbox
+        assert config_of(worker).outbox is outbox

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from jmsclient import Worker
 from jmsclient.errors import ConnectionLostError, RequestTimeoutError
 from jmsclient.trigger.running import RunningTrigger
-from jmsclient.worker.worker import StopReport
+from jmsclient.worker import StopReport
 
 from .application import TRIGGER, Application
 from .broker import SimulatedBroker

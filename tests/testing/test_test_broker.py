@@ -14,7 +14,7 @@ from jmsclient.errors import ConnectionLostError, IllegalStateError, InvalidDest
 from jmsclient.message import Message
 from jmsclient.testing import ScriptedBackend, TestBroker
 from jmsclient.trigger.delivery import Delivery
-from jmsclient.worker.worker import Worker
+from jmsclient.worker.worker import Worker, config_of
 
 
 @pytest.fixture(params=["embedded", "scripted"])
@@ -155,4 +155,4 @@ def test_a_real_worker_answers_inside_the_block() -> None:
         message = broker.receive("invoices")
     assert message is not None
     assert message.body == {"item": 7}
-    assert worker.url == "amqp://real"
+    assert config_of(worker).url == "amqp://real"

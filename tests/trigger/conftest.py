@@ -16,7 +16,7 @@ from jmsclient.history import DocumentHistory, Reply
 from jmsclient.history.entries import Command, Renew
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock, ScriptedBackend
-from jmsclient.trigger.execution.watchdog import InlineWatchdog
+from jmsclient.worker.worker import config_of
 
 
 @pytest.fixture
@@ -68,9 +68,7 @@ def by_hand(clock: ManualClock) -> Callable[[Worker], Worker]:
     """Have a worker that was not started yet live on `clock`."""
 
     def by_hand(worker: Worker) -> Worker:
-        worker._clock = clock
-        worker._bell = clock.bell()
-        worker._watchdog = InlineWatchdog(worker.name, clock)
+        config_of(worker).clock = clock
         return worker
 
     return by_hand

@@ -12,6 +12,7 @@ from jmsclient import Delivery, IllegalStateError, Session, TriggerOptions, Work
 from jmsclient.events import Event
 from jmsclient.history import open_history
 from jmsclient.testing import TestBroker
+from jmsclient.worker.worker import config_of
 
 Q = "queue:///orders"
 OUT = "queue:///invoices"
@@ -44,7 +45,7 @@ def test_tr61_what_a_disable_rolled_back_is_new_again_and_no_failure(until: Unti
             disable_and_enable()
 
     with TestBroker() as broker:
-        worker.url = broker.url
+        config_of(worker).url = broker.url
         soon = TriggerOptions(in_progress_delay=0.02)
         worker.trigger(Q, transacted=True, options=soon)(book_awaited if sends == "is awaited" else book)
         with worker:
@@ -77,7 +78,7 @@ def test_o01_a_handler_that_stops_its_own_worker_is_told_what_to_call(until: Unt
 
     settings: dict[str, dict[str, Any]] = {"threads": {"concurrency": 2}, "transacted": {"transacted": True}}
     with TestBroker() as broker:
-        worker.url = broker.url
+        config_of(worker).url = broker.url
         worker.trigger(Q, **settings.get(mode, {}))(book_awaited if mode == "async" else book)
         broker.send(Q, "a")
         report = worker.run()

@@ -19,6 +19,7 @@ import pytest
 from jmsclient import Delivery, Status, Worker, connect
 from jmsclient.history import State, open_history
 from jmsclient.testing import TestBroker
+from jmsclient.worker.worker import config_of
 
 PROGRAM = Path(__file__).with_name("kill_program.py")
 Q = "queue:///orders"
@@ -81,7 +82,7 @@ def test_d03_a_handler_longer_than_its_lease_runs_once_and_its_copy_waits(redis_
 
     with TestBroker() as broker:
         for worker in workers:
-            worker.url = broker.url
+            config_of(worker).url = broker.url
             worker.trigger(Q, lease=2.0, prefetch=1)(book)
         with workers[0], workers[1]:
             broker.send(Q, "slow", properties={"uuid": "x"})

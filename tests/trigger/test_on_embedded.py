@@ -13,6 +13,7 @@ from jmsclient import Delivery, Message, Worker, connect
 from jmsclient.events import Event
 from jmsclient.history import State, open_history
 from jmsclient.testing import TestBroker
+from jmsclient.worker.worker import config_of
 
 Q = "queue:///orders"
 Until = Callable[..., None]
@@ -81,7 +82,7 @@ def test_o01_taken_messages_end_as_the_close_policy_says(policy: str, ran_all: b
         ran.append(body)
 
     with TestBroker() as broker:
-        worker.url = broker.url
+        config_of(worker).url = broker.url
         with connect(broker.url) as connection:
             producer = connection.create_session().create_producer(Q, persistent=False)
             producer.send_many(["1", "2", "3", "4", "5"])
@@ -107,7 +108,7 @@ def test_tr28_with_a_history_nothing_is_taken_ahead_unless_bypassed(until: Until
         assert go_on.wait(60)
 
     with TestBroker() as broker:
-        worker.url = broker.url
+        config_of(worker).url = broker.url
         with connect(broker.url) as connection:
             connection.create_session().create_producer(Q, persistent=False).send_many(["1", "2", "3"])
         worker.start()
@@ -139,7 +140,7 @@ def test_a_dead_pipeline_ends_the_run_and_says_why(monkeypatch: pytest.MonkeyPat
     def book(body: str) -> None: ...
 
     with TestBroker() as broker:
-        worker.url = broker.url
+        config_of(worker).url = broker.url
 
         def fail(self: object, now: float) -> None:
             raise RuntimeError("a fault of ours")

@@ -16,6 +16,7 @@ from jmsclient.errors import ConfigurationError, ConnectionLostError, JmsClientE
 from jmsclient.events import Event, subscribe
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
+from jmsclient.worker.worker import current_run
 
 Until = Callable[..., None]
 SETTINGS = "initial_reconnect_delay=0.001&max_reconnect_delay=0.005"
@@ -26,7 +27,7 @@ def url_of(backend: ScriptedBackend, more: str = "") -> str:
 
 
 def link_of(worker: Worker) -> Any:
-    return worker._transport
+    return current_run(worker).transport
 
 
 def lose(backend: ScriptedBackend, worker: Worker, until: Until) -> None:

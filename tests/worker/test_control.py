@@ -18,6 +18,7 @@ from jmsclient.events import Event, subscribe
 from jmsclient.options import WorkerOptions
 from jmsclient.testing import ScriptedBackend
 from jmsclient.worker.control import ask
+from jmsclient.worker.worker import current_run
 
 Q = "queue:///orders"
 OTHER = "queue:///invoices"
@@ -143,7 +144,7 @@ def test_a_stop_waits_for_nobody_who_is_connected(backend: ScriptedBackend, cont
     worker.start()
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as idle:
         idle.connect(str(control))
-        until(lambda: worker._control is not None and worker._control._peer)
+        until(lambda: current_run(worker)._control is not None and current_run(worker)._control._peer)
         begun = time.monotonic()
         worker.stop(60.0)
         assert time.monotonic() - begun < 30.0

@@ -237,7 +237,7 @@ async def test_o01_a_cancelled_application_gives_its_handlers_the_grace_period(
     running, bystander = asyncio.create_task(application()), asyncio.create_task(asyncio.sleep(600))
     await begun.wait()
     running.cancel()
-    await until(lambda: worker._stopping)
+    await until(lambda: worker.stopping)
     if then == "finishes":
         go_on.set()
     elif then == "cancelled again":

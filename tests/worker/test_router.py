@@ -5,6 +5,7 @@ from contextlib import contextmanager
 import pytest
 
 from jmsclient import ConfigurationError, Middleware, Router, Worker
+from jmsclient.worker.worker import config_of
 
 
 def ignore(body: str): ...
@@ -45,7 +46,7 @@ def test_a_name_clash_adds_no_trigger():
         router.trigger(name)(ignore)
     with pytest.raises(ConfigurationError, match="'queue:///b' is declared twice"):
         worker.include(router)
-    assert list(worker.declared()) == ["queue:///b"]
+    assert list(config_of(worker).declared()) == ["queue:///b"]
 
 
 def test_invalid_includes_are_refused():

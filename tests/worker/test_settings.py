@@ -17,6 +17,7 @@ from jmsclient.cli.main import main
 from jmsclient.cli.setting_options import given_flags
 from jmsclient.testing import Jms
 from jmsclient.transport.registry import parse_places
+from jmsclient.worker.worker import config_of
 
 from ..docs.conftest import ROOT, blocks
 
@@ -70,11 +71,11 @@ def test_op4_flag_then_module_then_environment_then_file(
     monkeypatch: pytest.MonkeyPatch, given: dict[str, str], module: dict[str, Any], flag: int | None, value: int, origin: str
 ) -> None:
     worker = with_trigger(Worker("embedded:settings?private=yes"), **module)
-    worker.override(given_flags({"concurrency": flag}))
+    config_of(worker).flags = given_flags({"concurrency": flag})
     arrange(monkeypatch, given)
     with worker:
         assert worker.triggers["orders"].declaration.concurrency == value
-    assert worker.settings("orders").origin("concurrency") == origin
+    assert config_of(worker).settings("orders").origin("concurrency") == origin
 
 
 PLACES = {

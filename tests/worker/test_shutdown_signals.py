@@ -11,7 +11,7 @@ import pytest
 from jmsclient import StopReport, Worker
 from jmsclient.events import Event, subscribe
 from jmsclient.testing import ScriptedBackend
-from jmsclient.trigger.execution.watchdog import InlineWatchdog
+from jmsclient.worker.run import WorkerRun
 from jmsclient.worker.shutdown import INTERRUPTED, run_with_signals
 
 Q = "queue:///orders"
@@ -51,7 +51,7 @@ def signalled(call: Callable[..., Any], times: int) -> Callable[..., Any]:
 def test_o01_a_signal_before_the_worker_begins_to_start_is_not_forgotten(
     worker: Worker, started: list[Event], monkeypatch: pytest.MonkeyPatch, times: int, code: int
 ) -> None:
-    monkeypatch.setattr(worker, "_forget_if_forked", signalled(worker._forget_if_forked, times))
+    monkeypatch.setattr(worker, "_discard_inherited_run", signalled(worker._discard_inherited_run, times))
     assert run_with_signals(worker) == code
     assert started == []
 
@@ -59,7 +59,7 @@ def test_o01_a_signal_before_the_worker_begins_to_start_is_not_forgotten(
 def test_o01_nor_is_one_in_the_midst_of_forgetting_the_last_runs(
     worker: Worker, started: list[Event], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("jmsclient.worker.worker.InlineWatchdog", signalled(InlineWatchdog, 1))
+    monkeypatch.setattr("jmsclient.worker.worker.WorkerRun", signalled(WorkerRun, 1))
     assert run_with_signals(worker) == 0
     assert started == []
 
@@ -68,7 +68,7 @@ def test_o01_a_worker_that_was_signalled_can_run_again(
     worker: Worker, started: list[Event], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patched:
-        patched.setattr(worker, "_forget_if_forked", signalled(worker._forget_if_forked, 1))
+        patched.setattr(worker, "_discard_inherited_run", signalled(worker._discard_inherited_run, 1))
         assert run_with_signals(worker) == 0
     monkeypatch.setattr(worker, "wait", lambda: None)
     assert run_with_signals(worker) == 0

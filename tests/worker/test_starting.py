@@ -21,6 +21,8 @@ from jmsclient.history.memory import MemoryHistory
 from jmsclient.options import TriggerOptions
 from jmsclient.testing import ScriptedBackend
 from jmsclient.trigger.running import RunningTrigger
+from jmsclient.worker.run import WorkerRun
+from jmsclient.worker.worker import current_run
 
 Q = "queue:///orders"
 
@@ -97,13 +99,13 @@ def test_a_stop_that_was_asked_for_before_there_was_a_try_is_heard(monkeypatch: 
     """By a signal that strikes while the module's own start is under way."""
     with ScriptedBackend() as backend:
         worker = worker_of(backend.url)
-        declaration = worker._declaration
+        declaration = WorkerRun._declaration
 
-        def struck(*arguments: dict[str, Any]) -> Any:
+        def struck(*arguments: Any) -> Any:
             worker.request_stop()
             return declaration(*arguments)
 
-        monkeypatch.setattr(worker, "_declaration", struck)
+        monkeypatch.setattr(WorkerRun, "_declaration", struck)
         assert worker.run().lines() == []
 
 
@@ -255,9 +257,8 @@ def begins_badly(worker: Worker) -> Iterator[None]:
 
 
 def open_of(worker: Worker) -> list[object]:
-    return [
-        one for one in (worker._transport, worker._journal, worker._living, *worker._opened, *worker.triggers) if one is not None
-    ]
+    run = current_run(worker)
+    return [one for one in (run.transport, run._journal, run._lifespan, *run._histories, *worker.triggers) if one is not None]
 
 
 def test_a_lifespan_that_raises_at_its_end_leaves_nothing_open_and_the_worker_can_start_again(tmp_path: Path) -> None:
@@ -267,7 +268,7 @@ def test_a_lifespan_that_raises_at_its_end_leaves_nothing_open_and_the_worker_ca
         worker.trigger(Q)(lambda: None)
         for _ in range(2):
             worker.start()
-            (history,) = worker._opened.values()
+            (history,) = current_run(worker)._histories.values()
             with pytest.raises(ValueError, match="at its end"):
                 worker.stop()
             assert open_of(worker) == []

@@ -14,6 +14,8 @@ import pytest
 from jmsclient import StopReport, Worker, connect
 from jmsclient.errors import ConfigurationError, StoreError
 from jmsclient.testing import ScriptedBackend
+from jmsclient.worker.run import WorkerRun
+from jmsclient.worker.worker import current_run
 from jmsclient_embedded.store.database import Store
 
 Q = "queue:///orders"
@@ -56,7 +58,7 @@ def test_a_stop_on_a_full_disk_closes_everything_and_says_why_it_is_not_clean(
         report = worker.stop()
     assert [type(error) for error in report.errors] == [StoreError] * 2
     assert not report.clean
-    assert (worker.triggers, worker._transport, worker._opened) == ({}, None, {})
+    assert (worker.triggers, current_run(worker).transport, current_run(worker)._histories) == ({}, None, {})
     with connect(f"embedded:?store={tmp_path / 'shop.db'}") as again:  # nobody holds it any more
         assert again.metadata.provider_name
 
@@ -88,12 +90,12 @@ def test_a_stop_while_the_run_fails_to_start_returns(monkeypatch: pytest.MonkeyP
         worker.trigger(Q, in_doubt="acknowledge", on_error="acknowledge")(lambda: None)
         begun, go_on = threading.Event(), threading.Event()
 
-        def connecting(*, patient: bool) -> Any:
+        def connecting(run: WorkerRun) -> Any:
             begun.set()
             assert go_on.wait(30)
             raise ConfigurationError("no such place")
 
-        monkeypatch.setattr(worker, "_connect", connecting)
+        monkeypatch.setattr(WorkerRun, "_connect", connecting)
         failures: list[Exception] = []
         reports: list[StopReport] = []
 
@@ -108,7 +110,7 @@ def test_a_stop_while_the_run_fails_to_start_returns(monkeypatch: pytest.MonkeyP
         assert begun.wait(30)
         stopping = threading.Thread(target=lambda: reports.append(worker.stop()))
         stopping.start()
-        until(lambda: worker._stopping)
+        until(lambda: worker.stopping)
         go_on.set()
         for thread in (running, stopping):
             thread.join(30)

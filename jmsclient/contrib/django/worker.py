@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from importlib import import_module
-from typing import Any
+from typing import Unpack
 
 from django.apps import apps
 from django.utils.module_loading import import_string, module_has_submodule
@@ -20,6 +20,8 @@ from jmsclient.contrib.django.testing import release_relay_leases, require_test_
 from jmsclient.events import logger_of
 from jmsclient.history import DocumentHistory
 from jmsclient.outbox import Outbox
+from jmsclient.worker.environment import DeclaredTrigger, WorkerEnvironment
+from jmsclient.worker.worker import config_of
 
 
 class DjangoWorker(Worker):
@@ -35,7 +37,6 @@ class DjangoWorker(Worker):
     def __init__(self, *, discover: bool = True) -> None:
         self._project = settings = project_settings()
         self._has_outbox = connection_for(settings.database).vendor in VENDORS
-        self._relays_outbox = settings.relay
         self._connections = ConnectionMiddleware()
         super().__init__(
             settings.url,
@@ -55,14 +56,16 @@ class DjangoWorker(Worker):
             if not problem.is_silenced():
                 logger_of("django").warning("%s: %s. %s", problem.id, problem.msg, problem.hint or "")
         with self._connections.around_run(), ExitStack() as stack:
-            if self._has_outbox and self._relays_outbox:
-                self.outbox = Outbox(stack.enter_context(DjangoHistory(self._project.database, namespace=self.name)))
-                stack.callback(setattr, self, "outbox", None)
+            config = config_of(self)
+            if self._has_outbox and (self._project.relay or config.isolated):  # a test has no separate relay process
+                config.outbox = Outbox(stack.enter_context(DjangoHistory(self._project.database, namespace=self.name)))
+                stack.callback(setattr, config, "outbox", None)
             yield
 
     @contextmanager
-    def isolated(self, *, history_for: Callable[..., DocumentHistory], **surroundings: Any) -> Iterator[Any]:
+    def _isolated(self, **environment: Unpack[WorkerEnvironment]) -> Iterator[tuple[DeclaredTrigger, ...]]:
         """Keep the history and the outbox in the test database while the `jms` fixture runs this worker."""
+        history_for = environment["history_for"]
 
         def test_history(given: str | DocumentHistory, namespace: str) -> DocumentHistory:
             if (alias := history_alias(given)) is None:
@@ -73,12 +76,9 @@ class DjangoWorker(Worker):
         if self._has_outbox:
             require_test_database(self._project.database)
             release_relay_leases(self._project.database)
-        with super().isolated(history_for=test_history, **surroundings) as triggers:
-            self._relays_outbox = True  # a test has no separate relay process
-            try:
-                yield triggers
-            finally:
-                self._relays_outbox = self._project.relay
+        environment["history_for"] = test_history
+        with super()._isolated(**environment) as triggers:
+            yield triggers
 
 
 def _discover_routers() -> list[Router]:

@@ -19,6 +19,7 @@ from jmsclient.jms.connection import Connection
 from jmsclient.operations.console.seen_process import SeenProcess
 from jmsclient.worker import Worker
 from jmsclient.worker.status import OperatorRequest, carry_out, status_of
+from jmsclient.worker.worker import config_of, current_run
 
 AskProcesses = Callable[[OperatorRequest | None], tuple[list[SeenProcess], list[str]]]
 """Has processes carry a request out, if there is one, and returns them, and a sentence for each that was not reached."""
@@ -83,7 +84,7 @@ class WorkerDeployment(Deployment):
     """A worker of this process, or one that runs in `children`, and all others that share its histories."""
 
     def __init__(self, worker: Worker, children: AskProcesses | None = None) -> None:
-        super().__init__(worker.name, worker.connect_beside, {}, worker.settings()["journal"])
+        super().__init__(worker.name, lambda: config_of(worker).connect(), {}, config_of(worker).settings()["journal"])
         self._worker = worker
         self._children = children
         self._opening = threading.Lock()  # held while a history is opened
@@ -91,7 +92,7 @@ class WorkerDeployment(Deployment):
 
     @property
     def active(self) -> bool:
-        return super().active and (self._children is not None or self._worker.transport is not None)
+        return super().active and (self._children is not None or current_run(self._worker).transport is not None)
 
     def histories(self) -> dict[str, DocumentHistory]:
         found: dict[str, DocumentHistory] = {}
@@ -103,14 +104,15 @@ class WorkerDeployment(Deployment):
         return found
 
     def outboxes(self) -> list[OutboxStore]:
-        return super().outboxes() + ([] if self._worker.outbox is None else [self._worker.outbox.store])
+        outbox = config_of(self._worker).outbox
+        return super().outboxes() + ([] if outbox is None else [outbox.store])
 
     def ask_processes(self, request: OperatorRequest | None) -> tuple[list[SeenProcess], list[str]]:
         if self._children is not None:
             return self._children(request)
         if request is not None:
-            carry_out(self._worker, request)
-        return [SeenProcess(status_of(self._worker), time.time())] if self._worker.triggers else [], []
+            carry_out(current_run(self._worker), request)
+        return [SeenProcess(status_of(current_run(self._worker)), time.time())] if self._worker.triggers else [], []
 
     def close(self) -> None:
         super().close()
@@ -121,7 +123,7 @@ class WorkerDeployment(Deployment):
     @cached_property
     def _declared(self) -> dict[str | DocumentHistory, str]:
         """Each history as it was given, with a trigger that has it."""
-        return {one["history"]: name for name, one in self._worker.declared().items() if one["history"] is not None}
+        return {one["history"]: name for name, one in config_of(self._worker).declared().items() if one["history"] is not None}
 
     def _open(self, given: str | DocumentHistory) -> DocumentHistory:
         if not isinstance(given, str):

@@ -21,6 +21,7 @@ from jmsclient.operations.console.overview import Overview
 from jmsclient.operations.console.processes import WorkerProcesses
 from jmsclient.operations.console.text import Json
 from jmsclient.worker import Worker
+from jmsclient.worker.worker import config_of
 
 TICK = 1.0
 """Seconds after which the console of a worker that has stopped lets go of the broker."""
@@ -90,5 +91,5 @@ class ConsoleService:
 
 def service_of(worker: Worker, children: AskProcesses | None = None, *, bodies: bool | None = None) -> ConsoleService:
     """The console of a worker that runs in this process or in `children`. `bodies` None: as its settings say."""
-    shown = worker.settings()["console_bodies"] == "show" if bodies is None else bodies
+    shown = config_of(worker).settings()["console_bodies"] == "show" if bodies is None else bodies
     return ConsoleService(WorkerDeployment(worker, children), bodies=shown)

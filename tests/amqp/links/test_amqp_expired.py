@@ -19,6 +19,7 @@ from jmsclient.jms.connection import Connection
 from jmsclient.options import ConnectionOptions
 from jmsclient.prefetch.buffer import BufferCounters
 from jmsclient.transport.registry import parse_places
+from jmsclient.worker.worker import config_of
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
 PATIENCE = 20.0
@@ -91,7 +92,7 @@ def test_if_19_a_receive_refuses_each_once_and_keeps_its_time(url: str, queue: s
 
 def test_if_19_a_trigger_refuses_each_once(url: str, queue: str, clock: Leaping) -> None:
     worker = Worker(url)
-    worker._clock = clock
+    config_of(worker).clock = clock
     seen: list[str] = []
     ran = threading.Event()
 

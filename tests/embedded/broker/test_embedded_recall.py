@@ -10,6 +10,7 @@ from jmsclient import AcknowledgeMode, Connection, Message, Worker, connect
 from jmsclient.testing import TestBroker
 from jmsclient.transport.administration import Administration
 from jmsclient.transport.contract import ACCEPT, Arrival
+from jmsclient.worker.worker import config_of
 
 from ..conftest import Background, Client, until
 
@@ -232,7 +233,7 @@ def test_if_20_a_handler_pauses_its_own_queue() -> None:
     def handle(message: Message) -> None:
         handled.append(message.text)
         if len(handled) == 3:
-            with connect(worker.url or "") as connection:
+            with connect(config_of(worker).url or "") as connection:
                 connection.administration.pause_consumption("q")
 
     with TestBroker(worker) as broker, connect(broker.url) as connection:

@@ -18,6 +18,7 @@ from jmsclient.history import State, open_history
 from jmsclient.testing import ScriptedBackend, TestBroker
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.trigger.execution.transaction import HandlerTransaction
+from jmsclient.worker.worker import config_of
 
 Q = "queue:///orders"
 OUT = "queue:///invoices"
@@ -34,7 +35,7 @@ def test_tr62_what_a_handler_sends_and_its_acknowledge_are_one_transaction(until
     worker = Worker(history=history)
 
     with TestBroker() as broker:
-        worker.url = broker.url
+        config_of(worker).url = broker.url
 
         @worker.trigger(Q, transacted=True)
         def book(body: str, session: Session, delivery: Delivery) -> None:
@@ -237,7 +238,7 @@ def test_tr48_a_batch_is_one_transaction(until: Until, asynchronous: bool) -> No
     with TestBroker() as broker:
         for number in range(3):
             broker.send(Q, str(number))
-        worker.url = broker.url
+        config_of(worker).url = broker.url
         with worker:
             until(lambda: worker.triggers[Q].counters["completed"] == 3)
         assert bodies(broker, OUT) == [str(size) for size in sizes[1:]]
@@ -252,7 +253,7 @@ def test_tr62_a_session_without_a_transaction_and_a_provider_without_them_are_re
     with pytest.raises(ConfigurationError, match="transacted=True"):
         worker.trigger(Q)(book)
     with ScriptedBackend(capabilities=Capabilities(drain="yes", reject="dead_letter")) as backend:
-        worker.url = backend.url
+        config_of(worker).url = backend.url
         worker.trigger(Q, transacted=True)(book)
         with pytest.raises(UnsupportedFeatureError, match="does not support transactions"):
             worker.start()

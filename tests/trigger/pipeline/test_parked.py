@@ -18,6 +18,7 @@ from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.pipeline import parked
+from jmsclient.worker.worker import config_of
 
 Q = "queue:///orders"
 Until = Callable[..., None]
@@ -177,7 +178,7 @@ def test_tr34_tr45_what_fails_again_and_has_nowhere_to_go_is_parked_again(
     park(history)
     history.decide(Q, "1", Status.NEW, "ada")
     with ScriptedBackend(capabilities=Capabilities(drain="yes", reject="dead_letter", release_without_count=True)) as backend:
-        worker.url = backend.url
+        config_of(worker).url = backend.url
         with worker:
             until(lambda: worker.triggers[Q].pipeline.counters.parked == 1)
             (one,) = history.in_doubt(Q)

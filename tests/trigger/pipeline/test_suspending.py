@@ -15,6 +15,7 @@ from jmsclient.history import DocumentHistory, State, open_history
 from jmsclient.options import TriggerOptions
 from jmsclient.testing import ScriptedBackend, TestBroker
 from jmsclient.transport.contract import Verb
+from jmsclient.worker.worker import config_of
 
 Q = "queue:///orders"
 OTHER = "queue:///other"
@@ -192,7 +193,7 @@ def test_ra16_a_stop_while_suspended_still_runs_what_was_taken(until: Until) -> 
             raise TransientError("busy")
 
     with TestBroker() as broker:
-        worker.url = broker.url
+        config_of(worker).url = broker.url
         with connect(broker.url) as connection:
             connection.create_session().create_producer(Q, persistent=False).send_many(["1", "2", "3"])
         worker.start()

@@ -11,6 +11,7 @@ import pytest
 from jmsclient import Retry, TransientError, Worker
 from jmsclient.events import Event
 from jmsclient.testing import ManualClock, ScriptedBackend
+from jmsclient.worker.worker import current_run
 
 Q = "queue:///orders"
 AHEAD = f"{Q}?readAheadAllowed=YES"
@@ -120,7 +121,7 @@ def test_o02_an_exception_that_strikes_a_stop_ends_it_and_everything_is_closed(
     monkeypatch.setattr(trigger, "join", struck)
     with pytest.raises(KeyboardInterrupt):
         one.worker.stop()
-    assert (one.worker.triggers, one.worker._transport) == ({}, None)
+    assert (one.worker.triggers, current_run(one.worker).transport) == ({}, None)
     assert sorted(ids_of(events)) == one.ids
     one.go.set()
 

@@ -12,6 +12,7 @@ from jmsclient import ConsumerOptions, Delivery, Worker
 from jmsclient.events import Event
 from jmsclient.testing import ScriptedBackend, TestBroker
 from jmsclient.transport.capabilities import Capabilities
+from jmsclient.worker.worker import config_of
 
 Q = "queue:///orders"
 Until = Callable[..., None]
@@ -35,7 +36,7 @@ def test_ra13_what_no_handler_takes_goes_to_others_and_demand_comes_back(
         counts.append((body, delivery.delivery_count))
 
     with TestBroker() as broker:
-        slow.url = quick.url = broker.url
+        config_of(slow).url = config_of(quick).url = broker.url
         with slow:
             for number in range(6):
                 broker.send(Q, str(number))
@@ -60,7 +61,7 @@ def test_ra15_nothing_waits_longer_than_half_of_what_the_provider_allows(until: 
 
     capabilities = Capabilities(drain="yes", reject="dead_letter", release_without_count=True, hold_limit=0.4)
     with ScriptedBackend(capabilities=capabilities) as backend:
-        worker.url = backend.url
+        config_of(worker).url = backend.url
         backend.deliver(Q, [str(number) for number in range(4)])
         with worker:
             until(lambda: any(one.name == "hold_limit" for one in events))
@@ -85,7 +86,7 @@ def test_ra9_slow_handlers_hold_no_more_than_they_can_do_soon(until: Until) -> N
         done.append(body)
 
     with TestBroker() as broker:
-        slow.url = free.url = broker.url
+        config_of(slow).url = config_of(free).url = broker.url
         for number in range(12):
             broker.send(Q, str(number))
         with slow:
@@ -108,7 +109,7 @@ def test_ra9_quick_handlers_are_given_the_whole_window(until: Until) -> None:
         ran.append(body)
 
     with TestBroker() as broker:
-        worker.url = broker.url
+        config_of(worker).url = broker.url
         for number in range(100):
             broker.send(Q, str(number))
         with worker:

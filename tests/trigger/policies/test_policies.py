@@ -24,6 +24,7 @@ from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.delivery import ResolverRequest
+from jmsclient.worker.worker import config_of
 
 from ...seen import named, verbs
 
@@ -265,7 +266,7 @@ def test_tr33_two_triggers_on_one_topic_each_have_a_history_of_their_own(until: 
         ran.append("draw better")
 
     with TestBroker() as broker:
-        worker.url = renamed.url = broker.url
+        config_of(worker).url = config_of(renamed).url = broker.url
         with worker:
             broker.send("topic:///prices", "7", properties={"uuid": "x"})
             until(lambda: sorted(ran) == ["draw", "ring"])
@@ -483,7 +484,7 @@ def test_tr33_workers_that_share_a_history_handle_each_message_of_a_topic_once(u
 
     with TestBroker() as broker:
         for worker in workers:
-            worker.url = broker.url
+            config_of(worker).url = broker.url
         with workers[0], workers[1]:
             for number in range(20):
                 broker.send("topic:///prices", str(number))

@@ -1,0 +1,191 @@
+"""Combines a worker's arguments and triggers with the flags, the environment variables and the settings file (OP-4)."""
+
+from __future__ import annotations
+
+import copy
+import warnings
+from collections.abc import Callable, Mapping
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from dataclasses import replace
+from types import EllipsisType
+from typing import Any
+
+from jmsclient.clock import SYSTEM_CLOCK, Clock
+from jmsclient.errors import (
+    ConfigurationError,
+)
+from jmsclient.history.contract import DocumentHistory
+from jmsclient.jms.connection import Connection, default_url
+from jmsclient.options import (
+    ConnectionOptions,
+    WorkerOptions,
+    key_part,
+    seconds,
+)
+from jmsclient.outbox import Outbox
+from jmsclient.settings import LayeredSettings, SettingsSource, read_settings
+from jmsclient.transport.failover import FailoverUrls
+from jmsclient.transport.registry import parse_places
+from jmsclient.trigger.declaration.binding import takes_transaction
+from jmsclient.trigger.running import TriggerState
+from jmsclient.worker.definition import TriggerDefinition
+from jmsclient.worker.environment import DeclaredTrigger, WorkerEnvironment
+from jmsclient.worker.registry import TriggerRegistry, check_history
+from jmsclient.worker.status import OperatorRequest
+from jmsclient.worker.trigger_tables import TriggerTables
+
+Lifespan = AbstractContextManager[Any] | AbstractAsyncContextManager[Any]
+
+
+class WorkerConfig:
+    """Everything that a worker needs to start. It holds no resources, and reads the settings anew at each call.
+
+    The constructor takes the arguments of `Worker`. It and the methods that read settings raise ConfigurationError.
+    """
+
+    def __init__(
+        self,
+        url: str | None,
+        *,
+        name: str | None,
+        history: str | DocumentHistory | EllipsisType | None,
+        grace: float | None,
+        lifespan: Callable[[], Lifespan] | None,
+        outbox: Outbox | None,
+        options: WorkerOptions | None,
+    ) -> None:
+        seconds("grace", grace, none=True)
+        if name is not None:
+            key_part("name", name)
+        check_history(None if history is ... else history)
+        if not isinstance(options, WorkerOptions | None):
+            raise ConfigurationError(f"options=<{type(options).__name__}>: expected WorkerOptions(…) or None")
+        if not isinstance(outbox, Outbox | None):
+            raise ConfigurationError(f"outbox=<{type(outbox).__name__}>: expected Outbox(…); outbox=True is a setting of a trigger")
+        self.url = url
+        self.name = name
+        self.grace = grace
+        self.lifespan = lifespan
+        self.outbox = outbox
+        self.options = options or WorkerOptions()
+        self.registry = TriggerRegistry()
+        self.flags = SettingsSource({}, str)
+        """The flags of the command line."""
+        self.clock: Clock = SYSTEM_CLOCK
+        self.isolated = False
+        """Whether this is a copy made by `within`."""
+        self.initial_states: Mapping[str, TriggerState] = {}
+        self.on_request: Callable[[OperatorRequest], None] = lambda _: None
+        self._history = history
+
+    @property
+    def definitions(self) -> Mapping[str, TriggerDefinition]:
+        """The triggers by name, as the code declares them."""
+        return self.registry.definitions
+
+    def settings(self, trigger: str | None = None) -> LayeredSettings:
+        """Return the current settings of the worker or of one trigger."""
+        options = self.options
+        given = {"url": self.url, "namespace": self.name, "grace": self.grace, "password": options.password}
+        paths = {"journal": options.journal, "control": options.control}
+        values: dict[str, object] = {name: value for name, value in (given | paths).items() if value not in (None, "")}
+        if self._history is not ...:
+            values["history"] = self._history
+        settings = LayeredSettings() if self.isolated else read_settings()
+        module = SettingsSource(values, lambda _: "the module")
+        if trigger is None:
+            return settings.below(module).below(self.flags)
+        table = TriggerTables().source(self.definitions[trigger])
+        return settings.below(table).below(module).below(self.flags).below(self.registry.settings_of(trigger, self.flags))
+
+    def configured(self, trigger: str, tables: TriggerTables) -> TriggerDefinition:
+        """Return a trigger's definition with the flags, the environment variables and the settings file applied."""
+        settings = self.settings(trigger)
+        definition = tables.apply(self.definitions[trigger])
+        return definition.with_settings(history=settings["history"], concurrency=settings["concurrency"])
+
+    def declared(self) -> dict[str, dict[str, Any]]:
+        """Return the arguments of each trigger's `Declaration` by name, without opening a history."""
+        tables = TriggerTables()
+        return {name: self.configured(name, tables).arguments() for name in self.definitions}
+
+    def broker_urls(self, client_id: str | None) -> FailoverUrls:
+        """Return the broker's URLs with the worker's credentials."""
+        url, options = self.settings()["url"] or default_url(), self.options
+        return parse_places(url, username=options.username, password=options.password, client_id=client_id, clock=self.clock)
+
+    def connect(self) -> Connection:
+        """Open a separate connection as the worker's user, without its client id. Raises the errors of `jmsclient.connect`."""
+        urls = self.broker_urls(None)
+        return Connection(urls, start=True, request_timeout=self.options.request_timeout, options=ConnectionOptions())
+
+    def run_only(self, triggers: Mapping[str, TriggerState], on_request: Callable[[OperatorRequest], None]) -> None:
+        """Limit a child process of `--workers` to these triggers, which start in these states.
+
+        `on_request` receives the requests that consoles post in the history. Raises ConfigurationError for an unknown trigger.
+        """
+        self.registry.keep_only(triggers)
+        self.initial_states = triggers
+        self.on_request = on_request
+
+    def override(
+        self,
+        flags: SettingsSource | None = None,
+        *,
+        url: str | None = None,
+        concurrency: int | None = None,
+        control: str | None = None,
+    ) -> None:
+        """Implement the deprecated `Worker.override`. None changes nothing.
+
+        Args:
+            flags: The flags of the command line.
+            url: Deprecated: use `Worker(url)`.
+            concurrency: Deprecated: use `trigger(concurrency=…)`. Applies to all triggers declared so far.
+            control: Deprecated: use `WorkerOptions(control=…)`.
+        """
+        if flags is not None:
+            self.flags = flags
+        if (url, concurrency, control) != (None, None, None):
+            advice = "pass these settings to Worker, trigger and WorkerOptions"
+            warnings.warn(
+                f"Worker.override(url=, concurrency=, control=) is deprecated: {advice}", DeprecationWarning, stacklevel=2
+            )
+        if url is not None:
+            self.url = url
+        if control is not None:
+            self.options = replace(self.options, control=control)
+        if concurrency is not None:
+            definitions = self.registry.definitions
+            for name, definition in definitions.items():
+                definitions[name] = definition.with_settings(concurrency=concurrency)
+
+    def within(self, environment: WorkerEnvironment, namespace: str) -> WorkerConfig:
+        """Return a copy that uses only the services of `environment`. Raises ConfigurationError if a history cannot be replaced."""
+        registry, tables = TriggerRegistry(), TriggerTables()
+        for name, definition in self.definitions.items():
+            own = self.settings(name)["history"]
+            history = None if own is None else environment["history_for"](own, namespace)
+            if takes_transaction(definition.function) and history is not None and not history.transactional:
+                raise ConfigurationError(
+                    f"trigger {name!r}: its handler takes a HistoryTransaction, so the fixture cannot replace its history; "
+                    "pass a test database: jms.run(worker, history=SqlHistory(…)), or jms.crash_everywhere(…, database=connect)"
+                )
+            errors = tables.apply(definition).settings.get("error_destination") or environment["error_destination"]
+            registry.definitions[name] = definition.with_settings(history=history, error_destination=errors)
+        config = copy.copy(self)
+        config.isolated = True
+        config.url = environment["url"]
+        config.clock = environment["clock"]
+        config.outbox = environment.get("outbox")
+        config.options = replace(self.options, journal=None, control=None)
+        config.registry = registry
+        return config
+
+    def subscriptions(self) -> tuple[DeclaredTrigger, ...]:
+        """Return each trigger's destinations and selector."""
+        tables = TriggerTables()
+        return tuple(
+            DeclaredTrigger(name, definition.destinations, tables.apply(definition).settings.get("selector"))
+            for name, definition in self.definitions.items()
+        )

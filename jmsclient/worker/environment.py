@@ -1,0 +1,33 @@
+"""The broker, clock and histories that a test gives a worker instead of its own. Rules: TR-33, TR-36."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple, NotRequired, TypedDict
+
+from jmsclient.clock import Clock
+from jmsclient.destination import Destination
+from jmsclient.history.contract import DocumentHistory
+from jmsclient.outbox import Outbox
+
+
+class WorkerEnvironment(TypedDict):
+    """Replaces every URL, history, outbox, control socket and journal that a worker's module or settings name."""
+
+    url: str
+    clock: Clock
+    error_destination: Destination | None
+    """For triggers that name none. None means the broker's own."""
+    history_for: Callable[..., DocumentHistory]
+    """Takes a history or its URL, the namespace and optionally a test database, and returns the history to use instead. The worker
+    does not close it."""
+    outbox: NotRequired[Outbox | None]
+    """The outbox to relay. The worker's own is never relayed, because that would move real messages to the test's broker."""
+
+
+class DeclaredTrigger(NamedTuple):
+    """The destinations and selector of a trigger."""
+
+    name: str
+    destinations: tuple[Destination, ...]
+    selector: str | None

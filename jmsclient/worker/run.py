@@ -1,0 +1,382 @@
+"""Opens and closes the resources of one start of a worker. Rules: TR-28, TR-45, TR-72, RA-16."""
+
+from __future__ import annotations
+
+import logging
+import math
+import os
+import time
+from collections.abc import Callable, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, ExitStack
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from jmsclient.clock import SYSTEM_CLOCK
+from jmsclient.concurrency.event_loops import ApplicationLoop
+from jmsclient.errors import (
+    ConfigurationError,
+    ConnectionLostError,
+    HistorySetupError,
+    HistoryUnavailableError,
+    JmsClientError,
+)
+from jmsclient.events import emit, logger_of
+from jmsclient.exporters.journal import SharedJournal
+from jmsclient.history.contract import DocumentHistory
+from jmsclient.history.outbox import APPLICATION, OutboxStore
+from jmsclient.history.owner import this_process
+from jmsclient.history.registry import open_history
+from jmsclient.outbox.relay import NO_BROKER, STOP_TIMEOUT, Relay
+from jmsclient.settings import LayeredSettings
+from jmsclient.transport.contract import Transport
+from jmsclient.trigger.declaration.spec import Declaration
+from jmsclient.trigger.execution.watchdog import InlineWatchdog
+from jmsclient.trigger.middleware import Middleware, checked_middleware
+from jmsclient.trigger.pipeline.shutdown import GRACE
+from jmsclient.trigger.running import RunningTrigger
+from jmsclient.worker.async_host import HostedRun
+from jmsclient.worker.config import WorkerConfig
+from jmsclient.worker.connector import CLOSE_TIMEOUT, Connector, StoppedEarly
+from jmsclient.worker.control import answer
+from jmsclient.worker.control_socket import ControlSocket
+from jmsclient.worker.heartbeat import Heartbeat
+from jmsclient.worker.lifespan import AsyncLifespan
+from jmsclient.worker.relays import Relays
+from jmsclient.worker.stop_report import StopReport
+from jmsclient.worker.trigger_tables import TriggerTables
+
+
+class Triggers(dict[str, RunningTrigger]):
+    """The triggers that run, by name; empty while the worker does not run."""
+
+    def __missing__(self, name: str) -> RunningTrigger:
+        there = f"available triggers are {', '.join(map(repr, self))}" if self else "the worker is not running"
+        raise KeyError(f"no trigger is named {name!r}: {there}; a trigger without name= is named after its destination")
+
+
+class WorkerRun:
+    """One start of a worker, with its connection, histories, triggers, relays, control socket, heartbeat and journal.
+
+    A run starts at most once. The worker keeps it after the stop, and replaces it at the next start or after a fork. Before its
+    first start, a worker has a run that never starts. Any thread may read the attributes and properties.
+
+    Args:
+        config: The worker's configuration.
+        name: The worker's name.
+        middleware: The worker's middleware.
+        hosted: The `async with` block that the run belongs to, if any.
+        thread: The id of the thread that is in `Worker.run`, if any. Only such a run waits for an unreachable broker.
+    """
+
+    def __init__(
+        self,
+        config: WorkerConfig,
+        name: str = "default",
+        middleware: Sequence[Middleware] = (),
+        hosted: HostedRun | None = None,
+        thread: int | None = None,
+    ) -> None:
+        self.process = os.getpid()
+        self.thread = thread
+        self.started = 0.0
+        """The time of the start, by `time.monotonic`."""
+        self.stopping = False
+        self.triggers = Triggers()
+        self.relays = Relays()
+        self.transport: Transport | None = None
+        """The broker connection. None until the broker is reached, and after the stop."""
+        self.connection_error: ConnectionLostError | None = None
+        """Set when the connection is permanently lost."""
+        self._config = config
+        self._name = name
+        self._middleware = middleware
+        self._hosted = hosted
+        self._blocking = thread is not None
+        self._clock = config.clock
+        self._default_grace: float | None = None  # read at the start, because a signal handler must not read the settings file
+        self._requested_graces: list[float] = []  # append-only, so that a request cannot overwrite that of a nested signal
+        self._wakeup = self._clock.bell()
+        self._finished = self._clock.bell()
+        self._report = StopReport(())
+        self._watchdog = InlineWatchdog(name, self._clock)
+        self._histories: dict[tuple[str, float], DocumentHistory] = {}
+        self._connector: Connector | None = None
+        self._journal: SharedJournal | None = None
+        self._lifespan: AbstractContextManager[Any] | None = None
+        self._control: ControlSocket | None = None
+        self._heartbeat: Heartbeat | None = None
+
+    @property
+    def running(self) -> bool:
+        """Whether the run has a connection, or a thread is in `Worker.run`."""
+        return self.transport is not None or self.thread is not None
+
+    @property
+    def connected(self) -> bool:
+        """Whether the connection is up. Does not block."""
+        transport = self.transport
+        try:
+            if transport is not None:
+                transport.ready(self._clock.monotonic())
+        except JmsClientError:
+            return False
+        return transport is not None
+
+    @property
+    def connect_failure(self) -> str | None:
+        """Why connecting to the broker keeps failing, or None."""
+        transport, connector = self.transport, self._connector
+        if transport is not None:
+            return transport.reconnect_failure()
+        return None if connector is None or self.stopping else connector.failures.reason
+
+    @property
+    def requested_grace(self) -> float | None:
+        """The shortest grace period passed to `request_stop`, if any."""
+        return min(self._requested_graces, default=None)
+
+    # -- starting ---------------------------------------------------------------------------------------------------
+
+    def start(self) -> None:
+        """Open everything, or leave nothing open. Raises StoppedEarly and the errors of `Worker.start`."""
+        settings = self._config.settings()
+        self._default_grace = settings["grace"]
+        self.started = time.monotonic()
+        if settings["journal"] is not None:
+            self._journal = SharedJournal(settings["journal"])
+            self._journal.start()
+        try:
+            self._open(settings)
+        except BaseException:
+            self._close(0.0)
+            self._stop_journal()
+            raise
+        emit("worker", "started", f"worker {self._name!r} runs {', '.join(self.triggers)}", worker=self._name)
+
+    def unblock_application(self) -> None:
+        """Let `async with worker` enter its block."""
+        if self._hosted is not None:
+            self._hosted.let_in()
+
+    def _open(self, settings: LayeredSettings) -> None:
+        config = self._config
+        declarations = self._declarations()
+        self.transport = self._connect()
+        if (loop := self._enter_lifespan()) is not None:
+            declarations = [replace(declaration, loop=loop) for declaration in declarations]
+        for history in {id(one.history): one.history for one in declarations if one.history is not None}.values():
+            if self._start_cancelled():  # each check may wait for a server that does not respond
+                raise StoppedEarly
+            self._check_history(history, strict=any(one.options.strict for one in declarations if one.history is history))
+        durable = (one.outbox and one.history is not None and one.history.durable for one in declarations)
+        if not settings["url"] and (config.outbox is not None or any(durable)):
+            raise ConfigurationError(NO_BROKER)
+        if config.outbox is not None:  # the lifespan may have set it
+            self._start_relay(config.outbox.store, APPLICATION)
+        for declaration in declarations:
+            if self._start_cancelled():
+                raise StoppedEarly
+            self._start_trigger(declaration)
+        if settings["control"] is not None:
+            self._control = ControlSocket(settings["control"], partial(answer, self))
+            self._control.start()
+        if self._clock is SYSTEM_CLOCK:  # heartbeats need real time, which a test's clock does not follow
+            self._heartbeat = Heartbeat(self, config.options.heartbeat_interval, config.on_request)
+
+    def _start_cancelled(self) -> bool:
+        return self._blocking and self.stopping
+
+    def _declarations(self) -> list[Declaration]:
+        definitions, tables, declarations = self._config.definitions, TriggerTables(), []
+        if not self._config.initial_states:  # a child of `--workers` has only some of the triggers
+            for warning in tables.unmatched(definitions.values()):
+                logger_of("worker").warning("%s", warning)
+        for name, definition in definitions.items():
+            with tables.citing_origins(definition):
+                declarations.append(self._declaration(name, tables))
+        return declarations
+
+    def _declaration(self, name: str, tables: TriggerTables) -> Declaration:
+        definition, destinations = self._config.configured(name, tables), tables.destinations
+        options = definition.settings["options"]
+        assert options is not None
+        history = self._open_history(definition.settings["history"], options.operation_timeout)
+        middleware = checked_middleware([*self._middleware, *definition.settings.get("middleware", ())])
+        return Declaration(
+            **definition.with_settings(history=history, middleware=middleware).arguments(),
+            destination_settings=destinations,
+            buffers={destinations.resolve(one): destinations.options(one) for one in self._config.definitions[name].destinations},
+            loop=None if self._hosted is None else self._hosted.loop,
+        )
+
+    def _open_history(self, history: str | DocumentHistory | None, operation_timeout: float) -> DocumentHistory | None:
+        """Open one history per URL and timeout. A history passed as an object belongs to the caller and is not closed."""
+        if not isinstance(history, str):
+            return history
+        key = (history, 0.0 if history.startswith("memory:") else operation_timeout)  # a memory history is shared at any timeout
+        if key not in self._histories:
+            self._histories[key] = open_history(history, namespace=self._name, operation_timeout=operation_timeout)
+        return self._histories[key]
+
+    def _connect(self) -> Transport:
+        options = self._config.options
+        urls = self._config.broker_urls(options.client_id)
+        self._connector = Connector(urls, self, clock=self._clock, timeout=options.request_timeout, name=self._name)
+        if self.stopping:  # the request came before there was a connector to stop
+            raise StoppedEarly
+        return self._connector.patiently(self.unblock_application) if self._blocking else self._connector.once()
+
+    def _enter_lifespan(self) -> ApplicationLoop | None:
+        """Enter the lifespan, and return its event loop if it is async."""
+        if self._config.lifespan is None:
+            return None
+        context = self._config.lifespan()
+        if isinstance(context, AbstractContextManager):
+            context.__enter__()
+            self._lifespan = context
+            return None
+        if not isinstance(context, AbstractAsyncContextManager):
+            raise ConfigurationError(
+                f"lifespan returned {context!r}: expected a context manager; add @contextmanager or @asynccontextmanager to it"
+            )
+        lifespan = AsyncLifespan(self._name, context, None if self._hosted is None else self._hosted.loop, self._start_cancelled)
+        loop = lifespan.__enter__()
+        self._lifespan = lifespan
+        lifespan.ended.add_done_callback(lambda _: self._wakeup.ring())
+        return loop
+
+    def _check_history(self, history: DocumentHistory, *, strict: bool) -> None:
+        """Find problems such as a wrong password before the first message does.
+
+        Call this once per history, not per trigger, because it waits for a history that does not respond. `strict` says whether
+        any of the history's triggers is strict, which the history must be told even while it is unavailable.
+        """
+        try:
+            history.lookup_many("probe", [("probe", "probe")])
+        except HistoryUnavailableError as error:
+            text = (
+                f"worker {self._name!r}: {error}; "
+                "until the history is available, messages wait or follow the history_unavailable setting"
+            )
+            emit("worker", "history_not_there", text, level=logging.WARNING, worker=self._name)
+            if not strict and not isinstance(error, HistorySetupError):
+                return  # the history checks itself once it responds
+        history.check(strict=strict)
+
+    def _start_trigger(self, declaration: Declaration) -> None:
+        if declaration.outbox and declaration.history is not None and declaration.history.outbox is not None:
+            declaration = replace(declaration, relay=self._start_relay(declaration.history.outbox, declaration.name))
+        assert self.transport is not None
+        self.triggers[declaration.name] = RunningTrigger.start(
+            declaration,
+            self.transport,
+            worker=this_process(),
+            clock=self._clock,
+            on_failed=self._wakeup.ring,
+            on_recovered=partial(self._resume_monitored, declaration.monitor),
+            request_timeout=self._config.options.request_timeout,
+            watchdog=self._watchdog,
+            default_read_ahead=self._config.options.default_read_ahead,
+            state=self._config.initial_states.get(declaration.name, "enabled"),
+        )
+
+    def _start_relay(self, store: OutboxStore, trigger: str) -> Relay:
+        assert self.transport is not None
+        return self.relays.start(store, trigger, self.transport, self._clock, self._wakeup.ring)
+
+    # -- running ----------------------------------------------------------------------------------------------------
+
+    def wait(self, timeout: float | None) -> bool:
+        """Wait for a stop request or a fatal error. Returns False at the timeout."""
+        return self._wakeup.wait(timeout)
+
+    def lost(self, error: Exception) -> None:
+        """Record that the connection is permanently lost. The transport calls this."""
+        self.connection_error = error if isinstance(error, ConnectionLostError) else ConnectionLostError(str(error))
+        self._wakeup.ring()
+
+    def _resume_monitored(self, monitor: Callable[[], bool] | None) -> None:
+        """Resume every trigger that shares a monitor that has returned True (TR-60). Runs on a pipeline's thread."""
+        for trigger in list(self.triggers.values()):
+            if trigger.declaration.monitor == monitor:
+                trigger.resume("monitor")
+
+    # -- stopping ---------------------------------------------------------------------------------------------------
+
+    def request_stop(self, grace: float | None) -> None:
+        """Begin to stop, without waiting. Safe in any thread and in signal handlers."""
+        self.stopping = True
+        if grace is not None:
+            self._requested_graces.append(grace)
+        connector = self._connector
+        if connector is not None:
+            connector.stop()
+        self._stop_triggers(grace)
+        self._wakeup.ring()
+
+    def stop(self, grace: float | None) -> StopReport:
+        """Wait for the handlers and close everything. Idempotent. An exception ends the grace period and propagates."""
+        try:
+            report = self._close(grace)
+            for line in report.lines():
+                emit("worker", "stopped", line, level=logging.DEBUG, worker=self._name)
+        except BaseException:
+            self._close(0.0)
+            raise
+        finally:
+            self._stop_journal()
+        if self.thread is not None:
+            self._report = report
+        return report
+
+    def finish(self) -> None:
+        """Record that `Worker.run` is returning, and wake the threads in `join`."""
+        self.thread = None
+        self._finished.ring()
+
+    def join(self) -> StopReport:
+        """Wait for `finish`, and return the report of the stop."""
+        self._finished.wait()
+        self._finished.ring()  # for the next waiting thread
+        return self._report
+
+    def _stop_triggers(self, grace: float | None) -> None:
+        grace = self._default_grace if grace is None else grace
+        deadline = self._clock.deadline(GRACE if grace is None else grace)
+        for trigger in list(self.triggers.values()):
+            trigger.stop(deadline, patient=grace is None)
+
+    def _close(self, grace: float | None) -> StopReport:
+        control, self._control = self._control, None
+        if control is not None:
+            control.stop()
+        self._stop_triggers(grace)
+        began = self._clock.monotonic()
+        triggers = list(self.triggers.values())
+        reports = tuple(trigger.join() for trigger in triggers)  # if this is interrupted, the next call closes the rest
+        self._watchdog.stop()
+        heartbeat, self._heartbeat = self._heartbeat, None
+        if heartbeat is not None:
+            heartbeat.stop()
+        errors = tuple(error for trigger in triggers if (error := trigger.error) is not None)
+        graces = (self._default_grace if grace is None else grace, *self._requested_graces, math.inf)
+        limit = min(one for one in graces if one is not None)
+        errors += self.relays.stop(0.0 if errors else min(STOP_TIMEOUT, began + limit - self._clock.monotonic()), self._clock)
+        self.triggers = Triggers()
+        with ExitStack() as closing:  # closes in reverse order, and continues after an error
+            histories, self._histories = self._histories, {}
+            for history in histories.values():
+                closing.callback(history.close)
+            transport, self.transport = self.transport, None
+            if transport is not None:
+                closing.callback(transport.close, self._clock.monotonic() + CLOSE_TIMEOUT)
+            lifespan, self._lifespan = self._lifespan, None
+            if lifespan is not None:
+                closing.callback(lifespan.__exit__, None, None, None)
+        return StopReport(reports, errors)
+
+    def _stop_journal(self) -> None:
+        journal, self._journal = self._journal, None
+        if journal is not None:
+            journal.stop()
