@@ -97,7 +97,7 @@ def test_if_19_a_trigger_refuses_each_once(url: str, queue: str, clock: Leaping)
     ran = threading.Event()
 
     def counters() -> BufferCounters:
-        return worker.triggers[queue].pipeline._intake.counters
+        return worker.triggers[queue].pipeline._parts.intake.counters
 
     @worker.trigger(queue, prefetch=20, error_destination=f"{queue}.failed")
     def handle(body: str) -> None:
