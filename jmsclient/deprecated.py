@@ -47,7 +47,7 @@ The target of a class member is an attribute path that starts at the instance. T
 """
 
 
-class Forwarder:
+class DeprecatedMember:
     """A descriptor that reads and writes a deprecated member through an attribute path."""
 
     def __init__(self, label: str, path: str) -> None:
@@ -71,7 +71,7 @@ def forward_deprecated_members(cls: type[T]) -> type[T]:
     This uses descriptors because a `__getattr__` method would slow down access to all other attributes.
     """
     for name, path in FORWARDERS[f"{cls.__module__}.{cls.__qualname__}"].items():
-        setattr(cls, name, Forwarder(f"{cls.__name__}.{name}", path))
+        setattr(cls, name, DeprecatedMember(f"{cls.__name__}.{name}", path))
     cls.__dir__ = _current_members  # type: ignore[method-assign, assignment]
     return cls
 
@@ -95,7 +95,7 @@ def forward_deprecated_names(module: str) -> Callable[[str], Any]:
 
 def _current_members(instance: object) -> list[str]:
     members = {name: member for cls in reversed(type(instance).__mro__) for name, member in vars(cls).items()}
-    return [name for name in object.__dir__(instance) if not isinstance(members.get(name), Forwarder)]
+    return [name for name in object.__dir__(instance) if not isinstance(members.get(name), DeprecatedMember)]
 
 
 def _warn(label: str) -> None:

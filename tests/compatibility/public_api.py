@@ -21,7 +21,7 @@ from unittest.mock import Mock
 import click
 
 import jmsclient
-from jmsclient.deprecated import Forwarder
+from jmsclient.deprecated import DeprecatedMember
 
 ROOT = Path(jmsclient.__file__).parents[1]
 LIST = Path(__file__).with_suffix(".txt")
@@ -97,7 +97,7 @@ def members(key, cls):
     for name in {name for base in filter(is_ours, cls.__mro__) for name in attribute_names(base)}:
         if not name.startswith("_") or PROTOCOL_METHOD.fullmatch(name):
             member = inspect.getattr_static(cls, name, None)
-            if isinstance(member, Forwarder):
+            if isinstance(member, DeprecatedMember):
                 member = forwarded_member(cls, member)
             yield f"{key}.{name}"
             function = getattr(member, "__func__", member)

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from jmsclient.deprecated import FORWARDERS, Forwarder, forward_deprecated_members, forward_deprecated_names
+from jmsclient.deprecated import FORWARDERS, DeprecatedMember, forward_deprecated_members, forward_deprecated_names
 
 
 class Facade:
@@ -37,7 +37,7 @@ def test_every_entry_of_the_table_is_installed():
         owner = pkgutil.resolve_name(path)
         for name, target in targets.items():
             if isinstance(owner, type):
-                assert isinstance(vars(owner).get(name), Forwarder), f"{path}.{name}"
+                assert isinstance(vars(owner).get(name), DeprecatedMember), f"{path}.{name}"
             else:
                 with pytest.deprecated_call():
                     assert getattr(owner, name) == pkgutil.resolve_name(target)
