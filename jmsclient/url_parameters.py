@@ -14,7 +14,7 @@ from jmsclient.errors import ConfigurationError
 T = TypeVar("T")
 D = TypeVar("D")
 
-_BOOLEANS = dict.fromkeys(("yes", "true", "on", "1"), True) | dict.fromkeys(("no", "false", "off", "0"), False)
+_BOOLEANS = dict.fromkeys(("yes", "true", "1"), True) | dict.fromkeys(("no", "false", "0"), False)
 
 
 def parse_boolean(text: str) -> bool | None:

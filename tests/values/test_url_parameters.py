@@ -74,7 +74,7 @@ BOOLEANS = {
         destination(query).read_ahead_allowed
     ],
 }
-SPELLINGS = {True: ("yes", "true", "on", "1"), False: ("no", "false", "off", "0")}
+SPELLINGS = {True: ("yes", "true", "1"), False: ("no", "false", "0")}
 NUMBERS = {
     **attributes(amqp, "idle_timeout", "drain_timeout"),
     "max_frame_bytes": lambda query: amqp(query).max_frame,
