@@ -16,6 +16,26 @@ T = TypeVar("T")
 
 FORWARDERS: dict[str, dict[str, str]] = {
     # jms: connection
+    "jmsclient.jms.connection.Connection": {
+        "after_fork": "_core.after_fork",
+        "background": "_core.background",
+        "clock": "_core.clock",
+        "consumer_closed": "_core.consumer_closed",
+        "default_send_timeout": "_core.default_send_timeout",
+        "delete_temporary": "_core.delete_temporary",
+        "destination_settings": "_core.destination_settings",
+        "discard_taken": "_core.discard_taken",
+        "failure": "_core.failure",
+        "is_fallback": "_core.is_fallback",
+        "lost": "_core.lost",
+        "message_ids": "_core.message_ids",
+        "open_reply_queue": "_core.open_reply_queue",
+        "open_session": "_core.open_session",
+        "options": "_core.options",
+        "request_timeout": "_core.request_timeout",
+        "session_closed": "_core.session_closed",
+        "transport": "_core.transport",
+    },
     # jms: session and consumer
     # jms: producer
     # aio: connection and producer

@@ -273,7 +273,7 @@ class _Temporary:
 
     def made_by(self, connection: object) -> bool:
         """Whether this connection made the destination, and may consume from it."""
-        return self._connection() is connection
+        return self._connection() is getattr(connection, "_core", connection)  # a public connection wraps the creator
 
     def delete(self) -> None:
         """Delete the destination and its messages. Idempotent and thread-safe.

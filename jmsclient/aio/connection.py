@@ -1,7 +1,4 @@
-"""Connection for asyncio: a synchronous connection, and the event loop that uses it.
-
-Owns what people call; links, reconnecting and what happens at exit are `jmsclient.jms.connection`'s. Rules IF-41, IF-44.
-"""
+"""The asyncio `Connection` and `connect`: drives a `ConnectionCore` from one event loop. Rules IF-41, IF-44."""
 
 from __future__ import annotations
 
@@ -24,7 +21,7 @@ from jmsclient.aio.shutdown import OrderlyClose
 from jmsclient.concurrency.coroutines import coroutine_function
 from jmsclient.concurrency.thread_pool import ThreadPool
 from jmsclient.destination import Destination, parse_destination
-from jmsclient.jms import connection
+from jmsclient.jms.core.connection_core import ConnectionCore, ConnectionMetadata, open_connection
 from jmsclient.jms.core.guard import PER_CALL, Timeout
 from jmsclient.jms.receiving.totals import ReadAheadTotals
 from jmsclient.jms.sending.producer_pool import RequestArguments, SendArguments
@@ -70,8 +67,8 @@ async def connect(
         RequestTimeoutError: The broker did not respond in time.
         StoreError: The embedded broker's store file is unusable.
     """
-    reach = partial(
-        connection.connect,
+    open_core = partial(
+        open_connection,
         url,
         client_id=client_id,
         username=username,
@@ -82,7 +79,7 @@ async def connect(
     )
     calls = ProviderCalls(ThreadPool("jmsclient-aio-call"))
     try:
-        return Connection(await calls.run(reach))
+        return Connection(await calls.run(open_core))
     finally:
         calls.dismiss()
 
@@ -93,7 +90,7 @@ class Connection:
     Calls from another loop raise IllegalStateError.
     """
 
-    def __init__(self, core: connection.Connection) -> None:
+    def __init__(self, core: ConnectionCore) -> None:
         self._core = core
         self._producer = DefaultProducer()
         self._replies: ReplyQueue | None = None
@@ -120,7 +117,7 @@ class Connection:
         return self._core.client_id
 
     @property
-    def metadata(self) -> connection.ConnectionMetadata:
+    def metadata(self) -> ConnectionMetadata:
         """The broker's `provider_name` and `provider_version`."""
         return self._core.metadata
 
@@ -132,12 +129,12 @@ class Connection:
     @property
     def read_ahead(self) -> Awaitable[ReadAheadTotals]:
         """An awaitable of the consumers' buffer counters, per destination and in total."""
-        return self._calls.run(lambda: self._core.read_ahead)
+        return self._calls.run(self._core.read_ahead_totals)
 
     @property
     def administration(self) -> Administration:
         """The broker's management API. Its calls block, so run them with `asyncio.to_thread`."""
-        return self._core.administration
+        return self._core.administration()
 
     @property
     def exception_listener(self) -> Callable[[Exception], object] | None:

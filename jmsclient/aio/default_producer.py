@@ -11,8 +11,7 @@ from jmsclient.aio.producer import MessageProducer
 from jmsclient.aio.session import Session
 from jmsclient.destination import Destination
 from jmsclient.errors import JmsClientError
-from jmsclient.jms.producer import mark_as_sent
-from jmsclient.jms.sending.outgoing import overridden
+from jmsclient.jms.sending.outgoing import mark_as_sent, overridden
 from jmsclient.jms.sending.producer_pool import MAX_DESTINATIONS, SendArguments
 from jmsclient.message import Message, checked_properties
 

@@ -15,24 +15,26 @@ from typing import Any
 from jmsclient.aio.batches import Batches
 from jmsclient.aio.sending import SendFate, Sending, answer_batch, send_batch
 from jmsclient.aio.session_state import SessionState
-from jmsclient.aio.shared import SharedProducer
 from jmsclient.aio.shutdown import OrderlyClose
 from jmsclient.concurrency.coroutines import coroutine_function
 from jmsclient.concurrency.waits import WaitSteps
 from jmsclient.destination import Destination
 from jmsclient.instrumentation import MessageTracer, SendSpan, instruments
 from jmsclient.jms.core.guard import PER_CALL
-from jmsclient.jms.sending.outgoing import SendOptions, with_content_headers
-from jmsclient.message import MessageKind, PlainContent, PropertyValue
+from jmsclient.jms.sending.outgoing import SendOptions, mark_as_sent, with_content_headers
+from jmsclient.jms.sending.producer_core import SEND_BATCH, ProducerCore
+from jmsclient.message import Message, MessageKind, PlainContent, PropertyValue
 
 Parts = Iterable[Sequence[PlainContent]]
+TIMESTAMP_RESOLUTION = 0.001
+"""Seconds within which messages share a timestamp. JMS has no finer resolution, and AMQP then encodes them at half the cost."""
 _UNSENT = SendFate.UNSENT  # looked up once, not once a send
 
 
 class SendBatches(Batches[Sending]):
     """What one producer sends to one destination. In a transaction it is sent in order with the commit."""
 
-    def __init__(self, producer: SharedProducer, session: SessionState, destination: Destination) -> None:
+    def __init__(self, producer: ProducerCore, session: SessionState, destination: Destination) -> None:
         super().__init__(session.ordered if session.core.transacted else session.send_calls.in_order())
         self.transmitter = partial(producer.transmitter, destination)
         self._active = session.sends
@@ -61,12 +63,13 @@ class MessageProducer:
     Several tasks may send at once, except in a TRANSACTED session.
     """
 
-    def __init__(self, core: SharedProducer, session: SessionState) -> None:
+    def __init__(self, core: ProducerCore, session: SessionState) -> None:
         self.destination = core.destination
         """The default destination, or None."""
         self._core = core
         self._session = session
         self._batches: dict[str, SendBatches] = {}
+        self._timestamp = 0.0
         session.producers.add(core)
 
     @property
@@ -82,17 +85,17 @@ class MessageProducer:
     @property
     def priority(self) -> int:
         """The default priority."""
-        return self._core.priority
+        return self._core.defaults.priority
 
     @property
     def time_to_live(self) -> float | None:
         """The default time to live in seconds, or None for no expiry."""
-        return self._core.time_to_live
+        return self._core.defaults.time_to_live
 
     @property
     def delivery_delay(self) -> float:
         """The default delivery delay in seconds."""
-        return self._core.delivery_delay
+        return self._core.defaults.delivery_delay
 
     @property
     def send_timeout(self) -> float:
@@ -143,31 +146,21 @@ class MessageProducer:
         """
         core, session = self._core, self._session
         session.calls.check_loop()
-        usual = destination is None and persistent is None and priority is None and time_to_live is None and delivery_delay is None
-        if (
-            usual
-            and kind is None
-            and properties is None
-            and correlation_id is reply_to is type is content_type is content_encoding is None
-        ):
-            options, content = core.make(body)
+        options, (content,) = core.prepare(
+            body, kind, destination, properties, correlation_id, reply_to, type, content_type, content_encoding,
+            persistent, priority, time_to_live, delivery_delay,
+        )  # fmt: skip
+        has_headers = kind is not None or properties is not None
+        has_headers |= not (correlation_id is reply_to is type is content_type is content_encoding is None)
+        if core.closing or core.closed or has_headers or options is not core.defaults or isinstance(body, Message):
+            core.check_open()  # a plain send saves these calls, because its batch checks the session
+        now = content.timestamp or 0.0
+        if 0.0 <= now - self._timestamp < TIMESTAMP_RESOLUTION:
+            content.timestamp = self._timestamp
         else:
-            core.send(
-                body,
-                kind=kind,
-                destination=destination,
-                properties=properties,
-                correlation_id=correlation_id,
-                reply_to=reply_to,
-                type=type,
-                content_type=content_type,
-                content_encoding=content_encoding,
-                persistent=persistent,
-                priority=priority,
-                time_to_live=time_to_live,
-                delivery_delay=delivery_delay,
-            )
-            options, content = core.made
+            self._timestamp = now
+        if isinstance(body, Message):
+            mark_as_sent(body, content)
         sending = Sending(loop=session.calls.loop)
         sending.content, sending.fate = content, _UNSENT
         sending.error = sending.batch_end = sending.held = None
@@ -205,7 +198,7 @@ class MessageProducer:
         if content_type is not None or content_encoding is not None:
             bodies = (with_content_headers(body, content_type, content_encoding) for body in bodies)
         tracer = instruments.tracer
-        parts = self._core.make_parts(iter(bodies), traced=tracer is not None)
+        parts = self._core.batches(bodies, 2 * SEND_BATCH, traced=tracer is not None)
         return self._send_many(asyncio.current_task(), list(parts) if is_collection else parts, tracer)
 
     async def _send_many(self, task: asyncio.Task[Any] | None, parts: Parts, tracer: MessageTracer | None) -> list[str]:
@@ -217,7 +210,9 @@ class MessageProducer:
     async def _send_parts(self, task: asyncio.Task[Any] | None, parts: Parts, span: SendSpan | None) -> list[str]:
         ids: list[str] = []
         for part in parts:
-            options = self._core.prepare(part, span)
+            options = self._core.options_for_batch()
+            self._core.check_open()
+            self._core.stamp(part, span)
             if self._session.core.transacted:
                 self._join(task)
             batches = self._batches_for(options)

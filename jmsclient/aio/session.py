@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import ExitStack
 from functools import partial
 from types import TracebackType
-from typing import Any, cast
+from typing import Any
 
 from jmsclient.aio.browser import QueueBrowser
 from jmsclient.aio.consumer import MessageConsumer, Receiving
@@ -20,7 +20,6 @@ from jmsclient.aio.opening import opens
 from jmsclient.aio.producer import MessageProducer
 from jmsclient.aio.sending import SendFate, Sending
 from jmsclient.aio.session_state import SessionState
-from jmsclient.aio.shared import SharedProducer
 from jmsclient.aio.shutdown import OrderlyClose
 from jmsclient.aio.temporary import TemporaryQueue, TemporaryTopic
 from jmsclient.concurrency.coroutines import coroutine_function
@@ -259,7 +258,7 @@ class Session:
             UnsupportedFeatureError: The broker does not support the request.
             IllegalStateError: The session is closed.
         """
-        core = self._core.create_producer(  # asks the provider nothing before the first send
+        core = self._core._open_producer(  # asks the provider nothing before the first send
             destination,
             persistent=persistent,
             priority=priority,
@@ -267,7 +266,7 @@ class Session:
             delivery_delay=delivery_delay,
             send_timeout=send_timeout,
         )
-        return MessageProducer(cast(SharedProducer, core), self._state)
+        return MessageProducer(core, self._state)
 
     async def create_temporary_queue(self) -> TemporaryQueue:
         """Create a queue that lasts until it is deleted or the connection closes.

@@ -17,11 +17,12 @@ from jmsclient.aio.batches import Batches, SharedCall
 from jmsclient.aio.calls import ProviderCalls, resolve
 from jmsclient.aio.driver import LoopBell
 from jmsclient.aio.sending import Sending
-from jmsclient.aio.shared import SharedProducer, SharedSession
+from jmsclient.aio.shared import SharedSession
 from jmsclient.aio.shutdown import OrderlyClose
 from jmsclient.concurrency.waits import WaitSteps, later
 from jmsclient.errors import IllegalStateError
 from jmsclient.jms.core.context import Context
+from jmsclient.jms.sending.producer_core import ProducerCore
 from jmsclient.message import Message
 
 T = TypeVar("T")
@@ -48,7 +49,7 @@ class SessionState:
         self.ordered = calls.in_order()
         self.bell = core.bell.listening = LoopBell(calls.loop)
         self.consumers: weakref.WeakSet[ClosesFirst] = weakref.WeakSet()
-        self.producers: weakref.WeakSet[SharedProducer] = weakref.WeakSet()
+        self.producers: weakref.WeakSet[ProducerCore] = weakref.WeakSet()
         self.sends: set[Batches[Sending]] = set()
         """The sends that are gathered or under way, by producer and destination."""
         self.pauses: set[asyncio.Future[None]] = set()

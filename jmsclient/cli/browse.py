@@ -9,6 +9,7 @@ from jmsclient.cli.message_format import format_option, line_of, nobody_reads, w
 from jmsclient.cli.output import say
 from jmsclient.destination import parse_destination
 from jmsclient.errors import MessageFormatError
+from jmsclient.jms.connection import core_of
 from jmsclient.operations.browse import is_unknown
 
 _FAILED = 1
@@ -27,7 +28,7 @@ def browse(queue: str, *, url: str | None, selector: str | None, count: int | No
     """
     where = parse_destination(queue)
     with open_connection(url, "browse") as connection:
-        where = connection.destination_settings.resolve(where)
+        where = core_of(connection).destination_settings.resolve(where)
         if is_unknown(connection, where):
             say(f"{where.address} was not found; see: jmsclient destinations list", err=True)
             return 0

@@ -7,16 +7,14 @@ command.
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from jmsclient.cli.setting_options import SettingOption
 from jmsclient.errors import ConfigurationError
+from jmsclient.jms.connection import Connection, core_of
 from jmsclient.transport.redaction import redact
-
-if TYPE_CHECKING:
-    from jmsclient.jms.connection import Connection
 
 url_option = click.option(
     "--url", cls=SettingOption, metavar="URL", envvar="JMSCLIENT_URL", help="Broker URL. Default: JMSCLIENT_URL."
@@ -57,4 +55,4 @@ def open_connection(url: str | None, command: str, **options: Any) -> Connection
 
 def nobody_holds_it(connection: Connection) -> bool:
     """Whether this very command holds the store, so that what is not stored ends with it."""
-    return connection.transport.in_process
+    return core_of(connection).transport.in_process

@@ -23,6 +23,7 @@ from jmsclient.cli.send import read_seconds
 from jmsclient.cli.setting_options import SettingOption, namespace_option
 from jmsclient.destination import parse_destination
 from jmsclient.errors import ConfigurationError, MessageFormatError
+from jmsclient.jms.connection import Connection, core_of
 from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.operations.browse import fields_of, is_unknown, properties_of, unparsed_body
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue
@@ -39,7 +40,6 @@ from jmsclient.trigger.execution.dead_letters import LONGEST_TEXT, TRIGGER
 if TYPE_CHECKING:
     from jmsclient.destination import Destination
     from jmsclient.history import DocumentHistory
-    from jmsclient.jms.connection import Connection
     from jmsclient.message import Message
 
 _FAILED = 1
@@ -306,7 +306,7 @@ def _chosen(
 def _queue(connection: Connection, name: str | None) -> Destination:
     if name is not None:
         return _physical(name)
-    where = connection.transport.error_destination
+    where = core_of(connection).transport.error_destination
     if where is None:
         raise ConfigurationError("this broker has a separate dead letter queue for each queue: name it with --queue")
     return where

@@ -66,6 +66,7 @@ from jmsclient.jms.receiving.dispatcher import dispatch_until_closed
 from jmsclient.jms.receiving.hand_over import MessageListener
 from jmsclient.jms.receiving.redelivery import HeldBack, retry_served
 from jmsclient.jms.receiving.traced_consumer import TracedConsumer
+from jmsclient.jms.sending.producer_core import ProducerCore
 from jmsclient.message import Message
 from jmsclient.options import AcknowledgeMode, ConsumerOptions, seconds
 from jmsclient.prefetch.intake import Intake
@@ -96,7 +97,7 @@ class Session:
     traced_consumer_type = TracedConsumer
     producer_type = MessageProducer
 
-    _producers: tuple[MessageProducer, ...] = ()  # replaced whole, in the background only
+    _producers: tuple[ProducerCore, ...] = ()  # replaced whole, in the background only
     _complete = False  # nothing to close before it is
 
     def __init__(self, context: Context, acknowledge: AcknowledgeMode, *, redelivery_delay: float) -> None:
@@ -459,21 +460,23 @@ class Session:
             UnsupportedFeatureError: The broker does not support the request.
             IllegalStateError: The session is closed, or another thread is using it.
         """
-        self.check_alive()
-        self.check_owner(get_ident())
-        producer = self.producer_type(
-            self,
-            None if destination is None else self.context.destination_settings.resolve(parse_destination(destination)),
+        core = self._open_producer(
+            destination,
             persistent=persistent,
             priority=priority,
             time_to_live=time_to_live,
             delivery_delay=delivery_delay,
             send_timeout=send_timeout,
         )
-        self.background.note(lambda: self._remember(producer))
-        return producer
+        return self.producer_type(core)
 
-    def _remember(self, producer: MessageProducer) -> None:
+    def _open_producer(self, destination: str | Destination | None, **settings: Any) -> ProducerCore:
+        return ProducerCore(self, destination, **settings)
+
+    def _add_producer(self, producer: ProducerCore) -> None:
+        self.background.note(lambda: self._remember(producer))
+
+    def _remember(self, producer: ProducerCore) -> None:
         if not producer.closed:
             self._producers = (*self._producers, producer)
 

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Self
 
 from jmsclient.destination import Destination
 from jmsclient.errors import ConnectionLostError, IllegalStateError, JmsClientError, SendError, UnsupportedFeatureError
+from jmsclient.jms.connection import Connection, core_of
 from jmsclient.jms.sending.outgoing import MessageIds, SendOptions
 from jmsclient.jms.sending.sender_cache import SenderCache
 from jmsclient.message import Message, PlainContent
@@ -28,7 +29,6 @@ from jmsclient.transport.contract import ACCEPT, RELEASE, ReceiverSpec
 from jmsclient.transport.origin import ORIGINAL_DESTINATION, Origin, origin_of, unproven_properties
 
 if TYPE_CHECKING:
-    from jmsclient.jms.connection import Connection
     from jmsclient.transport.contract import Arrival
 
 WINDOW = 100
@@ -47,9 +47,10 @@ class DeadLetterQueue:
 
     def __init__(self, connection: Connection, queue: Destination) -> None:
         """Raises what opening a receiver does, and UnsupportedFeatureError where the broker may delete what is given back."""
-        transport = connection.transport
+        self._core = core_of(connection)
+        transport = self._core.transport
         self._connection = connection
-        self._clock = connection.clock
+        self._clock = self._core.clock
         self._queue = queue
         self._capabilities = capabilities = transport.capabilities
         self._by_id = capabilities.commit_takes_delivered and capabilities.browse and capabilities.selectors
@@ -112,7 +113,7 @@ class DeadLetterQueue:
         for start in range(0, len(messages), TOGETHER):
             group = messages[start : start + TOGETHER]
             contents = [one.content for one in group]
-            route = self._connection.transport.check_queue(target, contents, self._deadline())
+            route = self._core.transport.check_queue(target, contents, self._deadline())
             copies = self._copies(group, route, delay)
             try:
                 self._carry_out(group, partial(self._senders.send, route, copies))
@@ -192,7 +193,7 @@ class DeadLetterQueue:
                 self._session.flush(self._deadline())
 
         try:
-            self._connection.background.shielded(carry_out)
+            self._core.background.shielded(carry_out)
         except JmsClientError as error:
             if self._by_id and self._transacted:  # or the received messages would block the next commit
                 self._intake.call_off(self._deadline())
@@ -229,7 +230,7 @@ class DeadLetterQueue:
         return len(self._marked) >= BROWSE_LIMIT or message.message_id in self._marked
 
     def _deadline(self) -> float | None:
-        return self._clock.deadline(self._connection.request_timeout)
+        return self._clock.deadline(self._core.request_timeout)
 
     def __enter__(self) -> Self:
         return self

@@ -16,7 +16,7 @@ from jmsclient.history import DocumentHistory, SqlHistory, open_history
 from jmsclient.history.outbox import APPLICATION, OutboxBacklog, OutboxStore
 from jmsclient.history.sql.outbox import SqlOutbox, row_values
 from jmsclient.history.sql.sqlite_file import APPLICATION_ID
-from jmsclient.jms.connection import Connection
+from jmsclient.jms.connection import Connection, core_of
 from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.options import key_part
 from jmsclient.outbox.records import MessageOptions, new_content, to_record
@@ -147,9 +147,9 @@ class Outbox:
         Raises:
             ConfigurationError: The connection has no URL, so it fell back to a broker in memory.
         """
-        if connection.is_fallback:
+        if core_of(connection).is_fallback:
             raise ConfigurationError(NO_BROKER)
-        return Relay(self.store, connection.transport, APPLICATION)
+        return Relay(self.store, core_of(connection).transport, APPLICATION)
 
     @property
     def store(self) -> OutboxStore:

@@ -15,7 +15,8 @@ from jmsclient.errors import (
     ConfigurationError,
 )
 from jmsclient.history.contract import DocumentHistory
-from jmsclient.jms.connection import Connection, default_url
+from jmsclient.jms.connection import Connection, connect_to
+from jmsclient.jms.core.connection_core import default_url
 from jmsclient.options import (
     ConnectionOptions,
     WorkerOptions,
@@ -117,7 +118,7 @@ class WorkerConfig:
     def connect(self) -> Connection:
         """Open a separate connection as the worker's user, without its client id. Raises the errors of `jmsclient.connect`."""
         urls = self.broker_urls(None)
-        return Connection(urls, start=True, request_timeout=self.options.request_timeout, options=ConnectionOptions())
+        return connect_to(urls, start=True, request_timeout=self.options.request_timeout, options=ConnectionOptions())
 
     def run_only(self, triggers: Mapping[str, TriggerState], on_request: Callable[[OperatorRequest], None]) -> None:
         """Limit a child process of `--workers` to these triggers, which start in these states.

@@ -183,7 +183,7 @@ def test_the_end_of_the_worker_ends_a_follower_which_says_why(jmsclient: Command
     send(jmsclient, "tea")
     following.wait_for("tea")
     with connect(f"embedded:?store={jmsclient.folder / 'shop.db'}&attach=yes") as connection:  # it acknowledges after it prints
-        until(lambda: not connection.transport.administration().messages("orders"))
+        until(lambda: not connection._core.transport.administration().messages("orders"))
     worker.signal(signal.SIGINT)
     assert following.end() == 1
     assert "jmsclient: ConnectionLostError: the connection to the process that holds store" in following.text()

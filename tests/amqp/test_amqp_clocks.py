@@ -11,6 +11,7 @@ import pytest
 import jmsclient
 from jmsclient import Connection
 from jmsclient.clock import SystemClock
+from jmsclient.jms.connection import connect_to
 from jmsclient.options import ConnectionOptions
 from jmsclient.transport.registry import parse_url
 
@@ -36,7 +37,7 @@ def connect_ahead(url: str) -> Callable[[float], Connection]:
 
     def connect(ahead: float) -> Connection:
         endpoint = parse_url(url, clock=WrongClock(ahead))
-        return Connection(endpoint, start=True, request_timeout=PATIENCE, options=ConnectionOptions())
+        return connect_to(endpoint, start=True, request_timeout=PATIENCE, options=ConnectionOptions())
 
     return connect
 

@@ -41,7 +41,7 @@ def name() -> str:
 
 def pair_of(connection: Connection) -> LinkPair:
     """Questions of the test's own, over the same connection."""
-    return LinkPair(connection.transport.present.context)  # type: ignore[attr-defined]
+    return LinkPair(connection._core.transport.present.context)  # type: ignore[attr-defined]
 
 
 def ask(pair: LinkPair, method: str, path: str, body: Any = None) -> Any:

@@ -85,7 +85,7 @@ def test_o06_a_listener_of_a_client_session(artemis: Any, queue: str, restarts: 
         assert time.monotonic() - back < 10.0
         until(lambda: set(seen) == set(sent))
         until(lambda: acknowledged[-1:] == seen[-1:])
-        assert connection.failure is None
+        assert connection._core.failure is None
     names = Counter(event.name for event in heard)
     assert names["link_back"] == names["link_lost"] >= 1
     twice = {one for one, count in Counter(seen).items() if count > 1}
@@ -155,14 +155,14 @@ def test_s08_b_and_c_over_a_restart(artemis: Any, queue: str) -> None:
         assert consumer.receive(PATIENCE) is not None
         producer.send("r1")
         artemis.kill()
-        until(lambda: connection.transport.present is None)  # type: ignore[attr-defined]
+        until(lambda: connection._core.transport.present is None)  # type: ignore[attr-defined]
         session.rollback()  # (c) locally
         artemis.start()
         message = consumer.receive(PATIENCE)
         assert message is not None
         producer.send("r2")
         artemis.kill()
-        until(lambda: connection.transport.present is None)  # type: ignore[attr-defined]
+        until(lambda: connection._core.transport.present is None)  # type: ignore[attr-defined]
         with pytest.raises(TransactionRolledBackError):
             session.commit()
         artemis.start()
@@ -207,7 +207,7 @@ def test_o06_each_broker_is_stopped_and_started_again(
             assert message is not None
             seen.add(message.message_id)
         session.acknowledge()
-        assert connection.failure is None
+        assert connection._core.failure is None
     names = Counter(event.name for event in heard)
     assert names["link_back"] == names["link_lost"] >= 1
     assert names["stale_acknowledge"] == 1

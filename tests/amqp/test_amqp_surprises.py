@@ -132,6 +132,6 @@ def test_addresses_are_the_brokers_own(connection: Connection, queue: Queue) -> 
     message = session.create_consumer(queue).receive(PATIENCE)
     assert message is not None
     assert (message.destination, message.reply_to) == (queue, Queue("live.back"))
-    product: Any = connection.transport.present.context.product  # type: ignore[attr-defined]
+    product: Any = connection._core.transport.present.context.product  # type: ignore[attr-defined]
     prefix = {"rabbitmq": "/queue/", "rabbitmq-4": "/queues/"}.get(product.provider, "")
     assert product.naming.address(queue) == prefix + queue.name

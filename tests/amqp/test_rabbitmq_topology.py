@@ -66,9 +66,9 @@ def texts(heard, event):
 
 
 def reconnect(connection):
-    before = connection.transport.present
+    before = connection._core.transport.present
     cut(before)
-    wait_until(lambda: connection.transport.present not in (before, None))
+    wait_until(lambda: connection._core.transport.present not in (before, None))
 
 
 @pytest.mark.parametrize(("broker", "key"), [("rabbitmq42", "a/b ü+#"), ("rabbitmq42", ""), ("rabbitmq", "order.created")])
@@ -83,7 +83,7 @@ def test_send_to_an_exchange(request, broker, name, key):
         assert (method.exchange, method.routing_key, body) == (name, key, b"17")
         if broker == "rabbitmq":  # version 3 confirms unrouted messages
             with pytest.raises(NotAQueueError):
-                connection.transport.check_queue(target, [], None)
+                connection._core.transport.check_queue(target, [], None)
 
 
 def test_more_routing_keys_than_a_session_has_links(connection, channel, name):
@@ -297,7 +297,7 @@ def test_the_documented_rights_are_enough(rabbitmq42, name):
 
 
 def test_a_shared_subscription_needs_no_transient_queue_and_ends_with_its_consumers(connection, name):
-    queues, queue = connection.transport.present.context.queues, f"jmsclient.shared..{name}"
+    queues, queue = connection._core.transport.present.context.queues, f"jmsclient.shared..{name}"
     with connection.create_session().create_shared_consumer(Topic(name), name):
         assert queues.look(queue, None)["durable"]
     wait_until(lambda: queues.look(queue, None) is None)

@@ -97,7 +97,7 @@ def test_retry_follows_the_routing_of_artemis(artemis_url, name, user, settings,
     address, queue = f"{name}-address", f"{name}-queue"
     with connect(artemis_url) as connection:
         definition = {"name": queue, "address": address, "routing-type": "ANYCAST", "auto-create-address": True, **settings}
-        connection.transport.administration()._control.call("broker", "createQueue", json.dumps(definition))
+        connection._core.transport.administration()._control.call("broker", "createQueue", json.dumps(definition))
     send(artemis_url, name)
     url, target = artemis_url.replace("tester", user), target.format(address=address, queue=queue)
     result = CliRunner().invoke(retry, ["--all", "--url", url, "--queue", name, "--to", target], standalone_mode=False)
@@ -122,7 +122,7 @@ def test_retry_to_a_topic_publishes_and_keeps_the_dead_letter(artemis_url, name)
 def test_an_error_destination_without_a_queue_falls_back_to_the_default(request, name, heard, broker, errors):
     url, errors = request.getfixturevalue(f"{broker}_url"), errors.format(name)
     with connect(url) as connection:
-        default = connection.transport.error_destination
+        default = connection._core.transport.error_destination
         if broker == "artemis":
             connection.administration.create_topic(errors)
         with failing_worker(url, name, error_destination=errors) as worker:

@@ -66,7 +66,7 @@ def _servers(size: Size) -> Iterator[tuple[psycopg.Connection, Connection, Queue
         broker.create_session().create_producer(queue)
         yield database, broker, queue
         database.execute("DROP TABLE IF EXISTS jmsclient_outbox, jmsclient_outbox_leases, by_hand")
-        broker.transport.administration().delete_destination(queue)
+        broker.administration.delete_destination(queue)
 
 
 def relay(size: Size, *, keys: int = 0, long_backlog: bool = False) -> float:

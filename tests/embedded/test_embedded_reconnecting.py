@@ -64,7 +64,7 @@ def test_o06_a_consumer_goes_on_when_the_holder_is_killed(
     mode: AcknowledgeMode, store: Path, holder: subprocess.Popen[str]
 ) -> None:
     with attached(store) as connection:
-        assert not connection.transport.in_process
+        assert not connection._core.transport.in_process
         session = connection.create_session(mode)
         consumer = session.create_consumer("q", prefetch=10)
         seen: list[tuple[str | None, int]] = []
@@ -72,7 +72,7 @@ def test_o06_a_consumer_goes_on_when_the_holder_is_killed(
             message = consumer.receive(10.0)
             assert message is not None
             seen.append((message.text, message.delivery_count))
-        link: Any = connection.transport
+        link: Any = connection._core.transport
         first = link.present
         kill(holder)
         wait_until(lambda: link.present not in (None, first))  # before that, what is in the buffer may still be handed over
@@ -108,7 +108,7 @@ def test_s08_b_a_transaction_of_a_killed_holder(store: Path, holder: subprocess.
         consumer, producer = session.create_consumer("q"), session.create_producer("r", send_timeout=10.0)
         assert consumer.receive(10.0) is not None
         producer.send("r0")
-        link: Any = connection.transport
+        link: Any = connection._core.transport
         first = link.present
         kill(holder)
         wait_until(lambda: link.present is not first)  # before that, a commit is in doubt

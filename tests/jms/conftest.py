@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from jmsclient import Connection, MessageConsumer, connect
+from jmsclient.jms.connection import connect_to
 from jmsclient.options import ConnectionOptions
 from jmsclient.prefetch.intake import Intake
 from jmsclient.testing import ManualClock
@@ -44,7 +45,7 @@ def clock() -> ManualClock:
 def timed(url: str, clock: ManualClock) -> Iterator[Connection]:
     """A connection whose time is moved by hand; `put` and `rest` then use it too, for an embedded broker has one clock."""
     endpoint = replace(parse_url(url), clock=clock)
-    with Connection(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()) as timed:
+    with connect_to(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()) as timed:
         yield timed
 
 

@@ -14,6 +14,7 @@ import pytest
 
 from jmsclient import AcknowledgeMode, Connection, Message
 from jmsclient.events import Event, subscribe
+from jmsclient.jms.connection import connect_to
 from jmsclient.options import ConnectionOptions, ConsumerOptions
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
@@ -74,7 +75,7 @@ def scripted(clock: ManualClock) -> Iterator[Callable[..., tuple[ScriptedBackend
         def make(**capabilities: Any) -> tuple[ScriptedBackend, Connection]:
             backend = stack.enter_context(ScriptedBackend(replace(DEFAULT_CAPABILITIES, **capabilities)))
             endpoint = replace(parse_url(backend.url), clock=clock)
-            return backend, stack.enter_context(Connection(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()))
+            return backend, stack.enter_context(connect_to(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()))
 
         yield make
 
@@ -207,7 +208,7 @@ def test_tr67_a_lost_link_ends_the_wait_and_the_consumer_goes_on(clock: ManualCl
     """With a window of one, which asks for nothing while it waits."""
     with ScriptedBackend() as backend:
         places = parse_places(f"failover:({backend.url})?initial_reconnect_delay=0", clock=clock)
-        with Connection(places, start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
+        with connect_to(places, start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
             backend.deliver("Q", ["!a", "b"], delivery_count=5)
             own.create_session().create_consumer("Q", prefetch=1, listener=calls)
             assert calls.next() == ("!a", 5)

@@ -252,7 +252,7 @@ def test_ra7_a_loop_that_asks_before_it_is_told_of_the_loss(
         loop = iter(session.create_browser("Q"))
         assert [next(loop).text for _ in range(FIRST_PAGE)] == [str(number) for number in range(FIRST_PAGE)]
         backend.lose_link()
-        wait_until(lambda: connection.transport.present is None)  # type: ignore[attr-defined]
+        wait_until(lambda: connection._core.transport.present is None)  # type: ignore[attr-defined]
         try:
             with pytest.raises(ConnectionLostError):
                 list(loop)

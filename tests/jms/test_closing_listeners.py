@@ -11,7 +11,7 @@ import pytest
 
 from jmsclient import CloseTimeout, Connection, ConnectionLostError, Message, MessageConsumer, Session
 from jmsclient.events import Event, subscribe
-from jmsclient.jms import connection as connections
+from jmsclient.jms.core import connection_core
 from jmsclient.testing import ManualClock
 
 from .conftest import fill, when
@@ -225,9 +225,9 @@ def test_ra25_what_is_left_when_the_process_ends_is_named(
     busy: Any, events: list[Event], monkeypatch: pytest.MonkeyPatch, timed: Connection
 ) -> None:
     listener, _ = busy(0.0)
-    monkeypatch.setattr(connections, "EXIT_TIMEOUT", 0.0)
-    monkeypatch.setattr(connections, "_live", {timed})
-    connections._close_all()
+    monkeypatch.setattr(connection_core, "EXIT_TIMEOUT", 0.0)
+    monkeypatch.setattr(connection_core, "_close_at_exit", {timed._core})
+    connection_core._close_all()
     (told,) = [event for event in events if event.name == "discarded"]
     assert told.fields["count"] == 4
     listener.go.set()

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from jmsclient import AcknowledgeMode, Connection, Queue
+from jmsclient.jms.connection import connect_to
 from jmsclient.options import ConnectionOptions, DefaultReadAhead
 from jmsclient.testing.scripted.backend import ScriptedBackend
 from jmsclient.testing.scripted.session import ScriptedSession
@@ -69,7 +70,7 @@ def test_ra_5_the_backend_hears_that_everything_is_taken(
     options = ConnectionOptions(default_read_ahead=default)
     with (
         ScriptedBackend() as backend,
-        Connection(parse_url(backend.url), start=True, request_timeout=10.0, options=options) as connection,
+        connect_to(parse_url(backend.url), start=True, request_timeout=10.0, options=options) as connection,
     ):
         made = connection.create_session(mode).create_consumer(Queue("Q", **flags), **consumer)
         assert specs[-1].takes_all is takes_all

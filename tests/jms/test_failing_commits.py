@@ -143,7 +143,7 @@ def test_s08_on_a_lost_connection_commit_says_rolled_back_and_rollback_succeeds(
         session = own.create_session(TRANSACTED)
         got(session.create_consumer("Q"))
         backend.lose_link()
-        wait_until(lambda: own.failure is not None)
+        wait_until(lambda: own._core.failure is not None)
         with pytest.raises(TransactionRolledBackError) as raised:
             session.commit()
         assert isinstance(raised.value.__cause__, ConnectionLostError)

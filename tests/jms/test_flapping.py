@@ -10,6 +10,7 @@ import pytest
 
 from jmsclient import Connection, events
 from jmsclient.errors import ConnectionLostError
+from jmsclient.jms.connection import connect_to
 from jmsclient.options import ConnectionOptions
 from jmsclient.testing.manual_clock import ManualClock
 from jmsclient.testing.scripted.backend import ScriptedBackend
@@ -102,7 +103,7 @@ def clock() -> Time:
 @pytest.fixture
 def connection(backend: ScriptedBackend, clock: Time) -> Iterator[Connection]:
     places = parse_places(f"failover:({backend.url})?{SETTINGS}", clock=clock)
-    with Connection(places, start=True, request_timeout=1000.0, options=ConnectionOptions()) as connection:
+    with connect_to(places, start=True, request_timeout=1000.0, options=ConnectionOptions()) as connection:
         yield connection
 
 
@@ -118,7 +119,7 @@ def test_a_flapping_link_is_tried_with_growing_pauses(
     backend: ScriptedBackend, connection: Connection, clock: Time, pauses: list[float], heard: list[str]
 ) -> None:
     """Before, it was tried again after the first pause for ever: forty times in 15 s."""
-    link: Any = connection.transport
+    link: Any = connection._core.transport
     consumer = connection.create_session().create_consumer("Q")
 
     def flap() -> None:
@@ -142,13 +143,13 @@ def test_a_flapping_link_is_tried_with_growing_pauses(
 
 def test_tries_are_counted_anew_once_the_provider_is_reached(backend: ScriptedBackend, clock: Time) -> None:
     places = parse_places(f"failover:({backend.url})?{SETTINGS}&max_reconnect_attempts=2", clock=clock)
-    with Connection(places, start=True, request_timeout=1000.0, options=ConnectionOptions()) as connection:
-        link: Any = connection.transport
+    with connect_to(places, start=True, request_timeout=1000.0, options=ConnectionOptions()) as connection:
+        link: Any = connection._core.transport
         for _ in range(5):
             backend.lose_link()
             until(lambda: link.present is None)
             clock.pass_until(lambda: link.present is not None)
-        assert connection.failure is None
+        assert connection._core.failure is None
 
 
 def test_a_flapping_receiver_is_opened_again_with_growing_pauses(
@@ -175,7 +176,7 @@ def test_a_flapping_receiver_is_opened_again_with_growing_pauses(
 
 
 def test_a_close_during_a_long_pause_waits_for_nothing(backend: ScriptedBackend, connection: Connection, clock: Time) -> None:
-    link: Any = connection.transport
+    link: Any = connection._core.transport
     for _ in range(3):
         backend.lose_link()
         until(lambda: link.present is None)

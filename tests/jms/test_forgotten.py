@@ -55,7 +55,7 @@ def test_ra25_a_forgotten_consumer_in_a_cycle(connection: Connection, put: Put, 
     del consumer, cycle
     gc.collect()
     wait_until(lambda: intake.ended)
-    connection.background.call(lambda: None)
+    connection._core.background.call(lambda: None)
     assert (intake.counters.released, adds_up(intake)) == (2, True)
     assert rest() == [("a", 1), ("b", 1)]
 
@@ -67,7 +67,7 @@ def test_ra25_what_a_forgotten_loop_had_in_hand_comes_again(connection: Connecti
     for message in session.create_consumer("Q"):
         assert message.text == "a"
         break
-    connection.background.call(lambda: None)
+    connection._core.background.call(lambda: None)
     assert rest() == [("a", 2), ("b", 1)]
 
 
@@ -76,7 +76,7 @@ def test_ra25_if9_messages_of_a_forgotten_consumer_pass_to_its_session(connectio
     session = connection.create_session(AcknowledgeMode.CLIENT)
     message = session.create_consumer("Q").receive(5)
     assert message is not None
-    connection.background.call(lambda: None)
+    connection._core.background.call(lambda: None)
     message.acknowledge()
     session.close()
     assert rest() == [("b", 1)]
@@ -104,7 +104,7 @@ def test_ra25_a_forgotten_connection_ends_its_keeper(
     own = connect(url)
     consumer = own.create_session().create_consumer("Q")
     intake = filled(consumer, 2, wait_until)
-    thread = own.background._thread
+    thread = own._core.background._thread
     del own, consumer
     gc.collect()
     thread.join(20)

@@ -68,9 +68,9 @@ def test_if39_dups_ok_flushes_what_is_50_ms_old(
     fill(consumer, 2)
     for _ in range(2):
         message = got(consumer)
-        timed.background.call(lambda: None)  # it has heard of the time
+        timed._core.background.call(lambda: None)  # it has heard of the time
         clock.advance(0.049)
-        timed.background.call(lambda: None)
+        timed._core.background.call(lambda: None)
         assert not message.arrival.settled
         clock.advance(0.002)
         wait_until(lambda message=message: message.arrival.settled)
@@ -237,7 +237,7 @@ def test_if9_individual_after_the_consumers_close(connection: Connection, put: P
     messages = [got(consumer), got(consumer)]
     consumer.close()
     in_a_thread(messages[0].acknowledge)
-    connection.background.call(lambda: None)
+    connection._core.background.call(lambda: None)
     assert len(session._lingering) == 1
     in_a_thread(messages[1].acknowledge)
     wait_until(lambda: not session._lingering)

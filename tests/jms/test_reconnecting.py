@@ -20,6 +20,7 @@ from jmsclient.errors import (
     TransactionRolledBackError,
     UnsupportedFeatureError,
 )
+from jmsclient.jms.connection import connect_to
 from jmsclient.options import ConnectionOptions
 from jmsclient.testing.manual_clock import ManualBell, ManualClock
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES, ScriptedBackend
@@ -77,7 +78,7 @@ class Outage:
 
     @property
     def _link(self) -> Any:
-        return self._connection.transport
+        return self._connection._core.transport
 
     def _wait(self, condition: Callable[[], object]) -> None:
         until(condition)
@@ -115,7 +116,7 @@ def test_o06_a_receive_that_waits_goes_on_through_the_outage(
     backend.deliver("Q", "after")
     thread.join(20)
     assert [one.text for one in found if isinstance(one, Message)] == ["after"]
-    assert connection.failure is None
+    assert connection._core.failure is None
     assert heard.count("link_lost") == heard.count("link_back") == 1  # one line a fault
     assert "lost" not in heard
 
@@ -313,7 +314,7 @@ def test_a_session_that_opens_nothing_has_its_link_made_again(
     backend.deliver("Q", "m")
     message = consumer.receive(5.0)
     assert message is not None
-    assert connection.failure is None
+    assert connection._core.failure is None
 
 
 def test_a_session_that_only_sends_has_its_link_made_again(
@@ -658,7 +659,7 @@ def test_ra_13_what_is_idle_is_given_back_after_a_failover_too_even_where_that_c
     with ScriptedBackend() as one, ScriptedBackend(lesser) as two:
         places = parse_places(f"failover:({one.url},{two.url})?{FAST}")
         places = replace(places, endpoints=tuple(replace(endpoint, clock=clock) for endpoint in places.endpoints))
-        with Connection(places, start=True, request_timeout=60.0, options=ConnectionOptions()) as connection:
+        with connect_to(places, start=True, request_timeout=60.0, options=ConnectionOptions()) as connection:
             consumer = connection.create_session().create_consumer("Q")
             one.deliver("Q", "a")
             fill(consumer, 1)
@@ -755,9 +756,9 @@ def test_back_off_doubles_up_to_the_longest(backend: ScriptedBackend, wait_until
     places = parse_places(
         f"failover:({backend.url})?initial_reconnect_delay=1&max_reconnect_delay=8&max_reconnect_attempts=6", clock=clock
     )
-    with Connection(places, start=True, request_timeout=10.0, options=ConnectionOptions()) as connection:
+    with connect_to(places, start=True, request_timeout=10.0, options=ConnectionOptions()) as connection:
         backend.refuse_connect(ConnectionLostError("nobody listens"))
         backend.lose_link()
-        wait_until(lambda: connection.failure is not None)
+        wait_until(lambda: connection._core.failure is not None)
     for waited, longest in zip(clock.waits[-6:], (1, 2, 4, 8, 8, 8), strict=True):
         assert longest / 2 <= waited <= longest

@@ -108,7 +108,7 @@ def test_two_hundred_losses_lose_nothing_and_settle_nothing_wrongly() -> None:
     print(f"seed {seed}")
     chance = random.Random(seed)
     with ScriptedBackend() as backend, connect(f"failover:({backend.url})?{SETTINGS}", request_timeout=10.0) as connection:
-        link: Any = connection.transport
+        link: Any = connection._core.transport
         application = Application(connection)
         delivered: dict[str, list[str]] = {queue: [] for queue in application.seen}
         for number in range(LOSSES):
@@ -135,7 +135,7 @@ def test_two_hundred_losses_lose_nothing_and_settle_nothing_wrongly() -> None:
         until(lambda: len(backend.waiting("out")) >= done, timeout=10.0, what=lambda: f"seed {seed}")
         application.close()
         assert application.failures == [], seed
-        assert connection.failure is None
+        assert connection._core.failure is None
         out = [one.body() for one in backend.waiting("out")]
         assert Counter(out) == Counter(delivered["in"]), f"seed {seed}: a transaction was not done once"
         stored = {one.body() for one in backend.waiting("sent")}
@@ -158,7 +158,7 @@ def test_a_loss_at_any_moment_of_a_call(moment: str) -> None:
     chance = random.Random(seed)
     mode = AcknowledgeMode.TRANSACTED if moment in ("commit", "rollback") else AcknowledgeMode.CLIENT
     with ScriptedBackend() as backend, connect(f"failover:({backend.url})?{SETTINGS}", request_timeout=10.0) as connection:
-        link: Any = connection.transport
+        link: Any = connection._core.transport
         session = connection.create_session(mode)
         consumer, producer = session.create_consumer("Q"), session.create_producer("R")
         calls: dict[str, Callable[[], object]] = {

@@ -10,6 +10,7 @@ from dataclasses import replace
 import pytest
 
 from jmsclient import AcknowledgeMode, Connection, Message, MessageConsumer, Session, UnsupportedFeatureError, connect
+from jmsclient.jms.connection import connect_to
 from jmsclient.options import ConnectionOptions
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
@@ -155,7 +156,7 @@ def test_tr67_a_lost_link_ends_the_delay(clock: ManualClock, wait_until: Callabl
     """The provider has the messages back, and when the delay is over nothing is settled a second time."""
     with ScriptedBackend() as backend:
         places = parse_places(f"failover:({backend.url})?initial_reconnect_delay=0", clock=clock)
-        with Connection(places, start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
+        with connect_to(places, start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
             backend.deliver("Q", "a")
             session = own.create_session(CLIENT, redelivery_delay=60.0)
             consumer = session.create_consumer("Q")
@@ -175,7 +176,7 @@ def test_tr67_a_lost_link_ends_the_delay(clock: ManualClock, wait_until: Callabl
 def test_ra15_nothing_is_held_longer_than_half_of_what_the_provider_allows(clock: ManualClock) -> None:
     with ScriptedBackend(replace(DEFAULT_CAPABILITIES, hold_limit=10.0)) as backend:
         endpoint = replace(parse_url(backend.url), clock=clock)
-        with Connection(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
+        with connect_to(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
             backend.deliver("Q", "a")
             session = own.create_session(CLIENT, redelivery_delay=60.0)
             consumer = session.create_consumer("Q")

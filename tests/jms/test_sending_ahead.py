@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import pytest
 
 from jmsclient.errors import ConnectionLostError, IllegalStateError, JmsClientError, ResourceAllocationError, SendError
-from jmsclient.jms.sending.pipelined_send import Ahead
+from jmsclient.jms.sending.pipelined_send import PipelinedSend
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.transport.contract import Begun, Receipt
 
@@ -43,7 +43,7 @@ class Line:
         self.parts: dict[str, Part] = {}
         self.sent: list[str] = []
         self.most = 1000
-        self.ahead = Ahead(send=self._send, begin=self._begin, finish=self._finish)
+        self.ahead = PipelinedSend(send=self._send, begin=self._begin, finish=self._finish)
 
     def send(self, letter: str) -> list[str]:
         contents = [

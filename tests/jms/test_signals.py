@@ -238,7 +238,7 @@ def test_if40_a_close_that_is_struck_before_it_begins_ends_with_its_demand(
         patch.setattr(session, "close_in_background", struck)
         with pytest.raises(Struck):
             consumer.close()
-    connection.background.call(lambda: None)
+    connection._core.background.call(lambda: None)
     assert consumer.closed
     assert emptied(consumer)
     put("c")

@@ -11,6 +11,7 @@ import pytest
 
 from jmsclient import Connection, Message, MessageConsumer
 from jmsclient.events import Event, subscribe
+from jmsclient.jms.connection import connect_to
 from jmsclient.options import ConnectionOptions, ConsumerOptions
 from jmsclient.testing import ManualClock
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES, ScriptedBackend
@@ -186,7 +187,7 @@ def test_ra15_a_kept_message_goes_back_at_half_the_hold_limit(clock: ManualClock
     capabilities = replace(DEFAULT_CAPABILITIES, hold_limit=20.0)
     with ScriptedBackend(capabilities) as backend:
         endpoint = replace(parse_url(backend.url), clock=clock)
-        with Connection(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()) as timed:
+        with connect_to(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()) as timed:
             backend.deliver("Q", "n", persistent=False)
             backend.deliver("Q", ["p", "q"])
             consumer = timed.create_session().create_consumer(TAKES, options=ConsumerOptions(idle_timeout=0))

@@ -22,6 +22,7 @@ from jmsclient import (
     Session,
     connect,
 )
+from jmsclient.jms.connection import connect_to
 from jmsclient.testing import ManualClock
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES, ScriptedBackend
 from jmsclient.transport.contract import Verb
@@ -208,7 +209,7 @@ def test_if14_rollback_applies_the_sessions_delay_and_close_does_not(clock: Manu
     """IF-14: the value is read at the rollback; a close has none."""
     with ScriptedBackend(replace(DEFAULT_CAPABILITIES, delayed_release=True)) as backend:
         endpoint = replace(parse_url(backend.url), clock=clock)
-        with Connection(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
+        with connect_to(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
             backend.deliver("Q", ["a", "b"])
             session = own.create_session(TRANSACTED, redelivery_delay=60.0)
             consumer = session.create_consumer("Q")
@@ -252,7 +253,7 @@ def test_if14_a_delay_that_is_none_is_refused(session: Session, connection: Conn
 def test_r05_the_delay_belongs_to_the_message_only(clock: ManualClock, wait_until: Callable[..., None]) -> None:
     """Others pass it, to every consumer; closing a session never delays."""
     endpoint = replace(parse_url(f"embedded:test-{secrets.token_hex(8)}"), clock=clock)
-    with Connection(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
+    with connect_to(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
         own.create_session().create_producer("Q").send_many(["m1", "m2", "m3"])
         session = own.create_session(TRANSACTED, redelivery_delay=2.0)
         consumer, other = session.create_consumer("Q", prefetch=1), own.create_session().create_consumer("Q", prefetch=1)
@@ -323,4 +324,4 @@ def test_a_message_whose_listener_raised_is_part_of_the_transaction(
 
 
 def url_of(connection: Connection) -> str:
-    return str(connection._endpoint)
+    return str(connection._core.urls)

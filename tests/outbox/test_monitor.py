@@ -74,7 +74,7 @@ def test_a_failing_database_is_a_standstill(worker, outbox, database, receive, e
 
 
 def test_a_paused_destination_is_a_standstill(worker, outbox, database, broker, receive, events, until):
-    administration = broker.transport.administration()
+    administration = broker.administration
     administration.create_queue("orders")
     administration.pause_production(Queue("orders"))
     with database:

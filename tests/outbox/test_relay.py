@@ -65,7 +65,7 @@ def test_a_key_keeps_its_order_across_the_routing_keys_of_an_exchange(outbox, st
 
 
 def test_a_blocked_routing_key_delays_only_its_own_keys(outbox, store, broker, receive):
-    administration, (full, free) = broker.transport.administration(), ("/exchanges/shop/full", "/exchanges/shop/free")
+    administration, (full, free) = broker.administration, ("/exchanges/shop/full", "/exchanges/shop/free")
     administration.create_queue(full)
     administration.pause_production(Queue(full))
     store("a1", queue=full)
@@ -108,7 +108,7 @@ def test_a_database_outage_after_the_send_repeats_nothing(outbox, store, broker,
 
 
 def test_a_paused_destination_blocks_no_other_and_its_messages_do_not_age(outbox, store, broker, receive):
-    administration = broker.transport.administration()
+    administration = broker.administration
     administration.create_queue("blocked")
     administration.pause_production(Queue("blocked"))
     store("a", queue="blocked", time_to_live=60)
@@ -135,7 +135,7 @@ def test_refused_messages_are_listed_retried_and_dropped(outbox, store, database
         assert main(["outbox", *words, "--database", database_url]) == 0
         return capsys.readouterr().out
 
-    broker.transport.administration().create_queue("orders", bytes_maximum=5000)
+    broker.administration.create_queue("orders", bytes_maximum=5000)
     uuids = store("a1", "b" * 9000, "b2", "c1", "a2", "damaged")
     with database:
         database.execute("UPDATE jmsclient_outbox SET envelope = x'00' WHERE order_key = 'd'")

@@ -43,7 +43,7 @@ def send_orders(broker, count, **options):
 
 
 def test_another_worker_sends_what_the_first_one_left(history, url, broker, receive, until):
-    administration = broker.transport.administration()
+    administration = broker.administration
     administration.create_queue("invoices")
     administration.pause_production(Queue("invoices"))
     expected = send_orders(broker, 6)
@@ -83,7 +83,7 @@ def test_every_kind_of_handler_sends_once_and_in_order(url, broker, receive, tmp
 
 @pytest.mark.parametrize("order_by", ["customer", lambda message: message.properties["customer"]], ids=["property", "function"])
 def test_messages_are_held_behind_a_refused_one_with_their_order_key(url, broker, receive, until, tmp_path, order_by):
-    broker.transport.administration().create_queue("invoices", bytes_maximum=5000)
+    broker.administration.create_queue("invoices", bytes_maximum=5000)
     for body in ("a" * 9000, "a2", "b1"):
         broker.send("orders", body, properties={"customer": body[0]})
     with SqlHistory(lambda: sqlite3.connect(tmp_path / "shop.db")) as history:
@@ -174,7 +174,7 @@ def test_a_failed_member_of_a_batch_sends_nothing(jms):
 
 
 def test_a_worker_relays_for_the_application_and_exports_the_backlog(outbox, database, url, broker, receive, until):
-    broker.transport.administration().create_queue("small", bytes_maximum=1)
+    broker.administration.create_queue("small", bytes_maximum=1)
     with database:
         for queue in ("orders", "small"):
             outbox.send(queue, "1", connection=database)

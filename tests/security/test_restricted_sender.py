@@ -79,7 +79,7 @@ def test_a_rejected_message_does_not_pass_for_a_workers_copy_on_classic(classic_
         genuine = connection.send(dead, "genuine", properties=properties)
         (raw,) = (one.content.encoded() for one in session.create_browser(dead) if one.message_id == genuine)
         forged = "ID:" + "f" * (len(genuine) - 3)
-        link = connection.transport.open_session(transacted=False, deadline=None)
+        link = connection._core.transport.open_session(transacted=False, deadline=None)
         _, sender = link.open_sender(Queue(inbox), None).open(
             None
         )  # the message still says that it was sent to the dead letter queue

@@ -14,6 +14,7 @@ from typing import Final, Literal
 
 from jmsclient import Connection, ConnectionOptions, Message, MessageConsumer, Queue, QueueBrowser, Topic, connect
 from jmsclient.destination import Destination
+from jmsclient.jms.connection import connect_to
 from jmsclient.testing import ManualClock
 from jmsclient.transport.registry import parse_url
 from jmsclient_embedded.transport import EmbeddedTransport
@@ -167,7 +168,7 @@ class Embedded(Provider):
         parameters = "private=yes" if store is None else f"store={store}"
         endpoint = parse_url(f"embedded:semantics-{secrets.token_hex(8)}?{parameters}", client_id="semantics")
         timed = replace(endpoint, clock=self._clock)
-        super().__init__(Connection(timed, start=True, request_timeout=30.0, options=ConnectionOptions()), face)
+        super().__init__(connect_to(timed, start=True, request_timeout=30.0, options=ConnectionOptions()), face)
 
     def now(self) -> float:
         return self._clock.monotonic()
@@ -183,7 +184,7 @@ class Embedded(Provider):
 
     def check(self) -> None:
         """The broker's own books (IF-7, IF-8)."""
-        transport = self.connection.transport
+        transport = self.connection._core.transport
         assert isinstance(transport, EmbeddedTransport)
         check(transport.broker)
 

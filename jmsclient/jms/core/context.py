@@ -1,6 +1,6 @@
-"""What a session, and all that it makes, know of their connection.
+"""The part of a connection that its sessions, consumers and producers use.
 
-A connection is the one that fills this in; whoever is below it sees no more. Thread-safe: what is read here may change at any time.
+`ConnectionCore` implements it. The interface exists because that class imports the sessions. Any attribute may change at any time.
 """
 
 from __future__ import annotations
@@ -20,42 +20,39 @@ from jmsclient.transport.contract import Transport
 
 
 class Context(ABC):
-    """See the module. `Connection` is one."""
+    """A connection as its sessions see it. Thread-safe."""
 
     clock: Clock
     background: BackgroundExecutor
-    """Does what nothing may interrupt, one thing after the other."""
+    """Runs, one at a time, the work that a signal handler must not interrupt."""
     transport: Transport
     options: ConnectionOptions
     destination_settings = DestinationSettings()
     message_ids: MessageIds
     request_timeout: float
-    """Seconds that the provider may take for an answer."""
+    """Seconds to wait for each response from the broker."""
     default_send_timeout: float
-    """Seconds that a send waits for room, where its producer does not say."""
+    """Seconds that a send waits for quota or credit, unless its producer specifies it."""
     started: bool
     """Whether message delivery is started."""
     failure: JmsClientError | None
-    """Why the connection has failed for good; None: it has not."""
+    """The error with which the connection failed permanently, or None."""
+    client_id: str | None
+    """Identifies the client for durable subscriptions."""
 
     @property
     def capabilities(self) -> Capabilities:
         """The current broker's features. They may change after a failover."""
         return self.transport.capabilities
 
-    @property
-    @abstractmethod
-    def client_id(self) -> str | None:
-        """What names this client to the provider, for durable subscriptions; None without."""
-
     @abstractmethod
     def consumer_closed(self, address: str, counters: BufferCounters) -> None:
-        """A consumer of that destination has ended; what it counted is kept. In the background."""
+        """Add a closed consumer's counters to the totals. Call it on the background executor."""
 
     @abstractmethod
     def session_closed(self, session: object) -> None:
-        """A session has ended, and is forgotten. In the background."""
+        """Unregister a closed session. Call it on the background executor."""
 
     @abstractmethod
     def delete_temporary(self, destination: Destination) -> None:
-        """What `destination.delete()` does, where a session of this connection made it."""
+        """Delete a temporary destination that a session of this connection created."""

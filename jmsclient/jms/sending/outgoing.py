@@ -193,6 +193,18 @@ def with_content_headers(body: object, content_type: str | None, content_encodin
     return Message(body, content_type=content_type, content_encoding=content_encoding)
 
 
+def mark_as_sent(message: Message, sent: Content) -> None:
+    """Copy the headers that a send sets to the caller's message (Jakarta Messaging 3.4).
+
+    A received message that is forwarded unchanged keeps its headers, because the embedded broker delivers the same content object
+    again, and to other subscribers.
+    """
+    if message.shares_content:
+        return
+    for name in ("message_id", "destination", "timestamp", "expiration", "delivery_time", "persistent", "priority"):
+        setattr(message.content, name, getattr(sent, name))
+
+
 def _wire_to_send(content: Content) -> WireDetails | None:
     wire = content.wire_details()
     return None if wire is None else wire.for_new_message(is_text=content.kind is _TEXT)

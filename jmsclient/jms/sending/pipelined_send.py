@@ -22,7 +22,7 @@ def ids_of(receipts: Sequence[Receipt]) -> list[str]:
     return given.ids if isinstance(given, Texts) else [receipt.message_id for receipt in cast(list[Receipt], given)]
 
 
-class Ahead:
+class PipelinedSend:
     """See the module. `send` as `Sender.send`; `begin` as `Sender.begin`, given the bytes that are under way too, None where only
     `send` will do; `finish` as `Begun.finish`."""
 

@@ -15,7 +15,7 @@ from jmsclient.errors import ConnectionLostError, HistoryUnavailableError
 from jmsclient.history.contract import DocumentHistory
 from jmsclient.history.outbox import OutboxStore
 from jmsclient.history.registry import open_history, without_secrets
-from jmsclient.jms.connection import Connection
+from jmsclient.jms.connection import Connection, core_of
 from jmsclient.operations.console.seen_process import SeenProcess
 from jmsclient.worker import Worker
 from jmsclient.worker.status import OperatorRequest, carry_out, status_of
@@ -49,7 +49,7 @@ class Deployment:
         """Raises what `connect` does."""
         with self._connecting:
             connection = self._connection
-            if self.active and (connection is None or connection.failure is not None):
+            if self.active and (connection is None or core_of(connection).failure is not None):
                 self.disconnect()
                 connection = self._connection = self._connect()
             if connection is None or not self.active:

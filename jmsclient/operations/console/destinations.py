@@ -17,7 +17,7 @@ from typing import TypeVar
 
 from jmsclient.destination import EXCHANGE_PREFIXES, TemporaryQueue, TemporaryTopic
 from jmsclient.errors import ConnectionLostError, InvalidDestinationError, JmsClientError, RequestTimeoutError
-from jmsclient.jms.connection import Connection
+from jmsclient.jms.connection import Connection, core_of
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.text import Json, short
 from jmsclient.transport.administration import DestinationStatistics, PendingByKind
@@ -104,7 +104,7 @@ class DestinationFigures:
 
     def error_queues(self, connection: Connection) -> frozenset[str]:
         """`errors`, which from now on has the broker's own error destination, too."""
-        if (own := connection.transport.error_destination) is not None:
+        if (own := core_of(connection).transport.error_destination) is not None:
             self.errors |= {own.address}
         return self.errors
 
@@ -124,7 +124,7 @@ class DestinationFigures:
     def sample(self) -> dict[str, Json]:
         """Ask the broker: a row for each destination that is wanted, by address. Raises JmsClientError."""
         connection, now = self._deployment.connection(), time.monotonic()
-        connection.transport.ready(connection.clock.monotonic())
+        core_of(connection).transport.ready(core_of(connection).clock.monotonic())
         self.error_queues(connection)
         if now - self._listed_at > LISTED_FOR:
             listed = _if_told(lambda: connection.administration.destinations()) or []  # noqa: PLW0108  the attribute may refuse

@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 from jmsclient.aio import SendFate, Sending, Session
 from jmsclient.aio.calls import ProviderCalls
 from jmsclient.aio.session_state import SessionState
-from jmsclient.aio.shared import SharedProducer, SharedSession
+from jmsclient.aio.shared import SharedSession
 from jmsclient.concurrency.thread_pool import ThreadPool
 from jmsclient.errors import IllegalStateError
 from jmsclient.jms.core.guard import Timeout
@@ -29,9 +29,6 @@ T = TypeVar("T")
 
 class SharedHandlerSession(HandlerSession, SharedSession):
     """The lane's session, with the producers and consumers that tasks can share."""
-
-    def _reusable(self, producer: SharedProducer) -> bool:
-        return not producer.closing
 
 
 class LentSessionState(SessionState):

@@ -34,12 +34,12 @@ from jmsclient.errors import (
 from jmsclient.events import emit
 from jmsclient.history.contract import DocumentHistory
 from jmsclient.history.entries import Complete
-from jmsclient.jms.connection import Connection
+from jmsclient.jms.core.connection_core import ConnectionCore
 from jmsclient.jms.core.guard import PER_CALL, Timeout
-from jmsclient.jms.producer import MessageProducer
+from jmsclient.jms.sending.producer_core import ProducerCore
 from jmsclient.jms.sending.send_errors import is_outage
 from jmsclient.jms.session import Session
-from jmsclient.options import AcknowledgeMode, ConnectionOptions
+from jmsclient.options import AcknowledgeMode
 from jmsclient.transport.contract import ACCEPT, Transport
 from jmsclient.trigger.delivery import Delivery
 from jmsclient.trigger.state.call_record import COMMITTED, COMMITTING, RECORDED, CallPhase
@@ -108,26 +108,6 @@ class RolledBackError(IllegalStateError):
     """The handler or a refused send of its batch asks for a rollback, which is followed by a planned redelivery (TR-46)."""
 
 
-class BorrowedConnection(Connection):
-    """A Connection on a transport that is a worker's and is not closed with it."""
-
-    def __init__(self, transport: Transport, name: str, clock: Clock, request_timeout: float) -> None:
-        self._begin(name, clock, request_timeout, ConnectionOptions(), None)
-        self.started = True
-        self.transport = transport
-        self.default_send_timeout = request_timeout
-
-    def _announce_end(self) -> None:
-        """The worker's link is not at its end."""
-
-    def _end(self, deadline: float | None) -> None:
-        self.started = False
-        self.closed = True
-
-    def __repr__(self) -> str:
-        return "<Connection of a worker>"
-
-
 class HandlerSession(Session):
     """What a handler is given by the annotation `Session`: it may send, receive and browse. `rollback()` has all of it undone
     and the message delivered again, New, when the handler has returned.
@@ -142,12 +122,12 @@ class HandlerSession(Session):
     _dispatching = 0
     _run: object = None
 
-    def __init__(self, connection: BorrowedConnection) -> None:
+    def __init__(self, connection: ConnectionCore) -> None:
         super().__init__(connection, AcknowledgeMode.TRANSACTED, redelivery_delay=0.0)
         self._asked_for: Counter[object] = Counter()  # producers of this run, by destination and settings
-        self._left_open: WeakValueDictionary[object, MessageProducer] = WeakValueDictionary()  # the session holds the open ones
+        self._left_open: WeakValueDictionary[object, ProducerCore] = WeakValueDictionary()  # the session holds the open ones
 
-    def create_producer(self, destination: str | Destination | None = None, **settings: Any) -> MessageProducer:
+    def _open_producer(self, destination: str | Destination | None, **settings: Any) -> ProducerCore:
         """See `Session.create_producer`. A producer like this that an earlier handler left open is given out again: the session
         outlives all handlers, and would else gain a link to the provider with every message."""
         self.check_alive()
@@ -156,12 +136,9 @@ class HandlerSession(Session):
         self._asked_for[alike] += 1
         key = (alike, self._asked_for[alike])  # no run gets one producer twice, for it may close either
         producer = self._left_open.get(key)
-        if producer is None or not self._reusable(producer):
-            producer = self._left_open[key] = super().create_producer(destination, **settings)
+        if producer is None or producer.closed or producer.closing:
+            producer = self._left_open[key] = super()._open_producer(destination, **settings)
         return producer
-
-    def _reusable(self, producer: Any) -> bool:
-        return not producer.closed
 
     @property
     def owner(self) -> int:
@@ -233,7 +210,7 @@ class HandlerTransaction:
     def __init__(self, transport: Transport, name: str, clock: Clock, request_timeout: float) -> None:
         self._clock = clock
         self._timeout = request_timeout
-        self._connection = BorrowedConnection(transport, name, clock, request_timeout)
+        self._connection = ConnectionCore.borrow(transport, name, clock, request_timeout)
         try:
             self.session = self.session_type(self._connection)
         except BaseException:

@@ -239,7 +239,7 @@ def test_a_target_that_drops_what_does_not_fit_is_refused(
     connection: Connection, admin: Administration, name: str, target: str
 ) -> None:
     """Artemis would count as moved what is gone for good."""
-    control = ArtemisControl(connection.transport.present.context)  # type: ignore[attr-defined]
+    control = ArtemisControl(connection._core.transport.present.context)  # type: ignore[attr-defined]
     control.call(BROKER, "addAddressSettings", target, json.dumps({"maxSizeMessages": 1, "addressFullMessagePolicy": "DROP"}))
     send(connection, name, 3)
     admin.pause_consumption(name)
@@ -346,7 +346,7 @@ def test_if_13_a_queue_is_made_with_its_settings_or_given_them(connection: Conne
 def test_settings_that_are_left_out_stay(connection: Connection, admin: Administration, name: str) -> None:
     admin.create_queue(name, messages_maximum=2)
     admin.create_queue(name, redelivery_limit=3)
-    control = ArtemisControl(connection.transport.present.context)  # type: ignore[attr-defined]
+    control = ArtemisControl(connection._core.transport.present.context)  # type: ignore[attr-defined]
     settings = control.structure(BROKER, "getAddressSettingsAsJSON", name)
     assert (settings["maxSizeMessages"], settings["addressFullMessagePolicy"], settings["maxDeliveryAttempts"]) == (2, "FAIL", 4)
 
@@ -444,9 +444,9 @@ def test_many_threads_ask_at_once_and_a_lost_link_fails_them(connection: Connect
     for thread in threads:
         thread.start()
     asked.wait(PATIENCE)
-    cut(connection.transport.present)  # type: ignore[attr-defined]
+    cut(connection._core.transport.present)  # type: ignore[attr-defined]
     for thread in threads:
         thread.join(PATIENCE)
     assert [type(one) for one in failures] == [ConnectionLostError] * 4
-    until(lambda: connection.transport.present)  # type: ignore[attr-defined]
+    until(lambda: connection._core.transport.present)  # type: ignore[attr-defined]
     assert connection.administration.statistics(name).messages_current == 0

@@ -192,7 +192,7 @@ def test_o09_no_object_shows_the_password(peer: Peer, caplog: pytest.LogCaptureF
         made = [
             connection, connection.metadata, connection.capabilities, session,
             session.create_consumer("q"), session.create_producer("q"),
-            connection.transport, connection.transport.present, connection.transport.present.context.settings,  # type: ignore[attr-defined]
+            connection._core.transport, connection._core.transport.present, connection._core.transport.present.context.settings,  # type: ignore[attr-defined]
             jmsclient.Worker(url), parse_url(url),
         ]  # fmt: skip
         silent_about_it([shown for one in made for shown in (repr(one), str(one))])

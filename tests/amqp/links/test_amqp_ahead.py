@@ -12,8 +12,8 @@ import pytest
 import jmsclient
 from jmsclient.destination import Queue
 from jmsclient.errors import SendError
-from jmsclient.jms import producer as producing
 from jmsclient.jms.producer import MessageProducer
+from jmsclient.jms.sending import producer_core
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import Receipt
@@ -110,7 +110,7 @@ def until(condition: Callable[[], Any], what: str) -> None:
 
 @pytest.fixture(autouse=True)
 def small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(producing, "SEND_BATCH", PART)
+    monkeypatch.setattr(producer_core, "SEND_BATCH", PART)
 
 
 @pytest.fixture
@@ -132,7 +132,7 @@ def test_if_30_the_next_part_is_on_its_way_while_one_waits(peer: Peer, connectio
     sent = bodies(4 * PART)
     running = Sending(producer, iter(sent))
     until(lambda: len(deciding.heard) == 1 + 2 * PART, "the second part does not come before the first is confirmed")
-    producer._session.transport_session.flush(None)
+    producer._core.session.transport_session.flush(None)
     assert len(deciding.heard) == 1 + 2 * PART, "two parts at most, whatever the iterable has"
     assert running.is_alive(), "it waits for all confirmations"
     deciding.decide(peer.last)
@@ -170,7 +170,7 @@ def test_if_30_an_error_says_what_became_of_each_that_was_under_way(
     assert [known[one] for one in error.confirmed] == deciding.accepted[1 + first :]
     assert error.in_doubt == ()
     assert sent[refused] in {known[one] for one in error.unsent}
-    producer._session.transport_session.flush(None)
+    producer._core.session.transport_session.flush(None)
     assert len(deciding.heard) == 1 + first + len(error.confirmed) + 1, "what is unsent is never sent later"
     producer.send(b"body-after")
 
@@ -238,7 +238,7 @@ def test_o07_no_credit_in_time_stops_the_part_behind_too(peer: Peer, connection:
     (link,) = peer.last.links.values()
     link.sent = len(deciding.heard)
     grant(peer.last, link, 1000)
-    producer._session.transport_session.flush(None)
+    producer._core.session.transport_session.flush(None)
     assert len(deciding.heard) == 1 + PART + 24, "what timed out is never sent later"
 
 

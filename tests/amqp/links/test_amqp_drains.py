@@ -13,7 +13,7 @@ import pytest
 from jmsclient import AcknowledgeMode, events
 from jmsclient.destination import Topic
 from jmsclient.errors import ConnectionLostError, RequestTimeoutError, TransactionRolledBackError
-from jmsclient.jms.connection import Connection
+from jmsclient.jms.connection import Connection, connect_to
 from jmsclient.options import ConnectionOptions
 from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT
@@ -260,7 +260,7 @@ def test_a_durable_subscription_is_not_ended_with_its_link(silent: Peer, connect
 @contextmanager
 def connected(peer: Peer, clock: ManualClock, query: str = "", *, request_timeout: float = 200.0) -> Iterator[Connection]:
     places = parse_places(f"{peer.url}?idle_timeout=0&initial_reconnect_delay=0.01{query}", clock=clock)
-    with Connection(places, start=True, request_timeout=request_timeout, options=ConnectionOptions()) as connection:
+    with connect_to(places, start=True, request_timeout=request_timeout, options=ConnectionOptions()) as connection:
         yield connection
         peer.on.clear()  # so that the end is an orderly one
 
@@ -292,9 +292,9 @@ def another_link(peer: Peer, clock: ManualClock, connection: Connection) -> None
     conversation = peer.last
     conversation.wait_for(lambda: conversation.heard(DETACH), "the link was not given up")
     peer.on.clear()
-    link = connection.transport  # time passes until it is open, be it at the second try
+    link = connection._core.transport  # time passes until it is open, be it at the second try
     while len(conversation.heard(ATTACH)) < 2 or any(one.lacking() for session in link._sessions for one in session.receivers):
-        passed(clock, connection.transport, 0.01)
+        passed(clock, connection._core.transport, 0.01)
         time.sleep(0.002)  # else more time passes than an attach may take, before the peer has read it
 
 
@@ -304,20 +304,20 @@ def test_if_18_a_consumer_goes_on_over_another_link(silent: Peer, clock: ManualC
         receiving = Receiving(consumer, 0.0)
         conversation = silent.last
         conversation.wait_for(lambda: drains(conversation), "no drain")
-        passed(clock, connection.transport, 1.5)
+        passed(clock, connection._core.transport, 1.5)
         assert receiving.ended() is None, "it is not kept waiting for what may come late; the drain goes on by itself"
         for _ in range(2):
             conversation.transfer(conversation.receiving_link(), MESSAGE)
         conversation.wait_for(lambda: consumer.read_ahead.buffered_messages == 2, "nothing came")
-        waited(clock, connection.transport, 0.3, conversation)
-        passed(clock, connection.transport, 61.0)
+        waited(clock, connection._core.transport, 0.3, conversation)
+        passed(clock, connection._core.transport, 61.0)
         another_link(silent, clock, connection)
         receiving = Receiving(consumer, PATIENCE)
         conversation.transfer(conversation.receiving_link(), MESSAGE)
         assert receiving.ended() == "hello"
         figures = consumer.read_ahead
         assert (figures.fetched, figures.delivered, figures.released, figures.buffered_messages) == (3, 1, 2, 0)
-        assert connection.failure is None
+        assert connection._core.failure is None
     assert [event.name for event in heard if event.name in ("receiver_lost", "link_lost")] == ["receiver_lost"]
     assert told(conversation) == {0: RELEASED, 1: RELEASED, 2: ACCEPTED}
 
@@ -328,7 +328,7 @@ def test_if_18_without_a_window_too(silent: Peer, clock: ManualClock) -> None:
         receiving = Receiving(consumer, 0.0)
         conversation = silent.last
         conversation.wait_for(lambda: drains(conversation), "no drain")
-        passed(clock, connection.transport, 61.0)
+        passed(clock, connection._core.transport, 61.0)
         assert receiving.ended() is None
         another_link(silent, clock, connection)
         receiving = Receiving(consumer, PATIENCE)
@@ -343,13 +343,13 @@ def test_if_18_a_receive_without_a_window_ends_before_its_link_where_that_is_ask
         receiving = Receiving(consumer, 0.0)
         conversation = silent.last
         conversation.wait_for(lambda: drains(conversation), "no drain")
-        waited(clock, connection.transport, 31.0, conversation)
+        waited(clock, connection._core.transport, 31.0, conversation)
         assert isinstance(receiving.ended(), RequestTimeoutError)
         assert conversation.heard(DETACH) == []
         receiving = Receiving(consumer, None)
-        passed(clock, connection.transport, 29.5)
+        passed(clock, connection._core.transport, 29.5)
         another_link(silent, clock, connection)
-        connection.background.call(lambda: None)  # what came for the receive that was left has gone back
+        connection._core.background.call(lambda: None)  # what came for the receive that was left has gone back
         conversation.transfer(conversation.receiving_link(), MESSAGE)
         assert receiving.ended() == "hello"
 
@@ -360,7 +360,7 @@ def test_if_18_a_connection_that_does_not_reconnect_says_what_to_do(silent: Peer
         consumer = session.create_consumer("q", prefetch=0)
         receiving = Receiving(consumer, 0.0)
         silent.last.wait_for(lambda: drains(silent.last), "no drain")
-        passed(clock, connection.transport, 61.0)
+        passed(clock, connection._core.transport, 61.0)
         error = receiving.ended()
         assert isinstance(error, ConnectionLostError)
         assert "create the consumer again" in str(error)
@@ -387,7 +387,7 @@ def test_ra_7_a_browser_says_so(silent: Peer, clock: ManualClock) -> None:
         browsing = threading.Thread(target=browse, daemon=True)
         browsing.start()
         silent.last.wait_for(lambda: drains(silent.last), "no drain")
-        passed(clock, connection.transport, 61.0)
+        passed(clock, connection._core.transport, 61.0)
         browsing.join(PATIENCE)
         assert len(failed) == 1
 
@@ -403,9 +403,9 @@ def test_if_18_what_was_handed_over_comes_again_counted(silent: Peer, clock: Man
         assert message is not None
         receiving = Receiving(consumer, 0.0)
         conversation.wait_for(lambda: drains(conversation), "no drain")
-        passed(clock, connection.transport, 1.5)
+        passed(clock, connection._core.transport, 1.5)
         receiving.ended()
-        passed(clock, connection.transport, 61.0)
+        passed(clock, connection._core.transport, 61.0)
         another_link(silent, clock, connection)
         consumer.intake.asked()
         conversation.transfer(conversation.receiving_link(), MESSAGE)

@@ -15,7 +15,7 @@ import pytest
 import jmsclient
 from jmsclient import Worker
 from jmsclient.clock import SystemClock
-from jmsclient.jms.connection import Connection
+from jmsclient.jms.connection import Connection, connect_to
 from jmsclient.options import ConnectionOptions
 from jmsclient.prefetch.buffer import BufferCounters
 from jmsclient.transport.registry import parse_places
@@ -58,7 +58,7 @@ def queue() -> str:
 def leaping(url: str, clock: Leaping) -> Iterator[Connection]:
     """A connection by that clock."""
     places = parse_places(url, clock=clock)
-    with Connection(places, start=True, request_timeout=PATIENCE, options=ConnectionOptions()) as one:
+    with connect_to(places, start=True, request_timeout=PATIENCE, options=ConnectionOptions()) as one:
         yield one
 
 

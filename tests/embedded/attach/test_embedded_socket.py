@@ -181,7 +181,7 @@ def test_an_attached_process_does_not_keep_the_store_open(connect: Connect, stor
 
 def test_attach_opens_the_store_where_nobody_holds_it(url: str, store: Path) -> None:
     with connect_publicly(f"{url}&attach=yes") as connection:
-        assert connection.transport.in_process
+        assert connection._core.transport.in_process
         assert socket_of(store).exists()
     assert not socket_of(store).exists()
 
@@ -217,7 +217,7 @@ def test_a_link_to_a_store_is_that_store(connect: Connect, store: Path, tmp_path
     with pytest.raises(StoreInUseError):
         connect(f"embedded:{fresh_name()}?store={link}")
     with connect_publicly(f"embedded:{fresh_name()}?store={link}&attach=yes") as connection:
-        assert not connection.transport.in_process
+        assert not connection._core.transport.in_process
 
 
 @pytest.mark.parametrize("path", ["ring.db", "%00"])

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from jmsclient import AcknowledgeMode, Connection
+from jmsclient.jms.connection import connect_to
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.options import ConnectionOptions
 from jmsclient.testing import ManualClock
@@ -19,7 +20,7 @@ from ..conftest import Client, Connect, content, hand, until
 
 
 def timed_connection(url: str, clock: ManualClock) -> Connection:
-    return Connection(replace(parse_url(url), clock=clock), start=True, request_timeout=10.0, options=ConnectionOptions())
+    return connect_to(replace(parse_url(url), clock=clock), start=True, request_timeout=10.0, options=ConnectionOptions())
 
 
 def fail(client: Client, *, delay: float = 0.0, number: int = 1, queue: str = "q") -> list[int]:
@@ -168,7 +169,7 @@ def test_r05_closing_a_session_of_the_public_api_is_not_delayed(
     message = consumer.receive(5)
     assert message is not None
     if what == "lost":
-        connection.transport.lose()  # type: ignore[attr-defined]
+        connection._core.transport.lose()  # type: ignore[attr-defined]
     elif what == "connection":
         connection.close()
     else:

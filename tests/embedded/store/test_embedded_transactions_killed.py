@@ -51,7 +51,7 @@ PROGRAM = """
         if point == statements:
             die()
 
-    connection.transport.broker.store._connection.set_trace_callback(count)
+    connection._core.transport.broker.store._connection.set_trace_callback(count)
     session.{end}()
     print("ended", flush=True)
     reached("after the end")

@@ -227,7 +227,7 @@ def test_a_transacted_trigger_sends_only_on_commit(session, queue):
 
 @pytest.mark.parametrize("payload", ["payload", None])
 def test_an_object_message_is_dead_lettered_with_its_body(connection, queue, payload):
-    java = connection.transport.present.context.create_session(1)
+    java = connection._core.transport.present.context.create_session(1)
     message = java.createObjectMessage(jpype.JString(payload)) if payload else java.createObjectMessage()
     java.createProducer(java.createQueue(queue)).send(message)
     worker, bodies = Worker(URL), []
@@ -252,7 +252,7 @@ def test_a_failed_message_goes_to_the_default_dead_letter_queue(connection, sess
         raise ValueError("no")
 
     connection.send(queue, "bad", properties={"origin": queue})
-    with worker, session.create_consumer(connection.transport.error_destination, selector=f"origin = '{queue}'") as consumer:
+    with worker, session.create_consumer(connection._core.transport.error_destination, selector=f"origin = '{queue}'") as consumer:
         letter = consumer.receive(TIMEOUT)
     assert (letter.text, letter.properties["JMS_jmsclient_error_type"]) == ("bad", "ValueError")
 

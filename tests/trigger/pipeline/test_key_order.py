@@ -15,10 +15,11 @@ from typing import Any
 
 import pytest
 
-from jmsclient import ConfigurationError, Connection, Delivery, Message, Retry, Status, TransientError, Worker
+from jmsclient import ConfigurationError, Delivery, Message, Retry, Status, TransientError, Worker
 from jmsclient.events import Event
 from jmsclient.history import open_history
 from jmsclient.history.memory import MemoryHistory
+from jmsclient.jms.connection import connect_to
 from jmsclient.options import ConnectionOptions
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
@@ -111,7 +112,7 @@ def url(request: pytest.FixtureRequest) -> Iterator[str]:
 @pytest.fixture
 def put(url: str, clock: ManualClock) -> Iterator[Callable[[list[str]], None]]:
     """Send orders, on the clock of the worker."""
-    with Connection(replace(parse_url(url), clock=clock), start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
+    with connect_to(replace(parse_url(url), clock=clock), start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
         producer = own.create_session().create_producer(Q)
         yield lambda texts: producer.send_many(map(order, texts)) and None
 

@@ -13,8 +13,9 @@ from typing import Any
 
 import pytest
 
-from jmsclient import Connection, Message, Retry, Status, TransientError, Worker, connect
+from jmsclient import Message, Retry, Status, TransientError, Worker, connect
 from jmsclient.history.memory import MemoryHistory
+from jmsclient.jms.connection import connect_to
 from jmsclient.options import ConnectionOptions
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.transport.registry import parse_url
@@ -64,7 +65,7 @@ class Ran:
 @pytest.fixture
 def put(url: str, clock: ManualClock) -> Iterator[Callable[..., None]]:
     """Send texts, on the clock of the worker."""
-    with Connection(replace(parse_url(url), clock=clock), start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
+    with connect_to(replace(parse_url(url), clock=clock), start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
         producer = own.create_session().create_producer(Q)
         yield lambda *texts: producer.send_many(texts) and None
 
@@ -176,7 +177,7 @@ def test_t15_a_trigger_on_its_own_error_destination_leaves_its_messages_there(
     ran = Ran()
     worker = by_hand(Worker(url, history=MemoryHistory(clock=clock) if with_history else None))
     worker.trigger("queue:///DLQ")(ran)
-    with Connection(replace(parse_url(url), clock=clock), start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
+    with connect_to(replace(parse_url(url), clock=clock), start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
         own.create_session().create_producer("DLQ").send("!")
         with worker:
             assert ran.next() == ("!", 1)

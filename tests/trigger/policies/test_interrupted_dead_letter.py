@@ -24,13 +24,13 @@ def test_the_copy_is_in_doubt_only_if_the_handler_may_have_taken_effect(tmp_path
         worker = Worker(url, history=history)
         worker.trigger("in", in_doubt="dead_letter", error_destination="errors", timeout=0.2 if body == "hangs" else None)(handle)
         connection.send("in", body)
-        connection.transport.administration().pause_production()
+        connection._core.transport.administration().pause_production()
         try:
             with worker:
                 until(lambda: any(event.name == "dead_letter_failed" for event in events))
         finally:
             release.set()
-        connection.transport.administration().resume_production()
+        connection._core.transport.administration().resume_production()
         with worker:
             letter = connection.create_session().create_consumer("errors").receive(timeout=30)
     assert (letter.properties[REASON], ran) == (reason, [body])

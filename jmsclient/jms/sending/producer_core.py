@@ -1,0 +1,370 @@
+"""Builds outgoing messages and passes them to the transport, for both `jmsclient.MessageProducer` and its asyncio form.
+
+Rules: RA-2, IF-30 to IF-32, IF-43; Jakarta Messaging 3.4 and 7.8 to 7.10.
+"""
+
+from __future__ import annotations
+
+import time
+from _thread import get_ident
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from itertools import chain, islice
+from typing import TYPE_CHECKING
+
+from jmsclient.clock import SYSTEM_CLOCK
+from jmsclient.concurrency.waits import WaitSteps, later
+from jmsclient.destination import Destination, Queue, parse_destination
+from jmsclient.errors import ConfigurationError, IllegalStateError, UnsupportedFeatureError
+from jmsclient.instrumentation import MessageTracer, SendSpan, instruments
+from jmsclient.jms.sending.outgoing import SendOptions, batch, contents, overridden, with_content_headers
+from jmsclient.jms.sending.pipelined_send import PipelinedSend, ids_of
+from jmsclient.message import DEFAULT_PRIORITY, Message, MessageKind, PlainContent, PropertyValue, checked_properties
+from jmsclient.message.content import metadata_size
+from jmsclient.options import seconds
+from jmsclient.transport.contract import Begun, Receipt, Sender
+
+if TYPE_CHECKING:
+    from jmsclient.jms.session import Session
+
+SEND_BATCH = 256
+"""Messages per batch of a `send_many`. At most two batches are in transit, so an endless iterable does not fill the memory."""
+STALE_AFTER = 0.01
+"""Seconds after which the timestamps of an unsent batch are renewed."""
+_ANYWHERE = Queue("anywhere")
+
+
+class ProducerCore:
+    """A producer's defaults and its senders, one per destination. The arguments are those of `Session.create_producer`.
+
+    `send` and `send_many` block and hold the session's guard, so they serve one thread at a time. `transmitter` is for an event
+    loop. Any thread may call `close`.
+    """
+
+    def __init__(
+        self,
+        session: Session,
+        destination: str | Destination | None = None,
+        *,
+        persistent: bool = True,
+        priority: int = DEFAULT_PRIORITY,
+        time_to_live: float | None = None,
+        delivery_delay: float = 0.0,
+        send_timeout: float | None = None,
+    ) -> None:
+        session.check_alive()
+        session.check_owner(get_ident())
+        self.session = session
+        self._context = context = session.context
+        self._settings = context.destination_settings
+        self._clock = context.clock
+        self._ids = context.message_ids
+        self._senders: dict[str, Sender] = {}
+        self.destination = None if destination is None else self._settings.resolve(parse_destination(destination))
+        seconds("send_timeout", send_timeout, none=True)
+        self.send_timeout = context.default_send_timeout if send_timeout is None else send_timeout
+        self.persistent = persistent
+        self.defaults = SendOptions(
+            self.destination or _ANYWHERE,
+            persistent=persistent,
+            priority=priority,
+            time_to_live=time_to_live,
+            delivery_delay=delivery_delay,
+        )
+        """The options of a send that overrides none of them."""
+        self.closing = False
+        """Whether an asyncio close is waiting for pending sends. New sends are refused."""
+        self.closed = False
+        if delivery_delay:
+            self._check_delay()
+        session._add_producer(self)
+
+    # -- building messages ------------------------------------------------------------------------------------------
+
+    def prepare(
+        self,
+        body: object,
+        kind: MessageKind | None,
+        destination: str | Destination | None,
+        properties: Mapping[str, PropertyValue] | None,
+        correlation_id: str | None,
+        reply_to: str | Destination | None,
+        type: str | None,  # noqa: A002  the name of the JMS header
+        content_type: str | None,
+        content_encoding: str | None,
+        persistent: bool | None,
+        priority: int | None,
+        time_to_live: float | None,
+        delivery_delay: float | None,
+    ) -> tuple[SendOptions, list[PlainContent]]:
+        """Turn the arguments of `MessageProducer.send` into options and a list of one message."""
+        if destination is None and persistent is None and priority is None and time_to_live is None and delivery_delay is None:
+            options = self.defaults
+            if self.destination is None:
+                raise _no_destination_error()
+        else:
+            options = self._options(self._target(destination), persistent, priority, time_to_live, delivery_delay)
+        has_headers = properties is not None or correlation_id is not None or reply_to is not None or type is not None
+        if kind is not None:
+            body = Message(body, kind=kind)
+        if has_headers and isinstance(body, Message):
+            body = overridden(body, properties, correlation_id, reply_to, type)
+            has_headers = False
+        now = time.time() if self._clock is SYSTEM_CLOCK else self._clock.wall()  # saves a Python call per message
+        messages = contents((body,), options, self._ids, now)
+        content = messages[0]
+        if has_headers:
+            _set_headers(content, properties, correlation_id, reply_to, type)
+        if content_type is not None or content_encoding is not None:
+            content.set_content_headers(content_type, content_encoding)
+        if content.reply_to is not None:
+            self._settings.resolve_reply_to(content)
+        return options, messages
+
+    def options_for_batch(self) -> SendOptions:
+        """Return the options of a `send_many`. Raises ConfigurationError if the producer has no destination."""
+        if self.destination is None:
+            raise _no_destination_error()
+        return self.defaults
+
+    def batches(self, bodies: Iterable[object], size: int, *, traced: bool) -> Iterator[Sequence[PlainContent]]:
+        """Build the batches of a `send_many` on demand."""
+        remaining = iter(bodies)
+        while messages := self._build_batch(islice(remaining, size), traced=traced):
+            yield messages
+
+    def _build_batch(self, bodies: Iterator[object], *, traced: bool) -> Sequence[PlainContent]:
+        """Copy each body before reading the next, because an iterator may reuse its object."""
+        texts: list[object] = []
+        for body in bodies:
+            texts.append(body)
+            if type(body) is not str or traced:  # a batch of plain texts cannot carry trace properties
+                messages = contents(chain(texts, bodies), self.defaults, self._ids, self._clock.wall())
+                for content in messages if self._settings.values else ():
+                    self._settings.resolve_reply_to(content)
+                return messages
+        return batch(texts, self.defaults, self._ids, self._clock.wall())
+
+    def stamp(self, messages: Sequence[PlainContent], span: SendSpan | None) -> None:
+        """Add the trace context to a batch that is about to be sent, and make its times count from now."""
+        if span is not None:
+            span.inject(messages)
+        if isinstance(messages, list) and (age := self._clock.wall() - messages[0].timestamp) > STALE_AFTER:
+            for content in messages:
+                content.timestamp += age
+                content.expiration = content.expiration and content.expiration + age
+                content.delivery_time = content.delivery_time and content.delivery_time + age
+
+    def _target(self, destination: str | Destination | None) -> Destination:
+        if destination is None:
+            if self.destination is None:
+                raise _no_destination_error()
+            return self.destination
+        target = self._settings.resolve(parse_destination(destination))
+        if self.destination is not None and target.address != self.destination.address:
+            raise IllegalStateError(
+                f"this producer sends to {self.destination.address}; to send to {target.address}, create another producer"
+            )
+        return target
+
+    def _options(
+        self,
+        target: Destination,
+        persistent: bool | None,
+        priority: int | None,
+        time_to_live: float | None,
+        delivery_delay: float | None,
+    ) -> SendOptions:
+        """Combine the arguments of one send with the producer's defaults."""
+        defaults = self.defaults
+        options = SendOptions(
+            target,
+            persistent=self.persistent if persistent is None else persistent,
+            priority=defaults.priority if priority is None else priority,
+            time_to_live=defaults.time_to_live if time_to_live is None else time_to_live,
+            delivery_delay=defaults.delivery_delay if delivery_delay is None else delivery_delay,
+        )
+        if options.delivery_delay:
+            self._check_delay()
+        return options
+
+    def _check_delay(self) -> None:
+        if not self._context.capabilities.delayed_delivery:
+            raise UnsupportedFeatureError(
+                "delivery_delay: this broker does not support delayed delivery; send the message when it is due"
+            )
+
+    # -- sending from a thread --------------------------------------------------------------------------------------
+
+    def send(self, options: SendOptions, messages: Sequence[PlainContent]) -> Sequence[Receipt]:
+        """Send messages and wait for their confirmation. The session's guard is inlined, because this runs once per message."""
+        session = self.session
+        thread = get_ident()
+        if self.closed:
+            raise _closed_error()
+        if session.closed or self._context.failure is not None:
+            session.check_alive()
+        if session.inside:
+            raise session.busy_error()
+        session.inside = thread
+        try:
+            if session.owner:
+                session.check_owner(thread)
+            sender = self._senders.get(options.route) or self._open_sender(options.destination)
+            deadline = self._clock.deadline(self.send_timeout)
+            return sender.send(messages, room_deadline=deadline, confirm_timeout=self._context.request_timeout)
+        finally:
+            session.inside = 0
+
+    def send_traced(self, tracer: MessageTracer, options: SendOptions, messages: Sequence[PlainContent]) -> Sequence[Receipt]:
+        """Call `send` inside a span."""
+        with tracer.sending(self._context.transport.peer, options.destination) as span:
+            span.inject(messages)
+            return self.send(options, messages)
+
+    def send_many(self, bodies: Iterable[object], content_type: str | None, content_encoding: str | None) -> list[str]:
+        """Send in batches, pipelined if the sender allows it, and return the message ids."""
+        options = self.options_for_batch()
+        if content_type is not None or content_encoding is not None:
+            bodies = (with_content_headers(body, content_type, content_encoding) for body in bodies)
+        tracer = instruments.tracer
+        if tracer is None:
+            return self._send_batches(options, bodies, None)
+        with tracer.sending(self._context.transport.peer, options.destination) as span:
+            return self._send_batches(options, bodies, span)
+
+    def _send_batches(self, options: SendOptions, bodies: Iterable[object], span: SendSpan | None) -> list[str]:
+        remaining = iter(bodies)
+        ids: list[str] = []
+        pipeline: PipelinedSend | None = None
+        try:
+            while messages := self._build_batch(islice(remaining, SEND_BATCH), traced=span is not None):
+                self.stamp(messages, span)
+                if pipeline is None and (len(messages) < SEND_BATCH or not self._can_pipeline(options)):
+                    ids += ids_of(self.send(options, messages))
+                else:
+                    pipeline = pipeline or PipelinedSend(
+                        send=partial(self.send, options), begin=partial(self._begin, options), finish=self._finish
+                    )
+                    ids += pipeline.send(messages)
+        except Exception:
+            if pipeline is not None:
+                pipeline.finish()
+            raise
+        except BaseException:
+            if pipeline is not None:
+                pipeline.stop()
+            raise
+        return ids if pipeline is None else ids + pipeline.finish()
+
+    def _can_pipeline(self, options: SendOptions) -> bool:
+        sender = self._senders.get(options.route)
+        return sender is not None and sender.most_ahead > 0
+
+    def _begin(self, options: SendOptions, messages: Sequence[PlainContent], bytes_in_transit: int) -> Begun | None:
+        """Start a send without waiting. Return None if that would exceed the sender's limit on bytes in transit."""
+        if self.closed:
+            raise _closed_error()
+
+        def begin() -> Begun | None:
+            sender = self._senders.get(options.route)
+            limit = 0 if sender is None else sender.most_ahead
+            if sender is None or not limit or bytes_in_transit + sum([content.size for content in messages]) > limit:
+                return None
+            return sender.begin(messages)
+
+        return self.session.run_inside(begin)
+
+    def _finish(self, begun: Begun) -> Sequence[Receipt]:
+        """Wait for the outcome of a started send, even if the session has closed or another thread is using it."""
+        session = self.session
+        if session.inside:
+            return self._wait_for(begun)
+        session.inside = get_ident()
+        try:
+            return self._wait_for(begun)
+        finally:
+            session.inside = 0
+
+    def _wait_for(self, begun: Begun) -> Sequence[Receipt]:
+        return begun.finish(room_deadline=self._clock.deadline(self.send_timeout), confirm_timeout=self._context.request_timeout)
+
+    # -- sending from an event loop ---------------------------------------------------------------------------------
+
+    def check_open(self) -> None:
+        """Raise if the session or the producer accepts no more sends."""
+        self.session.check_open()
+        if self.closing:
+            raise _closed_error()
+
+    def transmitter(self, destination: Destination) -> Callable[[Sequence[PlainContent]], WaitSteps[list[str]]]:
+        """Return a function that sends messages and waits for their ids. Run one at a time per destination.
+
+        Its deadlines count from now, so the timeouts of queued sends do not add up. It does not take the session's guard, so a send
+        that waits for credit blocks no receive or acknowledgement.
+        """
+        return partial(self._transmit, destination, self.session.request_deadline(), self._clock.deadline(self.send_timeout))
+
+    def _transmit(
+        self, destination: Destination, ready_deadline: float | None, room_deadline: float | None, messages: Sequence[PlainContent]
+    ) -> WaitSteps[list[str]]:
+        self.session.check_alive()
+        if self.closed:
+            raise _closed_error()
+        sender = self._senders.get(destination.route)
+        if sender is None:
+            remaining = self._clock.left(room_deadline)
+            yield from later(self._context.transport.ready, ready_deadline)
+            sender = yield from later(self._open_sender, destination)
+            room_deadline = self._clock.deadline(remaining)  # opening does not count towards `send_timeout`
+        timeout = self._context.request_timeout
+        return ids_of((yield from later(sender.send, messages, room_deadline=room_deadline, confirm_timeout=timeout)))
+
+    # -- senders ----------------------------------------------------------------------------------------------------
+
+    def _open_sender(self, target: Destination) -> Sender:
+        deadline = self.session.request_deadline()
+        self._context.transport.ready(deadline)
+        self._context.capabilities.check_destination(target)
+
+        def open_and_store() -> Sender:
+            self._senders[target.route] = sender = self.session.transport_session.open_sender(target, deadline)
+            return sender
+
+        return self._context.background.shielded(open_and_store)
+
+    def close(self) -> None:
+        """Refuse further sends, and close the senders in the background. Idempotent, and never blocks."""
+        if not self.closed:
+            self.closed = True
+            self._context.background.note(self._close_senders)
+            self.session.producer_closed(self)
+
+    def _close_senders(self) -> None:
+        for sender in self._senders.values():
+            sender.close(self.session.request_deadline())
+
+    def __repr__(self) -> str:
+        return f"<MessageProducer {self.destination or 'to anywhere'}{' closed' if self.closed else ''}>"
+
+
+def _set_headers(
+    content: PlainContent,
+    properties: Mapping[str, PropertyValue] | None,
+    correlation_id: str | None,
+    reply_to: str | Destination | None,
+    type: str | None,  # noqa: A002
+) -> None:
+    content._properties = checked_properties(properties)
+    content.correlation_id = correlation_id
+    content.reply_to = None if reply_to is None else parse_destination(reply_to).route
+    content.type = type
+    content.size += metadata_size(content._properties, correlation_id, content.reply_to, type)
+
+
+def _no_destination_error() -> ConfigurationError:
+    return ConfigurationError("no destination: this producer was created without one, so pass a destination to each send")
+
+
+def _closed_error() -> IllegalStateError:
+    return IllegalStateError("this producer is closed")
