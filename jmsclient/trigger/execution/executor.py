@@ -189,11 +189,12 @@ class HandlerExecutor:
             chain.rebuild()
         size, new_record = self._declaration.batch, self._new_record
         items: Sequence[Item] = ready
-        works = [one for one in ready if isinstance(one, WorkItem)]
         if size == 1:
-            for work in works:
-                work.call = new_record()
+            for item in ready:
+                if isinstance(item, WorkItem):
+                    item.call = new_record()
         else:
+            works = [one for one in ready if isinstance(one, WorkItem)]
             batches = [WorkBatch(works[start : start + size], new_record()) for start in range(0, len(works), size)]
             items = [*(one for one in ready if isinstance(one, ResolverCall)), *batches]
         self.busy += len(items)

@@ -46,7 +46,9 @@ class AdmissionControl:
         shutdown: Shutdown,
         one_per_commit: bool,
     ) -> None:
-        self._declaration = declaration = context.declaration
+        declaration = context.declaration
+        self._is_serial, self._concurrency = declaration.serial, declaration.concurrency
+        self._batch, self._capacity = declaration.batch, declaration.capacity
         self._in_flight = in_flight
         self._intake = in_flight.intake
         self._claim_batcher = claim_batcher
@@ -114,18 +116,14 @@ class AdmissionControl:
 
     def free_slots(self) -> int:
         """Return how many more messages the handlers could take."""
-        declaration = self._declaration
         if self._in_flight.replacing:
             return 0
-        if declaration.serial:
+        if self._is_serial:
             for work in self._in_flight.running.values():
                 if (work.call.error is not None or work.copying) and not work.unsendable:
                     return 0  # keeps the order, because the failed message may be retried or released
         calls = self._executor.busy + len(self._sends)
-        if declaration.batch > 1:
-            capacity = max(0, declaration.concurrency - calls) * declaration.batch
-        else:
-            capacity = declaration.capacity - calls
+        capacity = max(0, self._concurrency - calls) * self._batch if self._batch > 1 else self._capacity - calls
         return capacity - len(self._ready) - len(self._claim_batcher.waiting)
 
     def is_paused(self) -> bool:
@@ -143,4 +141,4 @@ class AdmissionControl:
         """
         if self._decided.sends_in_order and not self._in_flight.stopping:
             return True
-        return self._declaration.serial and (bool(self._in_flight.heads_back) or len(self._deferred) > 0)
+        return self._is_serial and (bool(self._in_flight.heads_back) or len(self._deferred) > 0)

@@ -62,9 +62,12 @@ class CallResults:
                 self._failure_policy.send_policy.continue_after_commit(item.works[0], call)
             if call.publication is not None:
                 sending.append(item)
+                continue
+            if call.state is not RECORDED:
+                call.advance(SUCCEEDED)
+            if isinstance(item, WorkItem):
+                succeeded.append(item)
             else:
-                if call.state is not RECORDED:
-                    call.advance(SUCCEEDED)
                 succeeded += item.works
         if sending:
             self._sends.submit(sending)

@@ -52,7 +52,7 @@ class Suspension:
     @property
     def withheld(self) -> bool:
         """What is buffered is not run either."""
-        return any(reason != APPLICATION for reason in self._reasons)
+        return bool(self._reasons) and any(reason != APPLICATION for reason in self._reasons)
 
     @property
     def reason(self) -> str | None:
