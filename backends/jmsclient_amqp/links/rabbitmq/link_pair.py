@@ -6,21 +6,18 @@ request, so the pair has its own session, which the next request reopens.
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.errors import MessageFormatError, ResourceAllocationError
 from jmsclient_amqp.codec.sections import PROPERTIES, VALUE, scan
 from jmsclient_amqp.connection.context import AmqpContext
-from jmsclient_amqp.connection.errors import no_room
-from jmsclient_amqp.engine.errors import Condition, EngineError
+from jmsclient_amqp.engine.errors import Condition
 from jmsclient_amqp.engine.fields import encode
 from jmsclient_amqp.engine.performatives import Source, Target
 from jmsclient_amqp.engine.receiving import ReceivingLink
-from jmsclient_amqp.engine.sending import SendingLink
 from jmsclient_amqp.engine.session import Session
+from jmsclient_amqp.links.request_channel import ChannelLinks, RequestChannel
 from jmsclient_amqp.primitives import NULL, described, listed, mapped, read, symbol, text
 
 NODE: Final = "/management"
@@ -32,8 +29,16 @@ class BlockedError(ResourceAllocationError):
     """A request was not sent: it is a message, so a resource alarm blocks it like any other."""
 
 
+class RabbitMqRequest(NamedTuple):
+    """A management request."""
+
+    method: str
+    path: str
+    body: Mapping[str, Any] | None
+
+
 class RabbitMqReply(NamedTuple):
-    """What the broker says to a question: a status as HTTP has it, and what it found."""
+    """A management response, with an HTTP status code."""
 
     status: int
     body: Any
@@ -47,94 +52,53 @@ class RefusedError(Exception):
         self.condition = condition
 
 
-class LinkPair:
-    """The questions of one connection, one after the other: so whatever ends the session is the answer to the one that is asked."""
+class LinkPair(RequestChannel[RabbitMqRequest, RabbitMqReply]):
+    """Sends one request at a time, so that the end of the session identifies the request that the broker refused."""
 
     def __init__(self, context: AmqpContext) -> None:
-        self._context = context
-        self._session: Session | None = None  # this and the rest belong to the I/O thread
-        self._questions: SendingLink
-        self._answers: ReceivingLink
-        self._waiting: deque[tuple[SignalSafeFuture[RabbitMqReply], str, bytes]] = deque()
-        self._asked: tuple[SignalSafeFuture[RabbitMqReply], str] | None = None
+        super().__init__(context, "a queue management request", max_open=1)
 
     def ask(self, method: str, path: str, body: Mapping[str, Any] | None, deadline: float | None) -> RabbitMqReply:
-        """Ask and wait; from any thread but the I/O thread. Raises RefusedError where the broker does not answer such a question,
-        or not this user; ConnectionLostError and RequestTimeoutError as every call."""
-        return self._context.loop.ask(self._ask, deadline, f"{method} {path}", (method, path, body))
+        """Send a request and wait for its response. Call it from any thread except the I/O thread.
 
-    # -- on the I/O thread ------------------------------------------------------------------------------------------
+        Raises:
+            RefusedError: The broker does not know the request, or the user lacks the permission.
+            BlockedError: The broker has a resource alarm.
+            ConnectionLostError: The connection was lost.
+            RequestTimeoutError: The broker did not respond in time.
+        """
+        return self.context.loop.ask(self.submit, deadline, f"{method} {path}", RabbitMqRequest(method, path, body))
 
-    def _ask(self, answer: SignalSafeFuture[RabbitMqReply], question: tuple[str, str, Mapping[str, Any] | None]) -> None:
-        method, path, body = question
-        name = self._context.link_name("question")
-        properties = listed([text(name), NULL, text(path), text(method), text("$me")])
-        value = NULL if body is None else encode(dict(body))  # no body at all would end the session
-        message = described(PROPERTIES, properties) + described(VALUE, value)
-        self._waiting.append((self._context.awaited(answer), name, message))
-        self._send()
-
-    def _send(self) -> None:
-        if self._asked is not None or not self._waiting:
-            return
-        if self._session is None:
-            try:
-                self._begin()
-            except EngineError as error:
-                self._fail_waiting(no_room("a queue management request", error))
-        elif self._session.window_closed:
-            self._fail_waiting(BlockedError(BLOCKS_PUBLISHERS))
-        elif self._questions.credit and self._answers.remote_open:
-            answer, name, message = self._waiting.popleft()
-            self._asked = (answer, name)
-            self._answers.grant(1)
-            self._answers.ask()  # now: credit goes out behind all else as a rule, and without it the broker ends the session
-            self._questions.send([message], settled=True)
-
-    def _fail_waiting(self, error: Exception) -> None:
-        while self._waiting:
-            answer, _, _ = self._waiting.popleft()
-            self._context.answered(answer)
-            answer.fail(error)
-
-    def _begin(self) -> None:
-        self._session = session = self._context.sessions.begin(self)
-        name = self._context.link_name("management")
+    def attach(self, session: Session, name: str) -> ChannelLinks:
         source, target = Source(NODE), Target(NODE)
-        self._answers = session.receiver(name, source, target, pre_settled=True, properties=_PAIRED)
-        self._questions = session.sender(name, source, target, pre_settled=True, properties=_PAIRED)
-        self._answers.owner = self._questions.owner = self
+        responses = session.receiver(name, source, target, pre_settled=True, properties=_PAIRED)
+        requests = session.sender(name, source, target, pre_settled=True, properties=_PAIRED)
+        return ChannelLinks(session, requests, responses)
 
-    def look(self) -> None:
-        """Something has happened to the pair or to its session."""
-        if self._session is None:
-            return
-        for run in self._answers.take().runs:
-            for message in run.messages:
-                self._answered(message)
-        over = next((one for one in (self._session, self._questions, self._answers) if one.remote_closed), None)
-        if over is not None:
-            self._end(over.condition)
-        self._send()
+    def detach(self, links: ChannelLinks) -> None:
+        links.session.end()
 
-    def _answered(self, message: bytes) -> None:
+    def is_ready(self, responses: ReceivingLink) -> bool:
+        return responses.remote_open
+
+    def blocked_error(self, session: Session) -> BlockedError | None:
+        return BlockedError(BLOCKS_PUBLISHERS) if session.window_closed else None
+
+    def transfer(self, links: ChannelLinks, request_id: str, request: RabbitMqRequest) -> None:
+        properties = listed([text(request_id), NULL, text(request.path), text(request.method), text("$me")])
+        value = NULL if request.body is None else encode(dict(request.body))  # a missing body would end the session
+        # The engine normally sends credit last, but the broker ends the session if it has no credit for the response.
+        links.responses.ask()
+        links.requests.send([described(PROPERTIES, properties) + described(VALUE, value)], settled=True)
+
+    def on_response(self, message: bytes) -> None:
         sections = scan(message)
         properties = read(message, sections.properties)[0] if sections.properties else []
         if not isinstance(properties, list) or len(properties) < 6 or not str(properties[3]).isdigit():
             raise MessageFormatError("a management response has no status or no correlation id")
-        if self._asked is not None and self._asked[1] == properties[5]:
-            answer, self._asked = self._asked[0], None
-            self._context.answered(answer)
-            answer.give(RabbitMqReply(int(properties[3]), read(message, sections.body)[0] if sections.body else None))
+        status, correlation_id = properties[3], properties[5]
+        if isinstance(correlation_id, str) and (future := self.pop_future(correlation_id)) is not None:
+            future.give(RabbitMqReply(int(status), read(message, sections.body)[0] if sections.body else None))
 
-    def _end(self, condition: Condition | None) -> None:
-        """The session is over, because of what was asked; what waits is asked in another one."""
-        if self._session is not None:
-            self._session.end()
-            self._session = None
-        if self._asked is None and self._waiting:  # the pair itself was refused
-            self._asked = self._waiting.popleft()[:2]
-        if self._asked is not None:
-            answer, self._asked = self._asked[0], None
-            self._context.answered(answer)
-            answer.fail(RefusedError(condition))
+    def refusal(self, condition: Condition | None) -> RefusedError:
+        return RefusedError(condition)
