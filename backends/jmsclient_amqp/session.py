@@ -28,9 +28,8 @@ from jmsclient_amqp.engine.session import Session
 from jmsclient_amqp.links.locked_receiver import LockedReceiver
 from jmsclient_amqp.links.rabbitmq.link_pair import BLOCKS_PUBLISHERS, BlockedError
 from jmsclient_amqp.links.receiver import AmqpReceiver
-from jmsclient_amqp.links.receiver_link import ReceiverLink
-from jmsclient_amqp.links.redelivering_receiver import KeepingReceiver
-from jmsclient_amqp.links.releasing_receiver import ReturningReceiver
+from jmsclient_amqp.links.redelivering_receiver import RedeliveringReceiver
+from jmsclient_amqp.links.releasing_receiver import ReleasingReceiver
 from jmsclient_amqp.links.sender import AmqpSender
 from jmsclient_amqp.links.stream_receiver import StreamReceiver
 from jmsclient_amqp.links.subscriptions import Removal
@@ -66,7 +65,7 @@ class AmqpSession(TransportSession):
         self._product = context.product
         self._closed = False
         self._error: JmsClientError | None = None  # why the peer ended it
-        self._receivers: dict[ReceiverLink, None] = {}  # these belong to the I/O thread
+        self._receivers: dict[AmqpReceiver, None] = {}  # these belong to the I/O thread
         self._others: dict[Part, None] = {}  # senders, and what else has a link
         self._beginning: SignalSafeFuture[None] | None = None
         self._ending: SignalSafeFuture[None] | None = None
@@ -88,9 +87,9 @@ class AmqpSession(TransportSession):
         if source is not None and (source.type == "stream" or spec.destination.offset is not None):
             receiver = StreamReceiver(self._context, self, spec, sink, source)
         elif outcome != ACCEPTED:
-            receiver = ReturningReceiver(self._context, self, spec, sink, outcome)
+            receiver = ReleasingReceiver(self._context, self, spec, sink, outcome)
         elif self._product.keeps_returned and (spec.kind == "topic" or (spec.kind == "durable" and self.transaction is None)):
-            receiver = KeepingReceiver(self._context, self, spec, sink)
+            receiver = RedeliveringReceiver(self._context, self, spec, sink)
         else:
             receiver = (LockedReceiver if self._product.peek_lock else AmqpReceiver)(self._context, self, spec, sink)
         try:
@@ -247,16 +246,16 @@ class AmqpSession(TransportSession):
         else:
             self._beginning = answer
 
-    def joined(self, part: ReceiverLink | Part) -> None:
+    def joined(self, part: AmqpReceiver | Part) -> None:
         """A receiver, a sender or another link opens in this session, and is told of its events and its end from now on."""
-        if isinstance(part, ReceiverLink):
+        if isinstance(part, AmqpReceiver):
             self._receivers[part] = None
         else:
             self._others[part] = None
 
-    def left(self, part: ReceiverLink | Part) -> None:
+    def left(self, part: AmqpReceiver | Part) -> None:
         """A receiver, a sender or another link is gone, and is told nothing any more."""
-        if isinstance(part, ReceiverLink):
+        if isinstance(part, AmqpReceiver):
             self._receivers.pop(part, None)
         else:
             self._others.pop(part, None)
@@ -299,7 +298,7 @@ class AmqpSession(TransportSession):
         if not self._ended and not self.over:
             self._ended = True
             for receiver in tuple(self._receivers):
-                receiver.give_back()
+                receiver.release_all()
             if self.transaction is not None and self.transaction.used:
                 self.transaction.discharge(None, fail=True)
             self._end_when_alone()
@@ -307,7 +306,7 @@ class AmqpSession(TransportSession):
     def _end_when_alone(self) -> None:
         """Send the end once the sessions of the receivers have ended: one broker answers only one of two ends that come
         together."""
-        if any(receiver.apart for receiver in self._receivers):
+        if any(receiver.needs_detach for receiver in self._receivers):
             return
         self._alone = True
         if self._context.sessions.shared:

@@ -1,6 +1,7 @@
-"""Implements the transport contract's receiver on an AMQP link: credit, drain, batches of deliveries and settlement.
+"""Implements the transport contract's receiver on an AMQP link: batches of deliveries, settlement and the order of closing.
 
-Methods that run on the I/O thread are marked. `_push` and `accept` are the hot path.
+`receiver_link.py` attaches and detaches the link, `credit.py` grants credit, and `drain.py` drains it. `_push` and `accept` are the
+hot path.
 """
 
 from __future__ import annotations
@@ -8,26 +9,44 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Any, cast
 
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.concurrency.waits import WaitSteps, later, waits
-from jmsclient.destination import Topic
-from jmsclient.errors import ConnectionLostError, MessageFormatError, TransactionRolledBackError, UnsupportedFeatureError
+from jmsclient.destination import Queue, Topic
+from jmsclient.errors import (
+    ConnectionLostError,
+    JmsClientError,
+    MessageFormatError,
+    RequestTimeoutError,
+    TransactionRolledBackError,
+    UnsupportedFeatureError,
+)
 from jmsclient.events import emit
-from jmsclient.transport.contract import EXPIRE, Arrival, Outcome, ReceiverSpec, Sink, Verb
+from jmsclient.transport.contract import EXPIRE, RETRY, Arrival, Outcome, Receiver, ReceiverSpec, Sink, Verb
+from jmsclient.transport.contract import RELEASE as RELEASE_OUTCOME
 from jmsclient_amqp.codec.content import AmqpContent
 from jmsclient_amqp.codec.header import derived_count, exact_count, no_count
 from jmsclient_amqp.codec.layout_cache import MessageFacts
-from jmsclient_amqp.connection.context import AmqpContext, Home
+from jmsclient_amqp.connection.context import AmqpContext, Home, SourceQueue
+from jmsclient_amqp.connection.errors import link_lost, no_room
 from jmsclient_amqp.engine.delivery_states import ACCEPT, MODIFIED, RELEASE, RELEASED, TRANSACTIONAL, DeliveryState
+from jmsclient_amqp.engine.errors import Condition, EngineError
 from jmsclient_amqp.engine.receiving import ReceivedRun
-from jmsclient_amqp.links.drain import Phase
+from jmsclient_amqp.links.credit import LinkCredit
+from jmsclient_amqp.links.drain import LinkDrain
 from jmsclient_amqp.links.outcomes import state_of
-from jmsclient_amqp.links.receiver_link import ReceiverLink
+from jmsclient_amqp.links.receiver_link import Phase, ReceiverLink
+from jmsclient_amqp.links.stream_position import StreamPosition
 
-_BROWSER_LOOKS = 3
-"""How often a browser that a drain brought nothing asks again: now and then a broker answers the drain before it has looked."""
+
+@dataclass(frozen=True, slots=True)
+class ResumeState:
+    """What a RabbitMQ receiver passes to its successor after a reconnect."""
+
+    source: SourceQueue
+    position: StreamPosition | None = None
 
 
 def integer_annotation(arrival: Arrival, name: str) -> int | None:
@@ -39,25 +58,84 @@ def integer_annotation(arrival: Arrival, name: str) -> int | None:
     return int(value) if isinstance(value, int) else None
 
 
-class AmqpReceiver(ReceiverLink):
-    """Made by `AmqpSession.open_receiver`. Thread-safe."""
+class AmqpReceiver(Receiver):
+    """A receiver, created by `AmqpSession.open_receiver`.
+
+    `open` and the methods of the contract are thread-safe. All other methods run on the I/O thread. Variants for particular brokers
+    and destinations override `_request`, `_deliver`, `_settle`, `_apply`, `_recycle`, `_detach` and `_return_held`.
+    """
 
     def __init__(self, context: AmqpContext, home: Home, spec: ReceiverSpec, sink: Sink) -> None:
-        super().__init__(context, home, spec, sink)
-        product = context.product
-        self._counts = product.counts
-        self._topic = isinstance(spec.destination, Topic)
+        self.spec = spec
+        self._context = context
+        self._home = home
+        self._sink = sink
+        self._loop = context.loop
+        self._tell = context.loop.tell
         self._transaction = home.transaction
+        self._product = product = context.product
+        self._counts = product.counts
+        self._derives = product.first_acquirer  # the delivery count comes from a flag
+        self._keeps_returned = product.keeps_returned
+        self._topic = isinstance(spec.destination, Topic)
+        self._drainable = context.capabilities.drain != "no"
+        self._takes_all = spec.takes_all and product.settles_what_arrives  # otherwise a close would lose messages in transit
+        self._closed = False
+        """Nothing is delivered any more. Any thread may set this."""
         self._accepted: deque[Arrival] = deque()
-        self._round = 1  # how often the thread has come to look, and one
-        self._told = 0  # the last round of which it was told that some are there
+        self._round = 1  # one more than the number of times that the I/O thread has collected `_accepted`
+        self._told = 0  # the last round for which a collection was posted
         self._stale = 0
         self._warned = False
-        self._came = 0  # these five belong to the I/O thread: messages since the last request or drain,
-        self._asked = 0  # demand when the running drain began,
-        self._looks = 0  # how often it may ask again,
-        self._gave_back = False  # whether messages went back to a broker that sorts them in late,
-        self._sorting = False  # and whether demand waits until it has
+
+        # The rest belongs to the I/O thread.
+        self.link = ReceiverLink(
+            context,
+            home,
+            spec,
+            self,
+            takes_all=self._takes_all,
+            on_released=lambda numbers: self._tell(self._released_by_broker, numbers),
+        )
+        self._what = self.link.description
+        self._credit = LinkCredit(context, self.link)
+        self._drain = LinkDrain(
+            context, self.link, self._transaction, is_browser=spec.kind == "browse", on_timeout=self._on_drain_timeout
+        )
+        self._held: dict[int, Arrival] = {}  # the unsettled deliveries, by number
+        self._error: JmsClientError | None = None  # why the link ended, unless the receiver was closed first
+        self._needs_recycle = False  # messages were released, and other consumers get them only after a detach
+        self._recycle_is_deferred = False  # until the transaction ends
+        self._close_waiters: list[SignalSafeFuture[None]] = []
+
+    # -- opening ----------------------------------------------------------------------------------------------------
+
+    def open(self, deadline: float | None, source: SourceQueue | None = None) -> None:
+        """Attach the link and wait for the broker. Raises the errors of `TransportSession.open_receiver`."""
+        dead_letters = self._product.dead_letters
+        self.error_destination = None if dead_letters is None else Queue(dead_letters)
+        if source is not None:
+            self.link.address, self.error_destination = source.address, source.dead_letters
+            self.may_drop_released, self.hold_limit = source.may_drop_released, source.hold_limit
+            self._derives = source.type != "quorum"
+            self.release_counts = source.type != "stream"  # as the redelivered flag, or towards the delivery limit
+            self.resume_state = self.resume_state or ResumeState(source)
+        try:
+            self._loop.ask(self._attach, deadline, f"the attach of {self._what}")
+        except RequestTimeoutError:
+            self._tell(self._cancel_attach)
+            raise
+
+    def _attach(self, future: SignalSafeFuture[None], _: Any) -> None:
+        try:
+            self.link.attach(future)
+        except EngineError as error:
+            self._end(no_room(self._what, error))
+
+    def _cancel_attach(self, *_: Any) -> None:
+        if self.link.phase is Phase.ATTACHING:
+            self.link.endpoint.leave()
+            self._end(RequestTimeoutError(f"the attach of {self._what} was cancelled"))
 
     # -- demand -----------------------------------------------------------------------------------------------------
 
@@ -67,34 +145,11 @@ class AmqpReceiver(ReceiverLink):
     def _request(self, count: int, _: Any) -> None:
         if self._closed:
             return
-        self._came = 0
-        if self._phase is Phase.OPEN:
-            self._grant(count)
-        elif self._phase in (Phase.RECYCLING, Phase.REATTACHING):
-            self._owed += count
-
-    def _grant(self, count: int) -> None:
-        if self._sorting:
-            self._owed += count
-        elif self._gave_back:
-            self._gave_back, self._sorting = False, True
-            self._owed += count
-            self._context.sessions.after_all(self._sorted)
-        elif self._product.forgets_what_it_sent and self.link.credit:
-            self._owed += count  # until what was asked for has come
-        else:
-            self.link.grant(count)
-
-    def _sorted(self) -> None:
-        """What was given back is in its place."""
-        self._sorting = False
-        self._pay()
-
-    def _pay(self) -> None:
-        """Ask for what is owed, now that nothing is in the way."""
-        if self._owed and self._phase is Phase.OPEN:
-            owed, self._owed = self._owed, 0
-            self.link.grant(owed)
+        self._drain.received = 0
+        if self.link.phase is Phase.OPEN:
+            self._credit.grant(count)
+        elif self.link.phase in (Phase.RECYCLING, Phase.REATTACHING):
+            self._credit.pending += count
 
     def withdraw(self) -> int:
         if self._loop.here:
@@ -109,82 +164,81 @@ class AmqpReceiver(ReceiverLink):
 
     def _withdraw(self) -> int:
         """A consumer's drain takes back all by itself; a browser's is its page."""
-        if self._phase is not Phase.OPEN or (self._drains and self.spec.kind != "browse"):
+        if self.link.phase is not Phase.OPEN or (self._drain.waiters and self.spec.kind != "browse"):
             return 0
-        owed, self._owed = self._owed, 0
-        return owed + self.link.withdraw()
+        return self._credit.withdraw()
 
     @waits
     def drain(self, deadline: float | None) -> WaitSteps[None]:
         if not self._drainable:
             raise UnsupportedFeatureError(f"{self._context.peer.product} cannot drain a receiver")
         self._home.check_open()
-        yield from later(self._loop.ask, self._drain, deadline, f"a drain of {self._what}")
+        yield from later(self._loop.ask, self._request_drain, deadline, f"a drain of {self._what}")
 
-    def _drain(self, answer: SignalSafeFuture[None], _: Any) -> None:
-        if self._gone is not None:
-            answer.fail(ConnectionLostError(str(self._gone)))
-            return
-        if self._sorting:  # what is asked for then is asked for first
-            self._context.awaited(answer)
-            self._context.sessions.after_all(lambda: self._drain(answer, None))
-            return
-        if self._phase is not Phase.OPEN or self.link.drained:
-            self._owed = 0
-            self._context.answered(answer)
-            answer.give(None)
-            return
-        first = not self._drains
-        self._drains.append(self._context.awaited(answer))
-        self._looks = _BROWSER_LOOKS if self.spec.kind == "browse" else 0
-        self._asked = self.link.credit
-        if first:
-            self._begin_drain()
+    def _request_drain(self, future: SignalSafeFuture[None], _: Any) -> None:
+        if self._error is not None:
+            future.fail(ConnectionLostError(str(self._error)))
+        elif self._credit.awaits_barrier:  # the pending credit must go out before the drain
+            self._context.awaited(future)
+            self._context.sessions.after_all(lambda: self._request_drain(future, None))
+        elif self.link.phase is not Phase.OPEN or self.link.endpoint.drained:
+            self._credit.pending = 0
+            self._context.answered(future)
+            future.give(None)
         else:
-            self._press_drain()
+            self._drain.request(future)
 
-    def _drained(self) -> None:
-        """The broker has answered a drain. Where a browser got nothing it is asked again: a broker may answer before it has
-        looked."""
-        if self._looks and not self._came:
-            self._looks -= 1
-            self.link.grant(self._asked)
-            self._begin_drain()
+    def _on_drain_timeout(self) -> None:
+        """Abandon the link (IF-18). The sink releases its messages first, because only it knows which ones are unseen."""
+        if self.link.phase is Phase.STOPPING:
+            self._detach()
             return
-        self._came = 0
-        drains, self._drains = self._drains, []
-        self._give(drains)
+        self._error = error = self._drain.timeout.error(self._what)
+        self._closed = True  # messages that still arrive are released
+        waiters = self._drain.take_waiters()
+        self._sink.recall()
+        self._tell(self._abandon_link, error, waiters)
 
-    # -- what arrives -----------------------------------------------------------------------------------------------
+    def _abandon_link(self, error: JmsClientError, waiters: list[SignalSafeFuture[None]]) -> None:
+        if self.link.phase is Phase.OPEN:
+            self.link.phase = Phase.DETACHING
+            self._return_held()  # not marked as settled, so that a late acknowledgement reports the redelivery
+            self._detach(self._drain.timeout.condition())
+        self._sink.closed(error)
+        self._drain.fail(waiters, error)
+
+    # -- deliveries -------------------------------------------------------------------------------------------------
 
     def look(self) -> None:
-        """New bytes have been processed (I/O thread)."""
+        """Handle an event of the link or of its own session."""
         link = self.link
-        if self._attaching is not None:
-            self._look_at_attach(self._attaching)
+        if link.attaching is not None:
+            if (error := link.check_attach()) is not None:
+                self._end(error)
             return
-        if self._phase is Phase.REATTACHING:
-            self._look_at_reattach()
+        if link.phase is Phase.REATTACHING:
+            self._check_reattach()
             return
-        if self._own is not None and self._own.remote_closed:
-            self._closed_by_peer_or_us()
+        if link.own_session is not None and link.own_session.remote_closed:
+            self._on_detached()
             return
-        taken = link.take()
+        endpoint = link.endpoint
+        taken = endpoint.take()
         if taken.runs:
             self._push(taken.runs)
-        for oversized in link.take_oversized():
-            self._unreceivable_deliveries().add_oversized(oversized)
+        for oversized in endpoint.take_oversized():
+            link.unreceivable().add_oversized(oversized)
             self._replace_credit()
         if taken.aborted and not self._closed:
-            self._grant(taken.aborted)  # its credit is to be used by another
-        if not link.credit and not self._sorting:
-            self._pay()
-        if self._drains and link.drained:
-            self._drained()
-        if self._phase is Phase.STOPPING and link.drained:
-            self._stopped()
-        if link.remote_closed:
-            self._closed_by_peer_or_us()
+            self._credit.grant(taken.aborted)  # other messages may use the credit of aborted ones
+        if not endpoint.credit and not self._credit.awaits_barrier:
+            self._credit.flush()
+        if self._drain.waiters and endpoint.drained:
+            self._drain.on_drained()
+        if link.phase is Phase.STOPPING and endpoint.drained:
+            self._on_stopped()
+        if endpoint.remote_closed:
+            self._on_detached()
 
     def _push(self, runs: list[ReceivedRun]) -> None:
         batch: list[Arrival] = []
@@ -193,12 +247,12 @@ class AmqpReceiver(ReceiverLink):
         count_of = derived_count if flagged else exact_count if self._counts else no_count
         last: MessageFacts | None = None
         for first, messages, settled in runs:
-            self._came += len(messages)
+            self._drain.received += len(messages)
             for number, raw in enumerate(messages, first):
                 try:
                     found = find(raw)
                 except MessageFormatError as error:
-                    self._unreceivable_deliveries().add_undecodable(number, raw, error, settled=settled)
+                    self.link.unreceivable().add_undecodable(number, raw, error, settled=settled)
                     self._replace_credit()
                     continue
                 if found is not last:  # mostly it is that of the message before
@@ -247,9 +301,9 @@ class AmqpReceiver(ReceiverLink):
     def _replace_credit(self) -> None:
         """Ask for another message in place of one that the consumer never gets (IF-19)."""
         if not self._closed:
-            self._grant(1)
-            if self._drains:  # new credit ends a drain
-                self._press_drain()
+            self._credit.grant(1)
+            if self._drain.waiters:  # new credit ends a drain
+                self._drain.send()
 
     # -- settling ---------------------------------------------------------------------------------------------------
 
@@ -308,25 +362,25 @@ class AmqpReceiver(ReceiverLink):
         numbers = [arrival.tag for arrival in arrivals if held.pop(arrival.tag, None) is not None]
         # Where the link is about to go, its end gives back uncounted what is unsettled; to settle it there would count.
         if numbers and not (self._keeps_returned and state.code == RELEASED and self._leaves(held)):
-            self.link.settle(numbers, state)
+            self.link.endpoint.settle(numbers, state)
         if len(numbers) < len(arrivals):
             self._count_stale(len(arrivals) - len(numbers))
             if state.code == TRANSACTIONAL and self._transaction is not None:
                 text = f"a message of {self._what} returned to the broker before it was accepted in the transaction"
                 self._transaction.doomed = TransactionRolledBackError(text)
         if state.code in (RELEASED, MODIFIED):
-            self._returned = self._keeps_returned
-            self._gave_back = self._product.sorts_late
+            self._needs_recycle = self._keeps_returned
+            self._credit.needs_barrier = self._product.sorts_late
         if held:
             return
-        if self._phase is Phase.LINGERING:
+        if self.link.phase is Phase.LINGERING:
             self._detach()
-        elif self._returned and self._phase is Phase.OPEN and not self.link.credit:
+        elif self._needs_recycle and self.link.phase is Phase.OPEN and not self.link.endpoint.credit:
             self._recycle()
 
     def _leaves(self, held: dict[int, Arrival]) -> bool:
         """The link is about to go, and no message of it is wanted."""
-        return self._gone is not None or (not held and (self._closed or not self.link.credit))
+        return self._error is not None or (not held and (self._closed or not self.link.endpoint.credit))
 
     def _count_stale(self, count: int) -> None:
         """Settled too late: the broker has it back already, or somebody settled it twice."""
@@ -334,3 +388,182 @@ class AmqpReceiver(ReceiverLink):
         if first:
             text = f"{count} settlements of {self._what} came too late: the broker has already requeued those messages"
             emit("amqp", "stale_settlement", text, level=logging.WARNING, count=count)
+
+    def _released_by_broker(self, numbers: range, _: Any) -> None:
+        """Settle deliveries whose consumer timeout has expired. RabbitMQ sends nothing more until they are settled."""
+        self.link.release_expired_unreceivable(numbers)
+        expired = [arrival for number, arrival in self._held.items() if number in numbers]
+        if not expired:
+            return
+        address = self.spec.destination.address
+        text = (
+            f"the broker took back {len(expired)} unacknowledged messages of {address} after its consumer timeout and will "
+            "redeliver them; acknowledge sooner, or raise the queue's consumer-timeout"
+        )
+        emit("amqp", "consumer_timeout", text, level=logging.WARNING, destination=address, count=len(expired))
+        self._settle(expired, RELEASE)
+        if not self._closed and not all(arrival.handed_over for arrival in expired):
+            self._sink.recall()
+
+    def _return_held(self) -> list[Arrival]:
+        """Requeue and return all unsettled messages. Only those that the application has seen count as delivered (T13, T14)."""
+        held = list(self._held.values())
+        for outcome, seen in ((RETRY, True), (RELEASE_OUTCOME, False)):
+            arrivals = [arrival for arrival in held if arrival.handed_over is seen]
+            if arrivals:
+                self._settle(arrivals, state_of(outcome, self._product))
+        return held
+
+    # -- recycling, for brokers that keep released messages for the same link ---------------------------------------
+
+    def _recycle(self) -> None:
+        """Detach briefly, so that all consumers can get the released messages.
+
+        This waits for an open transaction, because the broker would redeliver its accepted messages despite a successful commit.
+        """
+        transaction = self._transaction
+        if transaction is None or not transaction.open:
+            self._needs_recycle = False
+            self.link.recycle()
+        elif not self._recycle_is_deferred:
+            self._recycle_is_deferred = True
+            transaction.at_end(self._recycle_after_discharge)
+
+    def _recycle_after_discharge(self, _: DeliveryState | None) -> None:
+        """Post the recycle, so that it follows the discharge that is about to be sent."""
+        self._recycle_is_deferred = False
+        self._tell(self._recycle_if_idle)
+
+    def _recycle_if_idle(self, *_: Any) -> None:
+        if self._needs_recycle and self.link.phase is Phase.OPEN and not self._held and not self.link.endpoint.credit:
+            self._recycle()
+
+    def _check_reattach(self) -> None:
+        endpoint = self.link.endpoint
+        if endpoint.remote_closed:
+            self._on_detached()
+        elif endpoint.remote_open and not endpoint.refused:
+            self.link.phase = Phase.OPEN
+            if self._close_waiters:
+                self._credit.pending = 0
+                self._stop()
+            else:
+                self._credit.flush()
+
+    # -- closing ----------------------------------------------------------------------------------------------------
+
+    def close(self, deadline: float | None) -> None:
+        self._closed = True
+        if self._loop.here:
+            self._tell(self._close, SignalSafeFuture(self._context.clock))
+            return
+        if self._context.dead:
+            return
+        try:
+            self._loop.ask(self._close, deadline, f"the close of {self._what}")
+        except RequestTimeoutError:
+            self._tell(self._detach_if_stopping)
+            raise
+        except ConnectionLostError:
+            pass  # nothing can be delivered any more
+
+    def _close(self, future: SignalSafeFuture[None], _: Any) -> None:
+        """Drain the link, then detach it or keep it until its messages are settled (IF-27)."""
+        if self.link.phase in (Phase.GONE, Phase.LINGERING):
+            future.give(None)
+            return
+        self._close_waiters.append(self._context.awaited(future))
+        if self.link.phase is Phase.OPEN:
+            self._stop()
+
+    def _stop(self) -> None:
+        self.link.phase = Phase.STOPPING
+        if not self._drainable or self.link.endpoint.drained:
+            self._on_stopped()
+        else:
+            self._drain.start()
+
+    def _on_stopped(self) -> None:
+        if self._held:
+            self.link.phase = Phase.LINGERING
+            self._complete_closes()
+        else:
+            self._detach()
+
+    def _detach_if_stopping(self, *_: Any) -> None:
+        if self.link.phase is Phase.STOPPING:
+            self._detach()
+
+    def _detach(self, condition: Condition | None = None) -> None:
+        self.link.detach(condition, on_timeout=self._on_detached)
+
+    def _on_detached(self) -> None:
+        """Handle the end of the link, whichever side began it."""
+        phase = self.link.phase
+        if phase is not Phase.RECYCLING:
+            error = self.link.lost_error()
+            self._held.clear()
+            self._end(error)
+            if phase is not Phase.DETACHING and not self._closed:
+                self._sink.closed(error)
+        elif self._closed:
+            self._end(link_lost(self._what, None))
+        else:
+            self.link.reattach()
+
+    def _end(self, error: JmsClientError) -> None:
+        """End the link, and complete or fail every call that waits for it."""
+        self.link.end(error)
+        if self._closed:
+            self._drain.complete()
+        else:  # messages may have been in transit
+            self._error = error
+            self._drain.fail(self._drain.take_waiters(), error)
+        self._complete_closes()
+
+    def _complete_closes(self) -> None:
+        waiters, self._close_waiters = self._close_waiters, []
+        for future in waiters:
+            self._context.answered(future)
+            future.give(None)
+
+    # -- called by the session --------------------------------------------------------------------------------------
+
+    def open_on(self, address: str) -> bool:
+        """Return whether the link receives from the destination with this URI."""
+        return self.link.phase is not Phase.GONE and self.spec.destination.address == address
+
+    def stop_demand(self) -> None:
+        """Stop delivering and drain the credit, because the session is about to end."""
+        self._closed = True
+        if self.link.phase is Phase.OPEN:
+            self.link.phase = Phase.STOPPING
+            if self._drainable and not self.link.endpoint.drained:
+                self._drain.start()
+
+    @property
+    def quiet(self) -> bool:
+        """Whether no message can arrive any more."""
+        return self.link.phase is not Phase.STOPPING or not self._drainable or self.link.endpoint.drained
+
+    @property
+    def needs_detach(self) -> bool:
+        """Whether the link would outlive its session, because its AMQP session is its own or is shared with other sessions."""
+        return self.link.own_session is not None or self._context.sessions.shared
+
+    def release_all(self) -> None:
+        """Requeue all unsettled messages, because the session is ending."""
+        self.link.release_unreceivable()
+        for arrival in self._return_held():
+            arrival.settled = True
+        if self.needs_detach and self.link.phase not in (Phase.DETACHING, Phase.GONE):
+            self._detach()
+
+    def lost(self, error: JmsClientError, *, alone: bool = False) -> None:
+        """Handle the end of the session or connection. `alone` means that the connection is still open, so the sink must be
+        notified here."""
+        notify = alone and self.link.phase is Phase.OPEN and not self._closed
+        self._held.clear()
+        self._end(error)
+        if notify:
+            self._sink.closed(error)

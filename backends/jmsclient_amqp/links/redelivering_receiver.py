@@ -1,6 +1,6 @@
 """Redelivers messages locally for a plain topic subscriber, on brokers that hold released messages until the link closes.
 
-For a queue, `receiver_link.py` closes the link briefly. That would delete a plain subscription and its messages, which no other
+For a queue, `AmqpReceiver` closes the link briefly. That would delete a plain subscription and its messages, which no other
 consumer could receive anyway. So they stay unsettled here and are delivered first on the next request.
 
 The same applies to a rollback, so a transacted session accepts messages only when it sends the commit. Otherwise the broker
@@ -14,14 +14,14 @@ from typing import Any, Final
 from jmsclient.transport.contract import Arrival, ReceiverSpec, Sink
 from jmsclient_amqp.connection.context import AmqpContext, Home
 from jmsclient_amqp.engine.delivery_states import ACCEPT, RELEASE, DeliveryState, modified
-from jmsclient_amqp.links.drain import Phase
 from jmsclient_amqp.links.receiver import AmqpReceiver
+from jmsclient_amqp.links.receiver_link import Phase
 
 _RETRY: Final = modified(failed=True, undeliverable=False)
 _GIVES_BACK: Final = (RELEASE, _RETRY)
 
 
-class KeepingReceiver(AmqpReceiver):
+class RedeliveringReceiver(AmqpReceiver):
     """Made by `AmqpSession.open_receiver`."""
 
     def __init__(self, context: AmqpContext, home: Home, spec: ReceiverSpec, sink: Sink) -> None:
@@ -63,8 +63,8 @@ class KeepingReceiver(AmqpReceiver):
         for arrival in arrivals:
             if self._held.pop(arrival.tag, None) is not None:
                 self._returned_here[arrival.tag] = arrival
-        if self._phase is Phase.OPEN and not self._drains:
-            self._request(self.link.withdraw(), None)  # what the broker was asked for these can have
+        if self.link.phase is Phase.OPEN and not self._drain.waiters:
+            self._request(self.link.endpoint.withdraw(), None)  # what the broker was asked for these can have
 
     def _redelivery(self, arrival: Arrival) -> Arrival:
         """Create a new delivery of a locally released message. The old delivery stays settled."""

@@ -14,12 +14,12 @@ from jmsclient.transport.default_outcome import DefaultOutcome
 from jmsclient_amqp.connection.context import AmqpContext, Home
 from jmsclient_amqp.engine.delivery_states import ACCEPT, RELEASED, DeliveryState
 from jmsclient_amqp.engine.errors import Condition
-from jmsclient_amqp.links.drain import Phase
 from jmsclient_amqp.links.outcomes import state_of_default
 from jmsclient_amqp.links.receiver import AmqpReceiver
+from jmsclient_amqp.links.receiver_link import Phase
 
 
-class ReturningReceiver(AmqpReceiver):
+class ReleasingReceiver(AmqpReceiver):
     """Made by `AmqpSession.open_receiver`. `outcome` may be one that no broker has: then the consumer is closed when it asks for a
     message, and hears why, as on the embedded broker."""
 
@@ -31,7 +31,7 @@ class ReturningReceiver(AmqpReceiver):
         """Numbers of the deliveries that the application has had (I/O thread)."""
 
     def _request(self, count: int, _: Any) -> None:
-        if self._refusal is None or self._phase is not Phase.OPEN:
+        if self._refusal is None or self.link.phase is not Phase.OPEN:
             super()._request(count, _)
         elif not self._closed:
             self._closed = True
@@ -52,9 +52,9 @@ class ReturningReceiver(AmqpReceiver):
         if not self._seen:  # else the broker would offer them to this consumer again
             super()._recycle()
 
-    def _detach(self, why: Condition | None = None) -> None:
+    def _detach(self, condition: Condition | None = None) -> None:
         self._give_back_seen()
-        super()._detach(why)
+        super()._detach(condition)
 
     def _return_held(self) -> list[Arrival]:
         held = super()._return_held()
@@ -64,4 +64,4 @@ class ReturningReceiver(AmqpReceiver):
     def _give_back_seen(self) -> None:
         seen, self._seen = self._seen, []
         if not self._keeps_returned or self._state.code != RELEASED:  # else the end of the link gives them back uncounted
-            self.link.settle(seen, self._state)
+            self.link.endpoint.settle(seen, self._state)

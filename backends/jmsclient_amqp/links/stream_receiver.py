@@ -10,17 +10,16 @@ from jmsclient.transport.contract import Arrival, ReceiverSpec, Sink
 from jmsclient_amqp.codec.content import AmqpContent
 from jmsclient_amqp.connection.context import AmqpContext, Home, SourceQueue
 from jmsclient_amqp.engine.delivery_states import ACCEPT, MODIFIED, RELEASED, DeliveryState
-from jmsclient_amqp.links.drain import Phase
-from jmsclient_amqp.links.receiver import integer_annotation
-from jmsclient_amqp.links.receiver_link import ResumeState
-from jmsclient_amqp.links.redelivering_receiver import KeepingReceiver
+from jmsclient_amqp.links.receiver import ResumeState, integer_annotation
+from jmsclient_amqp.links.receiver_link import Phase
+from jmsclient_amqp.links.redelivering_receiver import RedeliveringReceiver
 from jmsclient_amqp.links.stream_position import StreamPosition
 
 _RESUME_TIMEOUT: Final = 5.0
 _RECREATED: Final = "if the stream was deleted and created again, its first messages are skipped: restart the consumer"
 
 
-class StreamReceiver(KeepingReceiver):
+class StreamReceiver(RedeliveringReceiver):
     """Starts at the destination's offset, or where its predecessor stopped, and warns if messages may be skipped."""
 
     def __init__(self, context: AmqpContext, home: Home, spec: ReceiverSpec, sink: Sink, source: SourceQueue) -> None:
@@ -29,7 +28,7 @@ class StreamReceiver(KeepingReceiver):
         start = spec.destination.offset
         self._position = position = previous or StreamPosition("next" if start is None else start, context.clock.wall())
         self.resume_state = ResumeState(source, position)
-        self._offset = position.encoded(resumed=previous is not None)
+        self.link.offset = position.encoded(resumed=previous is not None)
         self._expected = position.first_needed
         self._verifies = position.last is not None
         self._offsets: dict[int, int] = {}  # by delivery number
@@ -48,7 +47,7 @@ class StreamReceiver(KeepingReceiver):
 
     def _check_resumed(self, offset: int | None) -> None:
         """Warn if a message that is known to exist has not arrived. The broker silently waits for an offset beyond the end."""
-        if self._phase is Phase.OPEN and self._expected == offset:
+        if self.link.phase is Phase.OPEN and self._expected == offset:
             self._warn(f"does not find offset {offset} again; {_RECREATED}")
 
     def _deliver(self, batch: list[Arrival]) -> None:

@@ -65,8 +65,8 @@ def test_an_oversized_message_is_not_buffered_and_is_released_on_close(peer, con
     peer.last.transfer(link, properties(text("ID:large")), more=True)
     for _ in range(50):
         peer.last.transfer(link, bytes(16000), more=True, first=False)
-    until(lambda: receiver.link.came[1] > 800_000)
-    assert sum(map(len, receiver.link._parts)) < 65536
+    until(lambda: receiver.link.endpoint.came[1] > 800_000)
+    assert sum(map(len, receiver.link.endpoint._parts)) < 65536
     peer.last.transfer(link, b"", first=False)
     peer.last.transfer(peer.last.receiving_link(), described(0x77, text("next")))
     (following,) = wait_for(sink, 1)
