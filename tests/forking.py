@@ -30,6 +30,8 @@ IMPORTED = (
     "jmsclient_embedded.attach.server",
     "jmsclient_embedded.attach.server",
 )
+PYTHON = (sys.executable, "-W", "error", "-W", "ignore:jmsclient needs the GIL")
+"""Warnings are errors, except the one that would keep every test from running on free-threaded Python."""
 PATIENCE = 100
 """Seconds that a program may take before it is killed."""
 
@@ -39,7 +41,7 @@ def run_python(
 ) -> subprocess.CompletedProcess[str]:
     """Run a program to its end. `arguments` as for Python: `-m MODULE`, `-c TEXT` or a file, then the program's own."""
     if sys.platform != "linux":  # Windows cannot fork, and the system libraries of macOS do not survive it
-        command = [sys.executable, "-W", "error", *arguments]
+        command = [*PYTHON, *arguments]
         done = subprocess.run(command, cwd=folder, env=environment, input=stdin, capture_output=True, timeout=PATIENCE)
         output = (data.decode().replace("\r\n", "\n") for data in (done.stdout, done.stderr))
         return subprocess.CompletedProcess(arguments, done.returncode, *output)
@@ -58,7 +60,7 @@ class _Forking:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        command = [sys.executable, "-W", "error", __file__]
+        command = [*PYTHON, __file__]
         self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         atexit.register(self._process.communicate)
 
