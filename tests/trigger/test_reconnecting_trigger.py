@@ -83,8 +83,8 @@ def test_each_message_runs_once_through_many_losses(concurrency: int, backend: S
         for number in range(60):
             fresh = [f"m{number}-{one}" for one in range(chance.randrange(1, 8))]
             sent += fresh
+            enough = len(ran) + chance.randrange(len(fresh))  # first, or it may count handled messages twice and never be reached
             backend.deliver("Q", list(fresh))
-            enough = len(ran) + chance.randrange(len(fresh))
             until(lambda enough=enough: len(ran) >= enough)
             lose(backend, worker, until)
         until(lambda: len(ran) >= len(sent))
@@ -112,8 +112,8 @@ def test_tr62_a_transacted_trigger_sends_once_through_many_losses(backend: Scrip
         for number in range(40):
             fresh = [f"m{number}-{one}" for one in range(chance.randrange(1, 6))]
             sent += fresh
+            enough = len(ran) + chance.randrange(len(fresh))  # first, or it may count handled messages twice and never be reached
             backend.deliver("Q", list(fresh))
-            enough = len(ran) + chance.randrange(len(fresh))
             until(lambda enough=enough: len(ran) >= enough)
             lose(backend, worker, until)
         until(lambda: len(backend.waiting("R")) >= len(sent))

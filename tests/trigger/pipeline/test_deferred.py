@@ -134,18 +134,25 @@ def test_ra15_what_is_held_goes_back_at_half_the_limit_and_is_held_anew(
 
     with worker:
         trigger = worker.triggers[Q]
+        parts = trigger.pipeline._parts
+
+        def advance_while_held(seconds: float) -> None:
+            until(lambda: len(parts.deferred) == 1)  # the counter rises before the message's timer is set
+            clock.advance(seconds)
+            parts.waker.wake()  # a wait that began just after the advance would never time out
+
         limited.deliver(Q, copy_of("1"))
         for seen in (1, 2):
             until(lambda seen=seen: trigger.counters["in_progress"] == seen)
             assert limited.settlements == []
-            clock.advance(5.0)  # TR-35
+            advance_while_held(5.0)  # TR-35
         until(lambda: len(limited.settlements) == 1)
         until(lambda: trigger.counters["in_progress"] == 3)  # it came again: held anew
         assert [event.fields["released"] for event in named(events, "hold_limit")] == [1]
-        clock.advance(5.0)
+        advance_while_held(5.0)
         until(lambda: trigger.counters["in_progress"] == 4)
         history.complete(Q, "1", source="uuid", token=claim.token)
-        clock.advance(5.0)
+        advance_while_held(5.0)
         until(lambda: trigger.counters["duplicate"] == 1)
         until(lambda: not limited.unsettled(Q))
     assert verbs(limited) == [Verb.RELEASE, Verb.RELEASE, Verb.ACCEPT]

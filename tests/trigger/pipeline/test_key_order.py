@@ -310,6 +310,7 @@ def test_ra15_what_is_held_too_long_goes_back_in_order(
             backend.deliver(Q, [order("a2")])
             until(lambda: intake.buffered + len(backend.waiting(Q)) == 2)
             clock.advance(6.0)
+            worker.triggers[Q].pipeline._parts.waker.wake()  # a wait that began just after the advance would never time out
             until(lambda: any(one.outcome.verb is Verb.RELEASE for one in backend.settlements) or backend.waiting(Q))
             ran.gates["a0"].set()
             until(lambda: len(ran.done) == 3)
