@@ -1,4 +1,4 @@
-"""No import forms a cycle at run time, including imports inside functions."""
+"""No import forms a cycle at run time, including imports inside functions. In `jms`, imports for type checkers form none either."""
 
 import ast
 from graphlib import CycleError, TopologicalSorter
@@ -19,11 +19,15 @@ def runtime_imports(node):
             yield from runtime_imports(child)
 
 
-def find_cycle(sources):
+def all_imports(tree):
+    return (node for node in ast.walk(tree) if isinstance(node, ast.Import | ast.ImportFrom))
+
+
+def find_cycle(sources, imports=runtime_imports):
     """Return the modules of one import cycle, or an empty list. `sources` maps module names to their text."""
     graph = TopologicalSorter()
     for module, source in sources.items():
-        for statement in runtime_imports(ast.parse(source)):
+        for statement in imports(ast.parse(source)):
             names = [alias.name for alias in statement.names]
             if isinstance(statement, ast.ImportFrom):
                 assert not statement.level, f"{module}: use absolute imports"
@@ -37,15 +41,30 @@ def find_cycle(sources):
     return []
 
 
-def test_the_packages_have_no_import_cycle():
-    sources = {
+def read_sources(pattern):
+    return {
         ".".join(path.relative_to(folder).with_suffix("").parts).removesuffix(".__init__"): path.read_text(encoding="utf-8")
         for folder in (ROOT, ROOT / "backends")
-        for path in folder.glob("jmsclient*/**/*.py")
+        for path in folder.glob(pattern)
     }
+
+
+def test_the_packages_have_no_import_cycle():
+    sources = read_sources("jmsclient*/**/*.py")
     assert {"jmsclient", "jmsclient_amqp.transport", "jmsclient_embedded.transport"} <= sources.keys()
     cycle = find_cycle(sources)
     assert not cycle, " imports ".join(cycle)
+
+
+def test_jms_has_no_import_cycle_even_for_type_checkers():
+    sources = read_sources("jmsclient/jms/**/*.py")
+    assert "jmsclient.jms.core.session_core" in sources
+    cycle = find_cycle(sources, all_imports)
+    assert not cycle, " imports ".join(cycle)
+
+
+def test_imports_for_type_checkers_count_on_request():
+    assert find_cycle({"app.a": "import app.b", "app.b": "if TYPE_CHECKING:\n    import app.a"}, all_imports)
 
 
 @pytest.mark.parametrize(

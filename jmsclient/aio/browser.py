@@ -8,15 +8,17 @@ from typing import cast
 
 from jmsclient.aio.message import Message
 from jmsclient.aio.session_state import SessionState
-from jmsclient.jms import browser
+from jmsclient.jms.receiving.browser_core import BrowserCore
 
 
 class QueueBrowser:
     """A `jmsclient.QueueBrowser` for `async for` and `async with`. Get one from `Session.create_browser`."""
 
-    def __init__(self, core: browser.QueueBrowser, session: SessionState) -> None:
+    def __init__(self, core: BrowserCore, session: SessionState) -> None:
         self.destination = core.destination
+        """The queue."""
         self.selector = core.selector
+        """The browser's selector, or None."""
         self._core = core
         self._session = session
 
@@ -26,8 +28,8 @@ class QueueBrowser:
         return self._core.closed
 
     async def __aiter__(self) -> AsyncIterator[Message]:
-        view = await self._session.call(self._core.__iter__)
-        while (seen := view.poll() or await self._session.ordered.run(lambda: next(view, None))) is not None:
+        cursor = await self._session.call(self._core.open_cursor)
+        while (seen := cursor.poll() or await self._session.ordered.run(lambda: next(cursor, None))) is not None:
             yield cast(Message, Message.received(seen.content, seen.delivery_count, None, seen.arrival))
 
     async def close(self) -> None:

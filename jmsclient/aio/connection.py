@@ -16,13 +16,12 @@ from jmsclient.aio.driver import call_on
 from jmsclient.aio.opening import opens
 from jmsclient.aio.session import Session
 from jmsclient.aio.session_state import SessionState, link_ready
-from jmsclient.aio.shared import SharedSession
 from jmsclient.aio.shutdown import OrderlyClose
 from jmsclient.concurrency.coroutines import coroutine_function
 from jmsclient.concurrency.thread_pool import ThreadPool
 from jmsclient.destination import Destination, parse_destination
+from jmsclient.jms.core.closing import PER_CALL, Timeout
 from jmsclient.jms.core.connection_core import ConnectionCore, ConnectionMetadata, open_connection
-from jmsclient.jms.core.guard import PER_CALL, Timeout
 from jmsclient.jms.receiving.totals import ReadAheadTotals
 from jmsclient.jms.sending.producer_pool import RequestArguments, SendArguments
 from jmsclient.jms.sending.replies import CHECK_INTERVAL, ReplyQueue, no_reply
@@ -167,7 +166,7 @@ class Connection:
             ConnectionLostError: The connection is lost.
         """
         await link_ready(self._core, self._calls)
-        core = await self._calls.run(partial(self._core.open_session, SharedSession, acknowledge, redelivery_delay))
+        core = await self._calls.run(partial(self._core.open_session, acknowledge, redelivery_delay))
         state = SessionState(core, self._calls, self._send_calls)
         self._sessions.add(state)
         return Session(state)

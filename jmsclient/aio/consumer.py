@@ -10,19 +10,20 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
 from functools import partial
 from types import TracebackType
-from typing import Any
+from typing import Any, cast
 
 from jmsclient.aio.driver import call_on
 from jmsclient.aio.message import Message
-from jmsclient.aio.polled import InHand, PolledConsumer
+from jmsclient.aio.polled import LoopSlot, PolledReader
 from jmsclient.aio.receiving_tasks import ReceivingTasks
 from jmsclient.aio.session_state import SessionState
 from jmsclient.aio.waiters import Waiters
 from jmsclient.clock import SYSTEM_CLOCK, checked_timeout
 from jmsclient.concurrency.coroutines import coroutine_function
 from jmsclient.errors import MessageFormatError
-from jmsclient.jms.consumer import B
-from jmsclient.jms.core.guard import PER_CALL, CloseLimit, Timeout
+from jmsclient.jms.core.closing import PER_CALL, CloseLimit, Timeout
+from jmsclient.jms.receiving.consumer_core import ConsumerCore
+from jmsclient.jms.receiving.consumer_reader import B
 from jmsclient.prefetch.intake import CloseReport
 
 Check = Callable[[Message], object]
@@ -31,35 +32,35 @@ Check = Callable[[Message], object]
 class Receiving:
     """The one way from a task to a message, for `receive` and for `async for`."""
 
-    def __init__(self, core: PolledConsumer, session: SessionState, *, gives_back: bool) -> None:
+    def __init__(self, core: ConsumerCore, session: SessionState, *, gives_back: bool) -> None:
         self.core = core
         self.session = session
-        self.waiters = Waiters(core, session)
-        self.tasks = ReceivingTasks(core, session, self.waiters, gives_back=gives_back)
+        self.reader = reader = cast(PolledReader, core.reader)
+        self.waiters = Waiters(core, reader, session)
+        self.tasks = ReceivingTasks(reader, session, self.waiters, gives_back=gives_back)
         session.consumers.add(self.tasks)
-        core.acknowledge_by(session.acknowledge)
 
     async def next(
-        self, task: asyncio.Task[Any], timeout: float | None, hand: InHand | None = None, check: Check | None = None
+        self, task: asyncio.Task[Any], timeout: float | None, slot: LoopSlot | None = None, check: Check | None = None
     ) -> Message | None:
-        """The next message for `task`; `hand` and `check` as `PolledConsumer.poll` has them."""
+        """The next message for `task`; `slot` and `check` as `PolledReader.poll` has them."""
         waiters = self.waiters
         at_once = (waiters.turn or waiters.extend_turn()) and not self.session.pauses
-        if at_once and (message := self._poll(task, hand, check)) is not None:
+        if at_once and (message := self._poll(task, slot, check)) is not None:
             waiters.turn -= 1
             return message
         try:
-            return await waiters.wait(partial(self._poll, task, hand, check), timeout)
+            return await waiters.wait(partial(self._poll, task, slot, check), timeout)
         except asyncio.CancelledError:
             self.tasks.give_back_soon()
             raise
 
-    def _poll(self, task: asyncio.Task[Any], hand: InHand | None, check: Check | None) -> Message | None:
+    def _poll(self, task: asyncio.Task[Any], slot: LoopSlot | None, check: Check | None) -> Message | None:
         session = self.session
         if not session.core.transacted:
-            return self.core.poll(hand, check)
+            return self.reader.poll(slot, check)
         session.check_owner(task)
-        message = self.core.poll(hand, check)
+        message = self.reader.poll(slot, check)
         if message is not None:
             session.owner = task
         return message
@@ -75,8 +76,8 @@ class MessageIterator(AsyncIterator[Message]):
     def _begin(self, task: asyncio.Task[Any]) -> None:
         self._task = task
         self._cancelling = task.cancelling()
-        self._hand = self._receiving.core.hands[task]
-        self._hand.looping = True
+        self._slot = self._receiving.reader.slots[task]
+        self._slot.looping = True
 
     def __aiter__(self) -> MessageIterator:
         """Another task that loops over this iterator gets one of its own, so that it acknowledges no message but its own."""
@@ -85,25 +86,25 @@ class MessageIterator(AsyncIterator[Message]):
 
     async def __anext__(self) -> Message:
         receiving = self._receiving
-        if not self._hand.looping:  # the task that began the loop has ended, and another goes on with it
+        if not self._slot.looping:  # the task that began the loop has ended, and another goes on with it
             self._begin(receiving.tasks.current())
-        core, hand, waiters = receiving.core, self._hand, receiving.waiters
-        if waiters.turn and not receiving.session.pauses and (message := core.exchange(hand)) is not None:
+        reader, slot, waiters = receiving.reader, self._slot, receiving.waiters
+        if waiters.turn and not receiving.session.pauses and (message := reader.exchange(slot)) is not None:
             waiters.turn -= 1
             return message
-        core.put_down(hand)
-        message = await receiving.next(self._task, None, hand)
+        reader.settle(slot)
+        message = await receiving.next(self._task, None, slot)
         if message is None:
             raise StopAsyncIteration
         return message
 
     def __del__(self) -> None:
         """The loop is left. Where a cancellation does that, such as that of `asyncio.timeout`, its body has not finished."""
-        hand = self._hand
-        hand.looping = False
-        if hand.arrival is not None and self._task.cancelling() > self._cancelling:
-            hand.interrupted = True
-            call_on(self._task.get_loop(), self._receiving.tasks.interrupted, hand)
+        slot = self._slot
+        slot.looping = False
+        if slot.arrival is not None and self._task.cancelling() > self._cancelling:
+            slot.interrupted = True
+            call_on(self._task.get_loop(), self._receiving.tasks.interrupted, slot)
 
 
 class MessageConsumer:
@@ -117,6 +118,7 @@ class MessageConsumer:
         self._core = core = receiving.core
         self._calls = receiving.session.calls
         self.destination = core.destination
+        """The queue or topic."""
         self.selector = core.selector
         """The consumer's selector, or None."""
         self.read_ahead = core.read_ahead
@@ -185,7 +187,7 @@ class MessageConsumer:
         return bodies[0] if bodies else None
 
     def _asking(self) -> asyncio.Task[Any]:
-        self._core.check_open()
+        self._core.feed.check_open()
         return self._receiving.tasks.current()
 
     def __aiter__(self) -> AsyncIterator[Message]:

@@ -1,222 +1,181 @@
-"""The synchronous consumer as an event loop uses it: `poll` never waits, and what does wait is a call of its own, in steps.
+"""The reader for an event loop: `poll` never waits, and everything that does wait is a separate call in steps.
 
-Messages leave the buffer by `HandOver._pop` and are accepted by `HandOver._accepted`, as on a thread. What is new is that several
-loops may iterate at once, each with its own message in hand. This module must not know tasks. Rules IF-11, IF-39, IF-42.
+Messages come from the same `ConsumerFeed` as on a thread, but several loops may iterate at once, each with its own current message.
+Rules IF-11, IF-39, IF-42.
 """
 
 from __future__ import annotations
 
+from asyncio import Task
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from jmsclient.aio.message import Message
 from jmsclient.concurrency.waits import WaitSteps, later
-from jmsclient.errors import ConnectionLostError
-from jmsclient.jms.consumer import MessageConsumer
-from jmsclient.jms.receiving.traced_consumer import TracedConsumer
+from jmsclient.jms.receiving.consumer_feed import ConsumerFeed
+from jmsclient.jms.receiving.consumer_reader import ConsumerReader
 from jmsclient.transport.contract import ACCEPT, RETRY, Arrival
 
-if TYPE_CHECKING:
-    from jmsclient.jms.session import Session
 
-
-class InHand:
-    """AUTO and DUPS_OK: the message that the `async for` of one task works on."""
+class LoopSlot:
+    """Holds the message that one task's `async for` is processing in AUTO or DUPS_OK mode."""
 
     arrival: Arrival | None = None
     looping = False
-    """The task is inside its loop."""
+    """Whether the task is inside its loop."""
     interrupted = False
-    """A cancellation has left the body of the loop."""
+    """Whether a cancellation has left the body of the loop."""
 
 
-class PolledConsumer(MessageConsumer):
-    """See the module. For the loop's thread."""
+class PolledReader(ConsumerReader):
+    """Receives for the tasks of one event loop, on its thread. `acknowledge` implements `message.acknowledge()`."""
 
-    _session: Session
-
-    def __init__(self, *arguments: Any, **named: Any) -> None:
-        super().__init__(*arguments, **named)
-        self.hands: dict[Any, InHand] = {}
-        """What each task that receives here has in hand."""
+    def __init__(self, feed: ConsumerFeed, acknowledge: Callable[[Message], Awaitable[None]]) -> None:
+        self.feed = feed
+        self.slots: dict[Task[Any], LoopSlot] = {}
+        """The slot of each task that receives from this consumer."""
         self.awaited = False
-        """A task waits for a message."""
-        self._received = Message.received
-        self._keeps_in_hand = not (self._client or self._transacted)
-        self._announced: Arrival | None = None
-        self._unheard: ConnectionLostError | None = None  # why the provider has not heard of that one
+        """Whether a task is waiting for a message."""
+        self._session = feed.session
+        self._context = feed.session.context
+        self._uses_slots = not (feed.manual_acknowledge or feed.transacted)
+        feed.build_message = Message.received
+        if feed.manual_acknowledge:
+            feed.acknowledge = acknowledge
 
-    def acknowledge_by(self, acknowledge: Callable[[Any], Awaitable[None]]) -> None:
-        """Say what `message.acknowledge()` awaits, in the modes in which it does something."""
-        if self._client:
-            self._acknowledge = acknowledge
+    # -- delivering -------------------------------------------------------------------------------------------------
 
-    def check_open(self) -> None:
-        """Raise IllegalStateError on a closed consumer."""
-        if self.closed or self._closing:
-            raise self._closed_error()
+    def poll(self, slot: LoopSlot | None = None, check: Callable[[Message], object] | None = None) -> Message | None:
+        """Return the first buffered message, or None if there is none, it had expired, or it must be announced first.
 
-    # -- handing over -----------------------------------------------------------------------------------------------
-
-    def poll(self, hand: InHand | None = None, check: Callable[[Message], object] | None = None) -> Message | None:
-        """The message at the head; None where there is none, it had expired, or it has to be announced first.
-
-        With a `hand`, AUTO and DUPS_OK leave it there unacknowledged. Where `check` raises, the message stays at the head."""
-        if self._pending is not None:
-            self._put_back_pending()
-        if not self.ready or self.unannounced() is not None:
+        In AUTO and DUPS_OK modes, the message stays unacknowledged in `slot`, if given. If `check` raises, it stays in the buffer.
+        """
+        feed = self.feed
+        if feed.pending is not None:
+            feed.restore_pending()
+        if not self.ready or feed.recorder.unannounced() is not None:
             return None
-        arrival = self._pop()
+        arrival = feed.pop()
         if arrival is None:
             return None
         message: Any
-        if hand is not None and self._keeps_in_hand:
-            self.put_down(hand)  # empty, unless its task has asked for two at once
-            message = self._received(arrival.content, arrival.delivery_count, None, arrival)
-            self._buffer.delivered += 1
-            hand.arrival = arrival
-            self._pending = None
+        if slot is not None and self._uses_slots:
+            self.settle(slot)  # empty, unless its task has requested two messages at once
+            message = feed.build_message(arrival.content, arrival.delivery_count, None, arrival)
+            feed.buffer.delivered += 1
+            slot.arrival = arrival
+            feed.pending = None
         else:
             if check is not None:
-                self._check(self._message(arrival), check)
-            message = self._accepted(arrival)
-        return message  # type: ignore[no-any-return]  # `_received` makes ours; a cast would be a call a message
+                self._check(feed.build_message(arrival.content, arrival.delivery_count, feed.acknowledge, arrival), check)
+            message = feed.deliver(arrival)
+        return message  # type: ignore[no-any-return]  # `build_message` creates our class; a cast would cost a call per message
 
-    def exchange(self, hand: InHand) -> Message | None:
-        """Hot path: `put_down` and `poll` in one call, where a loop in AUTO goes on and nothing is special; None: take the long
-        way. This brings `async for` on the embedded broker from 0.65 of the rate of `for` to 0.8."""
-        done = hand.arrival
-        if done is None or hand.interrupted or self._gathered is not None or self._pending is not None or self._closing:
+    def exchange(self, slot: LoopSlot) -> Message | None:
+        """Do `settle` and `poll` in one call for an ordinary message in AUTO mode. Return None if the caller must use those.
+
+        This hot path raises the rate of `async for` on the embedded broker from 0.65 of that of `for` to 0.8.
+        """
+        feed, done = self.feed, slot.arrival
+        if done is None or slot.interrupted or feed.batcher is not None or feed.pending is not None or feed.closing:
             return None
         if not done.settled:
             done.receiver.accept(done)
-        hand.arrival = None
-        if done.receiver.hand_over_waits or not self._context.started or (arrival := self._pop()) is None:
+        slot.arrival = None
+        if done.receiver.hand_over_waits or not self._context.started or (arrival := feed.pop()) is None:
             return None
-        message: Message = self._received(arrival.content, arrival.delivery_count, None, arrival)  # type: ignore[assignment]
-        self._buffer.delivered += 1
-        hand.arrival = arrival
-        self._pending = None
+        message: Message = feed.build_message(arrival.content, arrival.delivery_count, None, arrival)  # type: ignore[assignment]
+        feed.buffer.delivered += 1
+        slot.arrival = arrival
+        feed.pending = None
         return message
 
     def _check(self, message: Any, check: Callable[[Message], object]) -> None:
         try:
             check(message)
         except BaseException:
-            self._put_back_pending()
+            self.feed.restore_pending()
             raise
 
-    def unannounced(self) -> Arrival | None:
-        """The message at the head, if another process has to hear of it before the application sees it (IF-11)."""
-        head = self._queue[0] if self._queue else None
-        if head is None or not head.receiver.hand_over_waits or head is self._announced:
-            return None
-        return head if head.persistent and not head.settled and self.intake.records_hand_over else None
+    # -- the current messages of loops ------------------------------------------------------------------------------
 
-    def announce(self, arrival: Arrival) -> WaitSteps[None]:
-        """Tell the provider that the application is about to see this message, which stays in the buffer."""
-        self._retract()
-        self._unheard = None
-        try:
-            yield from later(arrival.receiver.handing_over, (arrival,))
-        except ConnectionLostError as error:
-            self._unheard = error
-        else:
-            arrival.handed_over = True
-        self._announced = arrival
-
-    def _retract(self) -> None:
-        """Nobody has taken the message that was announced, so it must not count as delivered."""
-        arrival, self._announced = self._announced, None
-        if arrival is not None:
-            arrival.handed_over = False
-
-    def _recorded(self, arrival: Arrival) -> bool:
-        if arrival is not self._announced:
-            return super()._recorded(arrival)
-        self._announced = None
-        if self._unheard is not None and not self.intake.drop_lost():
-            raise self._unheard
-        return self._unheard is None
-
-    # -- what loops have in hand ------------------------------------------------------------------------------------
-
-    def put_down(self, hand: InHand, *, failed: bool = False) -> None:
-        """A loop is done with its message: accept it, or have it come again, counted (IF-39)."""
-        arrival, hand.arrival = hand.arrival, None
-        failed, hand.interrupted = failed or hand.interrupted, False
+    def settle(self, slot: LoopSlot, *, failed: bool = False) -> None:
+        """Acknowledge a loop's message, or have it redelivered if the loop failed or was cancelled (IF-39)."""
+        feed = self.feed
+        arrival, slot.arrival = slot.arrival, None
+        failed, slot.interrupted = failed or slot.interrupted, False
         if arrival is None:
             return
         if arrival.settled:
             if failed:
-                self.intake.note_gone("failed", arrival)
-                self.intake.name_gone()
-        elif not (failed or self._closing):
-            self._accept(arrival)
-        elif not self._session.closed:
-            self.intake.settle((arrival,), RETRY if failed else ACCEPT)
-            self._session.background.note(self._session.settle_lingering)
+                feed.intake.note_gone("failed", arrival)
+                feed.intake.name_gone()
+        elif not (failed or feed.closing):
+            feed.accept(arrival)
+        elif not self._session.guard.closed:
+            feed.intake.settle((arrival,), RETRY if failed else ACCEPT)
+            self._session.background.note(self._session.close_lingering)
 
-    def leave_to_session(self, hand: InHand) -> None:
-        """The consumer closes under a loop that still works: the receiver stays until that message is put down (IF-27)."""
-        if hand.arrival is not None and hand.arrival not in self._session.unacknowledged.arrivals:
-            self._session.unacknowledged.append(hand.arrival)
+    def leave_to_session(self, slot: LoopSlot) -> None:
+        """Keep the receiver of a closing consumer open until a running loop has settled its message (IF-27)."""
+        if slot.arrival is not None and slot.arrival not in self._session.unacknowledged.arrivals:
+            self._session.unacknowledged.append(slot.arrival)
 
-    def retry_in_hand(self) -> None:
-        for hand in tuple(self.hands.values()):
-            self.put_down(hand, failed=True)
+    def accept_current(self) -> None:
+        """Do nothing, because `ReceivingTasks.close` has settled the slots or left them to the session."""
 
-    def recovered(self, delay: float) -> list[Arrival]:
-        again: list[Arrival] = []
-        for hand in tuple(self.hands.values()):
-            arrival, hand.arrival, hand.interrupted = hand.arrival, None, False
-            again += self._recovered(arrival, delay)
-        return again
+    def retry_current(self) -> None:
+        for slot in tuple(self.slots.values()):
+            self.settle(slot, failed=True)
+
+    def recover_current(self, delay: float) -> list[Arrival]:
+        arrivals: list[Arrival] = []
+        for slot in tuple(self.slots.values()):
+            arrival, slot.arrival, slot.interrupted = slot.arrival, None, False
+            arrivals += self.feed.recover(arrival, delay)
+        return arrivals
 
     # -- demand -----------------------------------------------------------------------------------------------------
 
     @property
     def waiting(self) -> bool:
-        return self.awaited and self._session.started
+        return self.awaited
+
+    @property
+    def blocks_close(self) -> bool:
+        return False
 
     @property
     def ready(self) -> bool:
         """Whether there is a message to poll for."""
-        return bool(self._queue) and self._context.started and not self._closing
+        return bool(self.feed.queue) and self._context.started and not self.feed.closing
 
     @property
     def expecting(self) -> bool:
-        """Whether messages are asked for and nothing has happened since, so that a task that waits need not look."""
-        return self._buffer.granted > 0 and not (self._queue or self._closing or self._quiesced or self.intake.ended)
-
-    def wait_time(self, timeout: float | None) -> float | None:
-        """Seconds that a receive with this `timeout` waits (IF-18)."""
-        return self._at_least(timeout)
+        """Whether messages are requested and nothing has happened since, so that a waiting task need not wake."""
+        feed = self.feed
+        return feed.buffer.granted > 0 and not (feed.queue or feed.closing or feed.demand.quiesced or feed.intake.ended)
 
     def more_may_come(self) -> bool:
-        """Whether it is worth waiting. Raises why nothing will come, unless the application itself has seen to that."""
-        return not self._closing and self._more_may_come()
+        """Return whether to wait for a message. Raises as `ConsumerFeed.more_may_come` does."""
+        return not self.feed.closing and self.feed.more_may_come()
 
-    def ask(self) -> None:
-        """A task is about to wait: ask the provider for messages."""
+    def request(self) -> None:
+        """Request messages, because a task is about to wait."""
         if self._context.started:
-            self._ask()
-        self.flush_gathered()
+            self.feed.demand.request()
+        self.feed.flush_acknowledgements()
 
     def drain(self) -> WaitSteps[bool]:
-        """Take all demand back (IF-18); whether the provider had no message."""
-        yield from later(self._end_demand)
-        return not self._queue
+        """Cancel the demand (IF-18), and return whether the broker had no message."""
+        yield from later(self.feed.demand.drain)
+        return not self.feed.queue
 
     def withdraw(self, *, release: bool) -> WaitSteps[None]:
-        """Nobody waits any more: take demand back, and with `release` what is kept, unless a task waits again by then."""
-        self._retract()
+        """Cancel the demand because no task is waiting. With `release`, also release kept messages unless one waits by then."""
+        self.feed.recorder.retract()
         try:
-            yield from later(self._end_demand)
+            yield from later(self.feed.demand.drain)
         finally:
             if release and not self.awaited:
-                self.intake.release_buffered()
-
-
-class TracedPolledConsumer(PolledConsumer, TracedConsumer):
-    """The polled consumer that a session makes while tracing is started (TR-74)."""
+                self.feed.intake.release_buffered()

@@ -20,7 +20,7 @@ from jmsclient.concurrency.coroutines import coroutine_function
 from jmsclient.concurrency.waits import WaitSteps
 from jmsclient.destination import Destination
 from jmsclient.instrumentation import MessageTracer, SendSpan, instruments
-from jmsclient.jms.core.guard import PER_CALL
+from jmsclient.jms.core.closing import PER_CALL
 from jmsclient.jms.sending.outgoing import SendOptions, mark_as_sent, with_content_headers
 from jmsclient.jms.sending.producer_core import SEND_BATCH, ProducerCore
 from jmsclient.message import Message, MessageKind, PlainContent, PropertyValue

@@ -11,7 +11,7 @@ import weakref
 from collections.abc import Callable
 from typing import Any
 
-from jmsclient.aio.polled import InHand, PolledConsumer
+from jmsclient.aio.polled import LoopSlot, PolledReader
 from jmsclient.aio.session_state import SessionState, ended_badly
 from jmsclient.aio.waiters import Waiters
 
@@ -33,8 +33,8 @@ def _weakly(method: Callable[[Any], None]) -> Callable[[Any], None]:
 class ReceivingTasks:
     """See the module. Without `gives_back`, the application wants its buffer kept however long nobody receives."""
 
-    def __init__(self, consumer: PolledConsumer, session: SessionState, waiters: Waiters, *, gives_back: bool) -> None:
-        self._consumer = consumer
+    def __init__(self, reader: PolledReader, session: SessionState, waiters: Waiters, *, gives_back: bool) -> None:
+        self._reader = reader
         self._session = session
         self._waiters = waiters
         self._gives_back = gives_back
@@ -47,23 +47,23 @@ class ReceivingTasks:
         task = asyncio.current_task()
         if task is None:
             raise RuntimeError("receiving needs an asyncio task: call this inside an `async def` function")
-        if task not in self._consumer.hands:
+        if task not in self._reader.slots:
             self._session.calls.check_loop()
-            self._consumer.hands[task] = InHand()
+            self._reader.slots[task] = LoopSlot()
             task.add_done_callback(self._on_end)
         return task
 
     def _ended(self, task: asyncio.Task[Any]) -> None:
-        hand = self._consumer.hands.pop(task, None)
-        if hand is not None:
-            hand.looping = False
-            self._consumer.put_down(hand, failed=ended_badly(task))
+        slot = self._reader.slots.pop(task, None)
+        if slot is not None:
+            slot.looping = False
+            self._reader.settle(slot, failed=ended_badly(task))
             self.give_back_soon()
 
-    def interrupted(self, hand: InHand) -> None:
+    def interrupted(self, slot: LoopSlot) -> None:
         """A cancellation has left a loop, whose task may live on: its message comes again."""
-        if hand.interrupted:
-            self._consumer.put_down(hand)
+        if slot.interrupted:
+            self._reader.settle(slot)
             self.give_back_soon()
 
     def give_back_soon(self) -> None:
@@ -71,24 +71,24 @@ class ReceivingTasks:
         if self._timer is not None:
             self._timer.cancel()
         if self._gives_back:
-            delivered = self._consumer.intake.buffer.delivered
+            delivered = self._reader.feed.intake.buffer.delivered
             self._timer = self._session.calls.loop.call_later(GIVE_BACK_DELAY, self._on_time, delivered)
 
     def _give_back(self, delivered: int) -> None:
-        intake = self._consumer.intake
+        intake = self._reader.feed.intake
         if intake.buffer.delivered == delivered and intake.holds:
             # Where a release counts as a delivery, a task for each message would soon have the others dead-lettered unseen.
-            self._waiters.withdraw(release=self._session.core.capabilities.release_without_count)
+            self._waiters.withdraw(release=self._session.core.context.capabilities.release_without_count)
 
     def close(self, *, failed: bool) -> None:
         """The consumer begins to close, where `failed` because of an exception: settle what is in hand, but for the messages that
         the loops of other tasks still work on."""
-        consumer, closer = self._consumer, asyncio.current_task()
-        consumer.note_closing()
-        for task, hand in tuple(consumer.hands.items()):
-            if hand.arrival is not None and hand.looping and task is not closer and not task.done():
-                consumer.leave_to_session(hand)
+        reader, closer = self._reader, asyncio.current_task()
+        reader.feed.mark_closing()
+        for task, slot in tuple(reader.slots.items()):
+            if slot.arrival is not None and slot.looping and task is not closer and not task.done():
+                reader.leave_to_session(slot)
                 continue
-            consumer.put_down(hand, failed=failed or (task.done() and ended_badly(task)))
+            reader.settle(slot, failed=failed or (task.done() and ended_badly(task)))
             task.remove_done_callback(self._on_end)
-            del consumer.hands[task]
+            del reader.slots[task]

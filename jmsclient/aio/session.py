@@ -1,6 +1,6 @@
 """Session for asyncio: what it makes, and acknowledge, recover, commit, rollback, close; for the tasks of one loop.
 
-Owns what people call; each call is decided by the synchronous session behind it. `commit` and `rollback` are plain functions that
+Owns what people call; each call is decided by the `SessionCore` behind it. `commit` and `rollback` are plain functions that
 return a coroutine, so that they know the task that asks, also where `wait_for` runs them in another. Rules IF-28, IF-41 to IF-44.
 """
 
@@ -17,6 +17,7 @@ from typing import Any
 from jmsclient.aio.browser import QueueBrowser
 from jmsclient.aio.consumer import MessageConsumer, Receiving
 from jmsclient.aio.opening import opens
+from jmsclient.aio.polled import PolledReader
 from jmsclient.aio.producer import MessageProducer
 from jmsclient.aio.sending import SendFate, Sending
 from jmsclient.aio.session_state import SessionState
@@ -26,8 +27,12 @@ from jmsclient.concurrency.coroutines import coroutine_function
 from jmsclient.concurrency.waits import WaitSteps, later
 from jmsclient.destination import Destination, Queue, Topic
 from jmsclient.errors import TransactionRolledBackError
-from jmsclient.jms.core.guard import PER_CALL, Timeout
+from jmsclient.jms.core.closing import PER_CALL, Timeout
+from jmsclient.jms.receiving.browser_core import open_browser
+from jmsclient.jms.receiving.consumer_core import ConsumerCore
+from jmsclient.jms.receiving.consumer_factory import consumer_spec, delete_subscription, open_consumer, subscription_spec
 from jmsclient.options import ConsumerOptions
+from jmsclient.transport.contract import ReceiverSpec
 
 
 class Session:
@@ -48,16 +53,16 @@ class Session:
     @property
     def closed(self) -> bool:
         """Whether the session is closed."""
-        return self._core.closed
+        return self._core.guard.closed
 
     @property
     def redelivery_delay(self) -> float:
         """Seconds before messages are redelivered after `recover` or `rollback`. May be set at any time."""
-        return self._core.redelivery_delay
+        return self._core.resources.redelivery_delay
 
     @redelivery_delay.setter
     def redelivery_delay(self, value: float) -> None:
-        self._core.redelivery_delay = value
+        self._core.resources.redelivery_delay = value
 
     # -- what it makes ----------------------------------------------------------------------------------------------
 
@@ -97,8 +102,16 @@ class Session:
             IllegalStateError: The session is closed.
             RequestTimeoutError: The broker did not respond in time.
         """
-        create = partial(self._core.create_consumer, no_local=no_local, at_most_once=at_most_once, default_outcome=default_outcome)
-        return await self._consumer(partial(create, destination, selector), prefetch, options)
+        spec = partial(
+            consumer_spec,
+            self._core,
+            destination,
+            selector,
+            no_local=no_local,
+            at_most_once=at_most_once,
+            default_outcome=default_outcome,
+        )
+        return await self._consumer(spec, prefetch, options)
 
     @opens
     async def create_durable_consumer(
@@ -129,8 +142,8 @@ class Session:
             IllegalStateError: The connection has no client id, or the subscription already has a consumer.
             JmsClientError: As for `create_consumer`.
         """
-        create = partial(self._core.create_durable_consumer, topic, name, selector, no_local=no_local)
-        return await self._consumer(create, prefetch, options)
+        spec = partial(subscription_spec, self._core, "durable", topic, name, selector, no_local=no_local)
+        return await self._consumer(spec, prefetch, options)
 
     @opens
     async def create_shared_consumer(
@@ -159,7 +172,8 @@ class Session:
             IllegalStateError: The subscription is in use with another topic or selector.
             JmsClientError: As for `create_consumer`.
         """
-        return await self._consumer(partial(self._core.create_shared_consumer, topic, name, selector), prefetch, options)
+        spec = partial(subscription_spec, self._core, "shared", topic, name, selector)
+        return await self._consumer(spec, prefetch, options)
 
     @opens
     async def create_shared_durable_consumer(
@@ -187,12 +201,22 @@ class Session:
         Raises:
             JmsClientError: As for `create_shared_consumer`.
         """
-        return await self._consumer(partial(self._core.create_shared_durable_consumer, topic, name, selector), prefetch, options)
+        spec = partial(subscription_spec, self._core, "shared_durable", topic, name, selector)
+        return await self._consumer(spec, prefetch, options)
 
-    async def _consumer(self, create: Callable[..., Any], prefetch: int | None, options: ConsumerOptions | None) -> MessageConsumer:
+    async def _consumer(
+        self, spec: Callable[[], ReceiverSpec], prefetch: int | None, options: ConsumerOptions | None
+    ) -> MessageConsumer:
         undo = ExitStack()
+
+        def open_undoably() -> ConsumerCore:
+            reader = partial(PolledReader, acknowledge=self._state.acknowledge)
+            consumer = open_consumer(self._core, spec(), prefetch, options, reader)
+            undo.callback(consumer.close)
+            return consumer
+
         try:
-            core = await self._state.call(lambda: undo.enter_context(create(prefetch=prefetch, options=options)))
+            core = await self._state.call(open_undoably)
         except asyncio.CancelledError:  # close it before the next opening, which may want the same subscription
             self._state.ordered.run(undo.close).cancel()
             raise
@@ -209,7 +233,7 @@ class Session:
             InvalidDestinationError: The subscription does not exist.
             UnsupportedFeatureError: The broker does not support the request.
         """
-        await self._state.call(partial(self._core.unsubscribe, name))
+        await self._state.call(partial(delete_subscription, self._core, name))
 
     @opens
     async def create_browser(self, destination: str | Queue, selector: str | None = None) -> QueueBrowser:
@@ -226,7 +250,7 @@ class Session:
             InvalidDestinationError: The destination is not a queue.
             JmsClientError: As for `create_consumer`.
         """
-        return QueueBrowser(await self._state.call(partial(self._core.create_browser, destination, selector)), self._state)
+        return QueueBrowser(await self._state.call(partial(open_browser, self._core, destination, selector)), self._state)
 
     @opens
     async def create_producer(
@@ -258,7 +282,7 @@ class Session:
             UnsupportedFeatureError: The broker does not support the request.
             IllegalStateError: The session is closed.
         """
-        core = self._core._open_producer(  # asks the provider nothing before the first send
+        core = self._state.open_producer(
             destination,
             persistent=persistent,
             priority=priority,
@@ -279,8 +303,8 @@ class Session:
             IllegalStateError: The session is closed.
             RequestTimeoutError: The broker did not respond in time.
         """
-        made = await self._state.call(self._core.create_temporary_queue)
-        return TemporaryQueue(made.name, weakref.ref(self._core.context))
+        name = await self._state.call(partial(self._core.create_temporary, "queue"))
+        return TemporaryQueue(name, weakref.ref(self._core.context))
 
     async def create_temporary_topic(self) -> TemporaryTopic:
         """Create a topic that lasts until it is deleted or the connection closes.
@@ -293,8 +317,8 @@ class Session:
             IllegalStateError: The session is closed.
             RequestTimeoutError: The broker did not respond in time.
         """
-        made = await self._state.call(self._core.create_temporary_topic)
-        return TemporaryTopic(made.name, weakref.ref(self._core.context))
+        name = await self._state.call(partial(self._core.create_temporary, "topic"))
+        return TemporaryTopic(name, weakref.ref(self._core.context))
 
     # -- what it has handed over ------------------------------------------------------------------------------------
 
@@ -316,7 +340,7 @@ class Session:
         Raises:
             IllegalStateError: The session is TRANSACTED or closed.
         """
-        await self._state.pause_for(later(self._core.recover))
+        await self._state.pause_for(later(self._core.acknowledger.recover))
 
     @coroutine_function
     def commit(self) -> Coroutine[Any, Any, None]:
@@ -348,15 +372,15 @@ class Session:
         state.check_owner(task, undoing=not commit)
         state.owner = None
         unanswered = state.begin_sends() if self.transacted else []
-        await state.pause_for(self._commit(unanswered) if commit else self._core.rollback_in_steps())
+        await state.pause_for(self._commit(unanswered) if commit else self._core.transaction.rollback_in_steps())
 
     def _commit(self, unanswered: list[Sending]) -> WaitSteps[None]:
         """Commit after the sends whose outcome the application did not know when it asked for the commit."""
         for sending in unanswered:
             if sending.fate is not SendFate.CONFIRMED:
-                yield from self._core.rollback_in_steps()
+                yield from self._core.transaction.rollback_in_steps()
                 raise TransactionRolledBackError(f"a send of this transaction failed: {sending.error}") from sending.error
-        yield from self._core.commit_in_steps()
+        yield from self._core.transaction.commit_in_steps()
 
     # -- the end ----------------------------------------------------------------------------------------------------
 

@@ -17,11 +17,12 @@ from jmsclient.aio.batches import Batches, SharedCall
 from jmsclient.aio.calls import ProviderCalls, resolve
 from jmsclient.aio.driver import LoopBell
 from jmsclient.aio.sending import Sending
-from jmsclient.aio.shared import SharedSession
 from jmsclient.aio.shutdown import OrderlyClose
 from jmsclient.concurrency.waits import WaitSteps, later
+from jmsclient.destination import Destination
 from jmsclient.errors import IllegalStateError
 from jmsclient.jms.core.context import Context
+from jmsclient.jms.core.session_core import SessionCore
 from jmsclient.jms.sending.producer_core import ProducerCore
 from jmsclient.message import Message
 
@@ -42,12 +43,12 @@ class ClosesFirst(Protocol):
 class SessionState:
     """See the module. `send_calls` have their own pool: where sends do take a thread, they may wait for room that others make."""
 
-    def __init__(self, core: SharedSession, calls: ProviderCalls, send_calls: ProviderCalls) -> None:
+    def __init__(self, core: SessionCore, calls: ProviderCalls, send_calls: ProviderCalls) -> None:
         self.core = core
         self.calls = calls
         self.send_calls = send_calls
         self.ordered = calls.in_order()
-        self.bell = core.bell.listening = LoopBell(calls.loop)
+        self.bell = core.resources.wakeup.listening = LoopBell(calls.loop)
         self.consumers: weakref.WeakSet[ClosesFirst] = weakref.WeakSet()
         self.producers: weakref.WeakSet[ProducerCore] = weakref.WeakSet()
         self.sends: set[Batches[Sending]] = set()
@@ -58,13 +59,17 @@ class SessionState:
         """TRANSACTED: the task that has sent or received in the open transaction."""
         self._unconfirmed: dict[Sending, asyncio.Future[Any]] = {}  # and where the application would find the error of each
         self._resumed = asyncio.Event()
-        self._confirming = SharedCall(calls.in_order(), core.confirm)
+        self._confirming = SharedCall(calls.in_order(), core.acknowledger.confirm)
 
     async def call(self, call: Callable[[], T]) -> T:
         """Make a call of the synchronous session that needs a link, after those that were begun before."""
-        self.core.check_open()
+        self.core.guard.check_open()
         await link_ready(self.core.context, self.calls)
         return await self.ordered.run(call)
+
+    def open_producer(self, destination: str | Destination | None, **settings: Any) -> ProducerCore:
+        """Create a producer. This never blocks, because a producer contacts the broker only at its first send."""
+        return ProducerCore(self.core, destination, **settings)
 
     def pause_for(self, steps: WaitSteps[None]) -> asyncio.Future[None]:
         """Begin a call that moves messages."""
@@ -91,7 +96,7 @@ class SessionState:
         """What `message.acknowledge()` does, or (None) `session.acknowledge()`."""
         self.calls.check_loop()
         await self.resumed()
-        if self.core.accept(None if message is None else message.arrival):
+        if self.core.acknowledger.accept(None if message is None else message.arrival):
             await self._confirming.run()
 
     def enlist(self, sending: Sending) -> None:

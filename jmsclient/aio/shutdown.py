@@ -11,7 +11,7 @@ from jmsclient.aio.batches import Batches
 from jmsclient.aio.calls import CallEnd, ProviderCalls, resolve
 from jmsclient.clock import SYSTEM_CLOCK, earlier
 from jmsclient.concurrency.waits import later
-from jmsclient.jms.core.guard import CloseLimit, Timeout
+from jmsclient.jms.core.closing import CloseLimit, Timeout
 
 CLOSE_GRACE = 1.0
 """Seconds that a close waits for calls whose tasks were cancelled."""

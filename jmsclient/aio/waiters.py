@@ -16,11 +16,13 @@ from time import monotonic
 from typing import Any
 
 from jmsclient.aio.message import Message
-from jmsclient.aio.polled import PolledConsumer
+from jmsclient.aio.polled import PolledReader
 from jmsclient.aio.session_state import SessionState
 from jmsclient.concurrency.waits import WaitSteps
 from jmsclient.events import emit
-from jmsclient.jms.receiving.hand_over import ASK_TIME, PASS_TIME
+from jmsclient.jms.receiving.consumer_core import ConsumerCore
+from jmsclient.jms.receiving.consumer_demand import DRAIN_TIME
+from jmsclient.jms.receiving.consumer_feed import SKIP_TIME
 
 TURN_TIME = 0.005
 """Seconds for which a task takes messages from a full buffer before the loop's other tasks get a turn, as threads do."""
@@ -58,10 +60,11 @@ class WaitingReceive:
 class Waiters:
     """See the module."""
 
-    def __init__(self, consumer: PolledConsumer, session: SessionState) -> None:
+    def __init__(self, consumer: ConsumerCore, reader: PolledReader, session: SessionState) -> None:
         self.turn = TURN
         """How many messages may be polled for without `wait`; 0 while others wait, or a call for the consumer is under way."""
         self._consumer = consumer
+        self._reader = reader
         self._session = session
         self._waiters: dict[WaitingReceive, None] = {}
         self._calling = False
@@ -78,7 +81,7 @@ class Waiters:
     async def wait(self, poll: Callable[[], Message | None], timeout: float | None) -> Message | None:
         """Wait until `poll` gives a message; None after `timeout` seconds, or when the consumer is closed."""
         self._session.calls.check_loop()
-        timeout = self._consumer.wait_time(timeout)
+        timeout = self._reader.feed.demand.wait_time(timeout)
         waiter = WaitingReceive(inf if timeout is None else monotonic() + timeout)
         had_its_turn = not self.turn
         self._enter(waiter)  # before the first look: what happens after that wakes somebody
@@ -93,41 +96,41 @@ class Waiters:
             self._leave(waiter)
 
     async def _next(self, waiter: WaitingReceive, poll: Callable[[], Message | None]) -> Message | None:
-        consumer = self._consumer
+        reader = self._reader
         while True:
             if waiter.error is not None:
                 raise waiter.error
-            if not consumer.ready and (not consumer.more_may_come() or waiter.over):
+            if not reader.ready and (not reader.more_may_come() or waiter.over):
                 return None
             if self._session.pauses:
                 await self._session.resumed()
             elif self._calling:
                 await waiter.sleep()
-            elif not consumer.ready:
+            elif not reader.ready:
                 await self._ask(waiter)
             elif (message := poll()) is not None:
                 return message
-            elif (head := consumer.unannounced()) is not None:
-                self._call(consumer.announce(head), [waiter])
-            elif monotonic() > waiter.deadline + PASS_TIME:  # all that comes has expired
+            elif (head := reader.feed.recorder.unannounced()) is not None:
+                self._call(reader.feed.recorder.announce(head), [waiter])
+            elif monotonic() > waiter.deadline + SKIP_TIME:  # all that comes has expired
                 return None
             else:
                 await asyncio.sleep(0)
 
     async def _ask(self, waiter: WaitingReceive) -> None:
         """Ask for messages and wait for a change; past the deadline, have the provider say whether it has any (IF-18)."""
-        consumer, now, started = self._consumer, monotonic(), self._session.core.started
-        unsure = started and consumer.intake.unsure
-        if unsure and now >= self._called_at + ASK_TIME:
-            self._call(consumer.withdraw(release=False), [waiter])
+        reader, now, started = self._reader, monotonic(), self._session.core.context.started
+        unsure = started and self._consumer.intake.unsure
+        if unsure and now >= self._called_at + DRAIN_TIME:
+            self._call(reader.withdraw(release=False), [waiter])
             return
-        consumer.ask()
-        if consumer.ready:
+        reader.request()
+        if reader.ready:
             return
         if now < waiter.deadline:
-            await waiter.sleep(min(waiter.deadline - now, ASK_TIME if unsure else inf))
+            await waiter.sleep(min(waiter.deadline - now, DRAIN_TIME if unsure else inf))
         elif started:
-            self._call(consumer.drain(), [one for one in self._waiters if one.deadline <= now])
+            self._call(reader.drain(), [one for one in self._waiters if one.deadline <= now])
         else:
             waiter.over = True
 
@@ -138,7 +141,7 @@ class Waiters:
         if self._calling:
             self._release_due = release or bool(self._release_due)
         else:
-            self._call(self._consumer.withdraw(release=release), [])
+            self._call(self._reader.withdraw(release=release), [])
 
     def _call(self, steps: WaitSteps[bool | None], for_whom: list[WaitingReceive]) -> None:
         """Begin a call during which nobody asks or polls. Where it returns True, the time of those it was made for is over."""
@@ -159,7 +162,7 @@ class Waiters:
 
     def _enter(self, waiter: WaitingReceive) -> None:
         self._waiters[waiter] = None
-        self._consumer.awaited, self.turn = True, 0
+        self._reader.awaited, self.turn = True, 0
         self._session.bell.listeners.add(self._wake_first)
 
     def _leave(self, waiter: WaitingReceive) -> None:
@@ -167,10 +170,10 @@ class Waiters:
         if self._waiters:
             self._wake_first()  # for the next message, to ask for one, or in the place of a task that was woken and cancelled
         else:
-            self._consumer.awaited, self.turn = False, 0 if self._calling else TURN
+            self._reader.awaited, self.turn = False, 0 if self._calling else TURN
             self._turn_ends = monotonic() + TURN_TIME
             self._session.bell.listeners.discard(self._wake_first)
 
     def _wake_first(self) -> None:
-        if not self._consumer.expecting:
+        if not self._reader.expecting:
             next(iter(self._waiters)).wake()

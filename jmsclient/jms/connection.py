@@ -9,8 +9,8 @@ from typing import Unpack
 from jmsclient.deprecated import forward_deprecated_members
 from jmsclient.destination import Destination
 from jmsclient.errors import IllegalStateError
+from jmsclient.jms.core.closing import PER_CALL, Timeout
 from jmsclient.jms.core.connection_core import ConnectionCore, ConnectionMetadata, open_connection
-from jmsclient.jms.core.guard import PER_CALL, Timeout
 from jmsclient.jms.receiving.totals import ReadAheadTotals
 from jmsclient.jms.sending.producer_pool import RequestArguments, SendArguments
 from jmsclient.jms.session import Session
@@ -150,7 +150,10 @@ class Connection:
             IllegalStateError: The connection is closed.
             ConnectionLostError: The connection is lost.
         """
-        return self._core.open_session(Session, acknowledge, redelivery_delay)
+        return self._open_session(Session, acknowledge, redelivery_delay)
+
+    def _open_session(self, kind: type[Session], acknowledge: AcknowledgeMode, redelivery_delay: float) -> Session:
+        return kind(self._core.open_session(acknowledge, redelivery_delay), self)
 
     def send(self, destination: str | Destination, body: object, **arguments: Unpack[SendArguments]) -> str:
         """Send a message and wait for the broker's confirmation. Any number of threads may call this at once.

@@ -11,7 +11,7 @@ import pytest
 
 import jmsclient
 from jmsclient import Connection, MessageConsumer
-from jmsclient.jms.browser import FIRST_PAGE, PAGE
+from jmsclient.jms.receiving.browser_core import FIRST_PAGE, PAGE
 from jmsclient_amqp.engine.connection import INCOMING_FRAMES
 from jmsclient_amqp.primitives import NULL, binary, described, text, uint
 
@@ -90,7 +90,7 @@ def receive_all(consumer: MessageConsumer, count: int) -> int:
 
 def settled_down(consumer: MessageConsumer) -> int:
     """It asks for its window, as whoever receives does: the bytes that wait when nothing more comes for a while."""
-    consumer.intake.asked()
+    consumer._core.intake.asked()
     end, last, since = time.monotonic() + PATIENCE, -1, time.monotonic()
     while time.monotonic() < end:
         now = consumer.read_ahead.fetched

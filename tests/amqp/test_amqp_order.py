@@ -93,7 +93,7 @@ def test_if_28_a_commit_that_comes_after_the_close_commits_nothing_and_says_so(a
     with jmsclient.connect(artemis_url) as connection:
         session: Any = connection.create_session(AcknowledgeMode.TRANSACTED)
         session.create_producer(f"queue:///live.order.{secrets.token_hex(6)}").send("a")
-        transport_session = session.transport_session.inner
+        transport_session = session._core.transport_session.inner
         transport_session.close(PATIENCE + time.monotonic())
         transport_session._closed = False  # as that look found it
         with pytest.raises(TransactionRolledBackError):

@@ -145,7 +145,7 @@ def receive(world: World) -> str:
         if got == [None, None]:
             assert world.client.shown() == [("visible", 0)] * 3
             waiting = Background(consumer.receive)  # blocks until it is resumed
-            until(lambda: session.inside)
+            until(lambda: session._core.guard.active_thread)
             assert waiting.running
             world.client.admin.resume_consumption(None if world.everywhere else "q")
             message = waiting.result()

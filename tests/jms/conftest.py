@@ -103,7 +103,7 @@ def wait_until() -> Callable[..., None]:
 def fill(consumer: MessageConsumer, count: int, *, taken: bool = False) -> None:
     """Have it ask for its window, as whoever receives does, until so many wait in its buffer, or so many `taken` ones."""
     shown = consumer.read_ahead
-    consumer.intake.asked()
+    consumer._core.intake.asked()
     until(lambda: (shown.buffered_taken if taken else shown.buffered_messages) == count)
 
 
@@ -141,4 +141,4 @@ def _every_consumer_balances(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 def balanced() -> Callable[[MessageConsumer], bool]:
     """RA-26: fetched = delivered + buffered + held + released + purged + expired + discarded + refused."""
 
-    return lambda consumer: not balance(consumer.intake)
+    return lambda consumer: not balance(consumer._core.intake)

@@ -9,7 +9,7 @@ import pytest
 
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.errors import ConfigurationError, IllegalStateError, UnsupportedFeatureError
-from jmsclient.jms.receiving.ack_batcher import GatheredAcknowledges
+from jmsclient.jms.receiving.ack_batcher import AckBatcher
 from jmsclient.jms.receiving.acknowledgement import PRUNE_FROM, Unacknowledged, checked_mode, when_asked
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.options import AcknowledgeMode
@@ -106,7 +106,7 @@ def test_if39_what_is_gathered_is_settled_once_though_two_threads_flush() -> Non
     """The background executor, whose time has come, and the consumer, before it waits: a provider takes a second settlement for
     one too late."""
     receiver = SlowReceiver()
-    gathered = GatheredAcknowledges(100, SYSTEM_CLOCK, lambda due, call: None)
+    gathered = AckBatcher(100, SYSTEM_CLOCK, lambda due, call: None)
     content = PlainContent(kind=MessageKind.TEXT, body="x")
     arrivals = [Arrival(cast(Any, receiver), n, content, delivery_count=1, persistent=False, size=1) for n in range(3)]
     for arrival in arrivals:

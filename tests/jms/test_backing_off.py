@@ -158,7 +158,7 @@ def test_tr67_at_most_half_the_window_is_held(
     session.create_consumer("Q", prefetch=10, listener=calls)
     assert [count for _, count in calls.several(5)] == [7] * 5
     assert calls.silent
-    assert len(session.held_back) == 5
+    assert len(session._core.resources.held_back) == 5
     clock.advance(3.21)
     assert len(calls.several(5)) == 5
     assert calls.silent

@@ -20,7 +20,7 @@ from jmsclient import (
     UnsupportedFeatureError,
     connect,
 )
-from jmsclient.jms.browser import FIRST_PAGE, PAGE
+from jmsclient.jms.receiving.browser_core import FIRST_PAGE, PAGE
 from jmsclient.testing import ManualClock
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES, ScriptedBackend
 from jmsclient.testing.scripted.links import ScriptedReceiver
@@ -150,10 +150,10 @@ def test_a_forgotten_loop_gives_its_receiver_back(wait_until: Callable[..., None
 def test_another_thread_inside_is_refused(session: Session, put: Put) -> None:
     put("a")
     view = iter(session.create_browser("Q"))
-    session.inside = 1
+    session._core.guard.active_thread = 1
     with pytest.raises(IllegalStateError, match="not thread-safe"):
         next(view)
-    session.inside = 0
+    session._core.guard.active_thread = 0
     assert next(view).text == "a"
 
 

@@ -100,7 +100,7 @@ def test_if9_a_closed_consumers_messages_pass_to_the_session(connection: Connect
     report = consumer.close()
     assert report.discarded == 0
     first.acknowledge()
-    assert session._lingering == ()
+    assert session._core.resources.lingering == ()
     session.close()
     assert rest() == [("b", 1), ("c", 1)]
 

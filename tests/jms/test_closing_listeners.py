@@ -102,7 +102,7 @@ def test_ra19_a_close_waits_while_the_listener_gets_on(
     listener.halts_after = 2
     listener.go.set()
     when(lambda: len(looks) > 3, listener.go.set)
-    WAYS[way](timed, consumer._session, consumer)()
+    WAYS[way](timed, Session(consumer._core.owner, timed), consumer)()
     assert listener.heard == TEXTS
     assert consumer.closed
 
@@ -112,7 +112,7 @@ def test_ra19_a_call_that_lasts_30_s_ends_the_wait_and_loses_nothing(
     timed: Connection, clock: ManualClock, busy: Any, way: str
 ) -> None:
     listener, consumer = busy(0.0)
-    close = WAYS[way](timed, consumer._session, consumer)
+    close = WAYS[way](timed, Session(consumer._core.owner, timed), consumer)
     passing = threading.Event()
 
     def pass_time() -> None:
@@ -140,7 +140,7 @@ def test_ra19_a_timeout_that_was_given_bounds_all_of_it(timed: Connection, busy:
     listener.halts_after = 2
     listener.go.set()
     with pytest.raises(CloseTimeout):
-        WAYS[way](timed, consumer._session, consumer)(timeout=30.0)  # type: ignore[call-arg]
+        WAYS[way](timed, Session(consumer._core.owner, timed), consumer)(timeout=30.0)  # type: ignore[call-arg]
     listener.go.set()
     wait_until(lambda: listener.heard == TEXTS)  # it goes on all the same
 
@@ -151,10 +151,10 @@ def test_ra18_what_was_taken_is_handed_over_although_the_connection_is_lost_for_
 ) -> None:
     """The provider has it no more, so the loss changes nothing."""
     listener, consumer = busy(0.0)
-    timed.lost(ConnectionLostError("gone"))
-    wait_until(lambda: consumer.intake.ended)
-    when(lambda: consumer._closing, listener.go.set)
-    WAYS[way](timed, consumer._session, consumer)()
+    timed._core.lost(ConnectionLostError("gone"))
+    wait_until(lambda: consumer._core.intake.ended)
+    when(lambda: consumer._feed.closing, listener.go.set)
+    WAYS[way](timed, Session(consumer._core.owner, timed), consumer)()
     assert listener.heard == TEXTS
 
 

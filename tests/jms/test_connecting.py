@@ -222,14 +222,14 @@ def test_ra19_a_provider_that_does_not_answer_does_not_keep_a_session_from_closi
             def call(deadline: float | None) -> None:
                 calls.append(name)
                 assert deadline is not None
-                assert session.clock.left(deadline) < 1  # type: ignore[operator]
+                assert session._core.resources.clock.left(deadline) < 1  # type: ignore[operator]
                 raise RequestTimeoutError("no answer")
 
             return call
 
-        close = session.transport_session.close
-        session.transport_session.flush = unanswered("flush")  # type: ignore[method-assign]
-        session.transport_session.close = unanswered("close")  # type: ignore[method-assign]
+        close = session._core.transport_session.close
+        session._core.transport_session.flush = unanswered("flush")  # type: ignore[method-assign]
+        session._core.transport_session.close = unanswered("close")  # type: ignore[method-assign]
         session.close(timeout=0.5)
         assert calls == ["flush", "close"]
         assert session.closed

@@ -65,7 +65,7 @@ def test_a_second_thread_inside_is_refused(session: Session, wait_until: Callabl
     consumer = session.create_consumer("Q")
     waiting = threading.Thread(target=consumer.receive)
     waiting.start()
-    wait_until(lambda: session.inside)
+    wait_until(lambda: session._core.guard.active_thread)
     with pytest.raises(IllegalStateError, match="not thread-safe"):
         session.commit()
     consumer.close()
@@ -156,16 +156,16 @@ def test_a_struck_receive_dooms_its_transaction(backend: ScriptedBackend) -> Non
     backend.deliver("Q", ["a", "b"])
     with connect(backend.url) as own, own.create_session(TRANSACTED) as session:
         consumer = session.create_consumer("Q")
-        accept = consumer.receiver.accept
+        accept = consumer._core.receiver.accept
 
         def struck(arrival: object) -> None:
             accept(arrival)  # type: ignore[arg-type]
             raise KeyboardInterrupt
 
-        consumer.receiver.accept = struck  # type: ignore[method-assign, assignment]
+        consumer._core.receiver.accept = struck  # type: ignore[method-assign, assignment]
         with pytest.raises(KeyboardInterrupt):
             consumer.receive(10)
-        del consumer.receiver.accept
+        del consumer._core.receiver.accept
         with pytest.raises(TransactionRolledBackError, match="interrupted a receive"):
             session.commit()
         assert [text for text, _ in texts(consumer, 2)] == ["a", "b"]

@@ -107,7 +107,7 @@ def test_ra13_a_window_stays_between_receives_and_goes_with_the_listener(
     consumer.listener = lambda message: heard.append(message.text)
     wait_until(lambda: heard == ["m2"])
     consumer.listener = None
-    wait_until(lambda: not consumer.intake.holds)
+    wait_until(lambda: not consumer._core.intake.holds)
     put("m3")
     message = connection.create_session().create_consumer("Q").receive(10)
     assert message is not None

@@ -157,7 +157,7 @@ def test_a_flapping_receiver_is_opened_again_with_growing_pauses(
 ) -> None:
     """The other way to reconnect has the same rule: the link lives, and its provider closes one consumer again and again."""
     consumer = connection.create_session().create_consumer("Q")
-    linked: Any = consumer.intake._receiver
+    linked: Any = consumer._core.intake._receiver
 
     def flap() -> None:
         backend.close_receivers(ConnectionLostError("closed for no good reason"))

@@ -23,7 +23,7 @@ Until = Callable[..., None]
 
 def filled(consumer: MessageConsumer, count: int, wait_until: Until) -> Intake:
     fill(consumer, count)
-    return consumer.intake
+    return consumer._core.intake
 
 
 def adds_up(intake: Intake) -> bool:
@@ -41,7 +41,7 @@ def test_ra25_a_forgotten_consumer_gives_its_buffer_back(connection: Connection,
     del consumer
     wait_until(lambda: intake.ended and gone() is None)
     assert (intake.counters.released, intake.buffered, adds_up(intake)) == (3, 0, True)
-    assert session.consumers == ()
+    assert session._core.consumers.snapshot == ()
     assert rest() == [("a", 1), ("b", 1), ("c", 1)]
 
 

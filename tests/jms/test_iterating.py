@@ -34,7 +34,7 @@ def test_if39_a_second_loop_acknowledges_what_the_first_had_in_hand(
     put("a", "b", "c", "d")
     first, second = iter(consumer), iter(consumer)
     assert [next(first).text, next(second).text, next(first).text] == ["a", "b", "c"]
-    consumer.retry_in_hand()
+    consumer._core.reader.retry_current()
     consumer.close()
     assert rest() == [("c", 2), ("d", 1)]
 
@@ -97,7 +97,7 @@ def test_ra11_an_expired_message_is_passed_over(timed: Connection, clock: Manual
 
 def meanwhile(consumer: MessageConsumer, monkeypatch: pytest.MonkeyPatch, call: Callable[[], object]) -> None:
     """Have `call` done by another thread between the steps of an iteration: while it acknowledges what it had in hand."""
-    receiver = consumer.receiver.present
+    receiver = consumer._core.receiver.present
     assert receiver is not None
     accept = type(receiver).accept
 
@@ -112,8 +112,8 @@ def meanwhile(consumer: MessageConsumer, monkeypatch: pytest.MonkeyPatch, call: 
 
 
 def begin_to_close(consumer: MessageConsumer) -> None:
-    consumer.note_closing()
-    consumer.intake.close(None, keep_receiver=True)
+    consumer._core.feed.mark_closing()
+    consumer._core.intake.close(None, keep_receiver=True)
 
 
 def test_what_went_back_while_the_loop_acknowledged_is_not_handed_over(
@@ -152,11 +152,11 @@ def test_a_loop_on_a_session_that_is_in_use_is_refused_and_harms_nothing(
     filled(consumer, 2, wait_until)
     loop = iter(consumer)
     assert next(loop).text == "a"
-    session = consumer._session
-    session.inside = threading.get_ident() + 1
+    session = consumer._core.owner
+    session.guard.active_thread = threading.get_ident() + 1
     with pytest.raises(IllegalStateError, match="not thread-safe"):
         next(loop)
-    session.inside = 0
+    session.guard.active_thread = 0
     assert next(consumer).text == "b"
     consumer.close()
 

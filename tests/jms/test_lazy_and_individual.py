@@ -238,9 +238,9 @@ def test_if9_individual_after_the_consumers_close(connection: Connection, put: P
     consumer.close()
     in_a_thread(messages[0].acknowledge)
     connection._core.background.call(lambda: None)
-    assert len(session._lingering) == 1
+    assert len(session._core.resources.lingering) == 1
     in_a_thread(messages[1].acknowledge)
-    wait_until(lambda: not session._lingering)
+    wait_until(lambda: not session._core.resources.lingering)
     session.close()
     assert rest() == [("c", 1)]
 

@@ -87,7 +87,7 @@ def test_ra21_stop_and_start_from_two_threads_at_once(connection: Connection, pu
         for thread in both:
             thread.join()
         if not connection.started:
-            assert consumer._session.owner == 0, turn
+            assert consumer._guard.owner == 0, turn
             connection.start()
         put(str(sent))
         sent += 1
@@ -111,7 +111,7 @@ def test_ra22_a_listener_set_while_a_receive_waits_is_woken(connection: Connecti
 
         receiving = threading.Thread(target=receive)
         receiving.start()
-        wait_until(lambda: session.inside)
+        wait_until(lambda: session._core.guard.active_thread)
         consumer.listener = heard.append
         connection.start()
         wait_until(lambda heard=heard: heard)  # type: ignore[misc]
@@ -175,16 +175,16 @@ def test_ra22_a_listener_that_ends_leaves_its_session_whole(connection: Connecti
     taking, go_on = threading.Event(), threading.Event()
     session = connection.create_session(mode)
     consumer = session.create_consumer("Q", prefetch=10)
-    pop = consumer._pop
+    pop = consumer._feed.pop
 
     def slowly() -> Any:
         popped = pop()
-        if popped is not None and threading.current_thread() is session._dispatcher:
+        if popped is not None and threading.current_thread() is session._core.guard.dispatcher:
             taking.set()
             go_on.wait(20)
         return popped
 
-    consumer._pop = slowly  # type: ignore[method-assign]  # it has left the buffer, and the listener has not been looked at
+    consumer._feed.pop = slowly  # type: ignore[method-assign]  # it has left the buffer, and the listener has not been looked at
     heard: list[Message] = []
     consumer.listener = heard.append
     assert taking.wait(20)

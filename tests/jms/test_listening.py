@@ -98,7 +98,7 @@ def test_the_session_belongs_to_its_dispatcher_while_a_listener_is_set(connectio
         with pytest.raises(IllegalStateError, match="dispatcher"):
             call()
     consumer.listener = None
-    wait_until(lambda: not session.inside)  # the running call ends; until then the session is busy
+    wait_until(lambda: not session._core.guard.active_thread)  # the running call ends; until then the session is busy
     assert session.create_consumer("OUT").receive(10) is not None
 
 
@@ -115,7 +115,7 @@ def test_ra22_ending_the_listener_leaves_the_rest_in_the_buffer(connection: Conn
     assert entered.wait(20)
     consumer.listener = None
     go.set()
-    wait_until(lambda: session.calling is None)
+    wait_until(lambda: session._core.guard.serving is None)
     found = [consumer.receive(10) for _ in range(2)]
     assert [message and message.text for message in found] == ["b", "c"]
 
@@ -334,6 +334,6 @@ def test_immediate_waits_for_nothing(connection: Connection, put: Put, rest: Res
     assert consumer.close(immediate=True) == CloseReport(0, 0, 2)
     assert time.monotonic() - began < 5
     go.set()
-    wait_until(lambda: session.calling is None)
+    wait_until(lambda: session._core.guard.serving is None)
     session.close()
     assert rest() == []

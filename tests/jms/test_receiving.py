@@ -191,7 +191,7 @@ def test_p07_ra23_close_wakes_a_receive(
     result: list[Any] = []
     thread = threading.Thread(target=lambda: result.append(consumer.receive()))
     thread.start()
-    wait_until(lambda: session.inside)
+    wait_until(lambda: session._core.guard.active_thread)
     began = time.monotonic()
     {"consumer": consumer, "session": session, "connection": own}[what].close()
     took = time.monotonic() - began
@@ -221,7 +221,7 @@ def test_a_second_thread_gets_illegal_state_and_harms_nothing(
     result: list[Any] = []
     thread = threading.Thread(target=lambda: result.append(consumer.receive(20)))
     thread.start()
-    wait_until(lambda: session.inside)
+    wait_until(lambda: session._core.guard.active_thread)
     with pytest.raises(IllegalStateError, match="not thread-safe"):
         consumer.receive(0)
     put("m")
@@ -281,16 +281,16 @@ def test_receive_body_of_another_type_stays_at_the_head(connection: Connection, 
 def test_if40_a_wait_that_is_interrupted_leaves_no_waiter(connection: Connection, other: Connection, put: Put) -> None:
     """IF-4: the next message goes to another consumer."""
     consumer = connection.create_session().create_consumer("Q", prefetch=0)
-    session: Any = consumer._session
+    session: Any = consumer._core.owner
 
     class Struck(SystemBell):
         def wait(self, timeout: float | None = None) -> bool:
             raise KeyboardInterrupt
 
-    session.bell, bell = Struck(), session.bell
+    session.resources.wakeup, bell = Struck(), session.resources.wakeup
     with pytest.raises(KeyboardInterrupt):
         consumer.receive(5)
-    session.bell = bell
+    session.resources.wakeup = bell
     time.sleep(0.05)
     put("m")
     message = other.create_session().create_consumer("Q", prefetch=0).receive(10)
@@ -335,14 +335,14 @@ def test_c12_a_receive_with_a_window_is_not_kept_by_what_is_still_arriving(monke
         consumer = connection.create_session().create_consumer("Q", prefetch=10)
         assert consumer.receive(0.0) is None
         assert given[0] <= 1.0
-        assert consumer.intake.unsure
+        assert consumer._core.intake.unsure
         found: list[str | None] = []
         waiting = threading.Thread(target=lambda: found.extend(one.text for one in [consumer.receive(10.0)] if one is not None))
         waiting.start()
         backend.deliver("Q", "late")
         waiting.join(10.0)
         assert found == ["late"]
-        assert not consumer.intake.unsure
+        assert not consumer._core.intake.unsure
         backend.deliver("Q", [str(number) for number in range(30)])
         texts = [consumer.receive(5.0) for _ in range(30)]
         assert [one.text for one in texts if one is not None] == [str(number) for number in range(30)]

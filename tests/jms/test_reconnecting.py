@@ -111,7 +111,7 @@ def test_o06_a_receive_that_waits_goes_on_through_the_outage(
 ) -> None:
     consumer = connection.create_session().create_consumer("Q")
     thread, found = in_thread(lambda: consumer.receive(5.0))
-    wait_until(lambda: consumer._active)
+    wait_until(lambda: consumer._reader.active)
     outage.blink()
     backend.deliver("Q", "after")
     thread.join(20)
@@ -153,7 +153,7 @@ def test_ra26_what_was_kept_leaves_the_buffer_and_comes_again(
         assert message.delivery_count == 1  # nobody had seen it
         assert backend.demand("Q") <= max(1, prefetch)
     assert seen == [f"m{number}" for number in range(30)]
-    counters = consumer.intake.counters
+    counters = consumer._core.intake.counters
     assert counters.fetched == counters.delivered + counters.released
 
 
@@ -228,7 +228,7 @@ def test_a_receiver_that_is_refused_when_it_is_opened_again_says_why(
     outage.begin()
     backend.refuse_attach(InvalidDestinationError("no such queue any more"))
     outage.end()
-    wait_until(lambda: consumer.intake.ended)
+    wait_until(lambda: consumer._core.intake.ended)
     with pytest.raises(InvalidDestinationError, match="no such queue"):
         consumer.receive(10)
     backend.refuse_attach(None)
@@ -286,7 +286,7 @@ def test_a_receiver_that_the_peer_closes_and_refuses_ends(
     consumer = connection.create_session().create_consumer("Q")
     backend.refuse_attach(InvalidDestinationError("no such queue any more"))
     backend.close_receivers(None)
-    wait_until(lambda: consumer.intake.ended)
+    wait_until(lambda: consumer._core.intake.ended)
     with pytest.raises(InvalidDestinationError):
         consumer.receive(10)
 
@@ -296,7 +296,7 @@ def test_a_receiver_that_the_peer_closes_for_a_reason_ends(
 ) -> None:
     consumer = connection.create_session().create_consumer("Q")
     backend.close_receivers(InvalidDestinationError("deleted"))
-    wait_until(lambda: consumer.intake.ended)
+    wait_until(lambda: consumer._core.intake.ended)
     with pytest.raises(InvalidDestinationError, match="deleted"):
         consumer.receive(10)
 
@@ -406,7 +406,7 @@ def test_dups_ok_gathered_before_an_outage(backend: ScriptedBackend, connection:
     backend.deliver("Q", ["m1"])
     assert consumer.receive(5.0) is not None
     outage.blink()
-    consumer.flush_gathered()
+    consumer._core.feed.flush_acknowledgements()
     message = consumer.receive(0.3)
     assert message is None or message.text == "m1"
 
@@ -493,9 +493,9 @@ def test_if28_a_commit_after_another_thread_has_closed_the_session_does_not_pass
     backend: ScriptedBackend, transacted: Session
 ) -> None:
     transacted.create_producer("R").send("r1")
-    transacted.transport_session.close(None)
+    transacted._core.transport_session.close(None)
     with pytest.raises(TransactionRolledBackError, match="the session was closed"):
-        transacted.transport_session.commit(None)
+        transacted._core.transport_session.commit(None)
     assert backend.waiting("R") == []
 
 
@@ -687,7 +687,7 @@ def test_when_the_tries_are_used_up_the_connection_fails(backend: ScriptedBacken
         session = connection.create_session()
         consumer = session.create_consumer("Q")
         thread, found = in_thread(lambda: consumer.receive(5.0))
-        wait_until(lambda: consumer._active)
+        wait_until(lambda: consumer._reader.active)
         backend.refuse_connect(ConnectionLostError("nobody listens"))
         backend.lose_link()
         thread.join(20)
@@ -717,7 +717,7 @@ def test_closing_during_an_outage_returns_at_once(
     outage.begin()
     thread, found = in_thread(calls[busy])
     if busy == "receive":
-        wait_until(lambda: consumer._active)
+        wait_until(lambda: consumer._reader.active)
     connection.close(10.0)
     thread.join(10.0)
     assert not thread.is_alive()

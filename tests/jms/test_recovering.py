@@ -167,7 +167,7 @@ def test_tr67_a_lost_link_ends_the_delay(clock: ManualClock, wait_until: Callabl
             assert again is not None
             assert (again.text, again.delivery_count) == ("a", 2)
             clock.advance(61.0)
-            wait_until(lambda: not session.held_back)
+            wait_until(lambda: not session._core.resources.held_back)
             again.acknowledge()
         assert backend.waiting("Q") == []
         assert backend.stale_settlements == 0

@@ -133,7 +133,7 @@ def test_if40_nothing_is_stranded(
 
 
 def emptied(consumer: Any) -> bool:
-    counters = consumer.intake.counters
+    counters = consumer._core.intake.counters
     return bool(counters.buffered == counters.held == 0)
 
 
@@ -235,7 +235,7 @@ def test_if40_a_close_that_is_struck_before_it_begins_ends_with_its_demand(
         raise Struck
 
     with monkeypatch.context() as patch:
-        patch.setattr(session, "close_in_background", struck)
+        patch.setattr(session._core.resources, "close_in_background", struck)
         with pytest.raises(Struck):
             consumer.close()
     connection._core.background.call(lambda: None)
@@ -256,7 +256,7 @@ def test_if40_close_from_a_signal_handler(url: str, what: str, wait_until: Calla
     target: Any = {"consumer": consumer, "session": session, "connection": own}[what]
 
     def close(number: int, frame: Any) -> None:
-        if session.inside and not closed:
+        if session._core.guard.active_thread and not closed:
             closed.append(True)
             target.close()
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from jmsclient import ConsumerOptions
-from jmsclient.jms.receiving.sweep import Sweep
+from jmsclient.jms.receiving.buffer_sweeper import BufferSweeper
 
 from .conftest import fill
 
@@ -18,7 +18,7 @@ def test_a_limit_of_30_seconds_is_not_exceeded(timed, clock, put, monkeypatch, o
     planned = []
 
     def manual_sweep(*arguments):
-        sweep = Sweep(*arguments)
+        sweep = BufferSweeper(*arguments)
         sweep._background = SimpleNamespace(at=lambda *check: planned.append(check))
         return sweep
 
@@ -28,7 +28,7 @@ def test_a_limit_of_30_seconds_is_not_exceeded(timed, clock, put, monkeypatch, o
             if planned[0][0] <= clock.monotonic():
                 planned.pop()[1]()
 
-    monkeypatch.setattr("jmsclient.jms.receiving.consumer_factory.Sweep", manual_sweep)
+    monkeypatch.setattr("jmsclient.jms.receiving.consumer_factory.BufferSweeper", manual_sweep)
     consumer = timed.create_session().create_consumer("Q", options=options)
     advance(start)
     put("a", "b")

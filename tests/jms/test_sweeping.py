@@ -69,7 +69,11 @@ def test_ra13_if21_idle_kept_messages_go_back_uncounted(
     fill(consumer, 3)
     assert got(consumer).text == "a"
     assert pass_until(clock, lambda: named(events, "idle"), limit=16) >= 8
-    assert (consumer.read_ahead.released, consumer.read_ahead.buffered_messages, consumer.intake.counters.granted) == (2, 0, 0)
+    assert (consumer.read_ahead.released, consumer.read_ahead.buffered_messages, consumer._core.intake.counters.granted) == (
+        2,
+        0,
+        0,
+    )
     event = named(events, "idle")[0]
     assert (event.fields["released"], "Q" in event.fields["consumer"], "Q" in event.text) == (2, True, True)
     assert balanced(consumer)

@@ -95,7 +95,7 @@ def test_a_second_thread_inside_is_refused(session: Session, wait_until: Callabl
     consumer = session.create_consumer("Q")
     waiting = threading.Thread(target=consumer.receive)
     waiting.start()
-    wait_until(lambda: session.inside)
+    wait_until(lambda: session._core.guard.active_thread)
     with pytest.raises(IllegalStateError, match="not thread-safe"):
         session.create_temporary_queue()
     consumer.close()

@@ -22,7 +22,7 @@ def test_ra27_sums_by_destination_and_in_all(connection: Connection, put: Put, w
     two = session.create_consumer("Q2")
     other = connection.create_session().create_consumer("Q1", prefetch=2)
     for consumer in (one, two, other):
-        consumer.intake.asked()
+        consumer._core.intake.asked()
     wait_until(lambda: connection.read_ahead.total.buffered == 5)
     totals = connection.read_ahead
     assert {address: counters.buffered for address, counters in totals.destinations.items()} == {"queue:///Q1": 4, "queue:///Q2": 1}

@@ -154,9 +154,9 @@ def test_if9_a_closed_consumers_messages_stay_in_the_transaction(session: Sessio
     consumer = session.create_consumer("Q")
     got(consumer)
     consumer.close()
-    assert len(session._lingering) == 1
+    assert len(session._core.resources.lingering) == 1
     getattr(session, end)()
-    assert session._lingering == ()
+    assert session._core.resources.lingering == ()
     assert rest() == ([("b", 1)] if end == "commit" else [("a", 2), ("b", 1)])
 
 
@@ -167,12 +167,12 @@ def test_if9_a_closed_consumer_without_messages_in_the_transaction_is_gone_at_on
     session.commit()
     first.close()  # what it had received is committed
     session.create_consumer("Q").close()  # and this one received nothing
-    assert session._lingering == ()
+    assert session._core.resources.lingering == ()
     second = session.create_consumer("Q")
     got(second)
     session.rollback()
     second.close()
-    assert session._lingering == ()
+    assert session._core.resources.lingering == ()
     assert rest() == [("b", 2), ("c", 1)]
 
 

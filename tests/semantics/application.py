@@ -127,7 +127,7 @@ class Application:
     def idle(self) -> None:
         """Take nothing for so long that what waits in the buffer goes back (RA-13)."""
         if self._case.place is not Place.BROWSER and not self._case.taken:
-            intake = self._consumer.intake
+            intake = self._consumer._core.intake
             self._provider.until(lambda: not intake.holds, IDLE / 4)
         else:
             self._provider.wait(IDLE)
@@ -228,7 +228,7 @@ class Listening(Application):
 
     def _await_return(self) -> None:
         """Until the session has done what follows from that; or has called the listener with the next message."""
-        while self._session.calling is not None and self._calls.empty():
+        while self._session._core.guard.serving is not None and self._calls.empty():
             time.sleep(0.0001)
 
     def end(self) -> None:

@@ -28,7 +28,10 @@ def backend():
 )
 def test_the_window_of_a_consumer(backend, mode, prefetch, window):
     with connect(backend.url) as connection:
-        assert connection.create_session(AcknowledgeMode[mode]).create_consumer(Q, prefetch=prefetch).intake.buffer.window == window
+        assert (
+            connection.create_session(AcknowledgeMode[mode]).create_consumer(Q, prefetch=prefetch)._core.intake.buffer.window
+            == window
+        )
 
 
 @pytest.mark.parametrize("settings", [{}, {"prefetch": 5}, {"batch": 4}])

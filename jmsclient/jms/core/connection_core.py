@@ -16,20 +16,19 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from queue import Empty, SimpleQueue
-from typing import TypeVar
 
 from jmsclient.clock import SYSTEM_CLOCK, Clock, earlier
 from jmsclient.destination import Destination, parse_destination
 from jmsclient.errors import CloseTimeout, ConfigurationError, ConnectionLostError, IllegalStateError, JmsClientError
 from jmsclient.events import emit, logger_of
 from jmsclient.jms.core.background_executor import BackgroundExecutor
+from jmsclient.jms.core.closing import PER_CALL, CloseLimit, Timeout, close_in_thread
 from jmsclient.jms.core.context import Context
-from jmsclient.jms.core.guard import PER_CALL, CloseLimit, Timeout
+from jmsclient.jms.core.session_core import SessionCore
 from jmsclient.jms.receiving.totals import CountersByDestination, ReadAheadTotals
 from jmsclient.jms.sending.outgoing import MessageIds
 from jmsclient.jms.sending.producer_pool import ProducerPool, RequestArguments, SendArguments
 from jmsclient.jms.sending.replies import CHECK_INTERVAL, ReplyQueue, no_reply
-from jmsclient.jms.session import Session
 from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.message import Message
 from jmsclient.options import AcknowledgeMode, ConnectionOptions, seconds
@@ -43,7 +42,6 @@ from jmsclient.transport.failover import FailoverUrls
 from jmsclient.transport.reconnect.transport import open_link
 from jmsclient.transport.registry import parse_places
 
-S = TypeVar("S", bound=Session)
 EXIT_TIMEOUT = 2.0
 """Seconds that closing one connection may take when the process exits."""
 EMBEDDED_SEND_TIMEOUT = 0.01
@@ -112,7 +110,7 @@ class ConnectionCore(Context):
         self.failure = None
         self.exception_listener: Callable[[Exception], object] | None = None
         self.message_ids = MessageIds()
-        self._session_refs: tuple[weakref.ref[Session], ...] = ()  # replaced as a whole, only by the background executor
+        self._session_refs: tuple[weakref.ref[SessionCore], ...] = ()  # replaced as a whole, only by the background executor
         self._counters = CountersByDestination()  # used only by the background executor
         self._producers = ProducerPool()
         self._replies: ReplyQueue | None = None
@@ -172,25 +170,22 @@ class ConnectionCore(Context):
     # -- sessions ---------------------------------------------------------------------------------------------------
 
     @property
-    def sessions(self) -> tuple[Session, ...]:
+    def sessions(self) -> tuple[SessionCore, ...]:
         """The open sessions that the application still refers to (RA-25)."""
         return tuple(session for ref in self._session_refs if (session := ref()) is not None)
 
-    def create_session(self, acknowledge: AcknowledgeMode = AcknowledgeMode.AUTO) -> Session:
-        return self.open_session(Session, acknowledge, 0.0)
-
-    def open_session(self, kind: type[S], acknowledge: AcknowledgeMode, redelivery_delay: float) -> S:
+    def open_session(self, acknowledge: AcknowledgeMode = AcknowledgeMode.AUTO, redelivery_delay: float = 0.0) -> SessionCore:
         """Open and register a session."""
         self.check_open()
         self.transport.ready(self._request_deadline())  # on this thread, so that an outage does not block the background executor
-        return self.background.shielded(lambda: self._open_session(kind, acknowledge, redelivery_delay))
+        return self.background.shielded(lambda: self._open_session(acknowledge, redelivery_delay))
 
-    def _open_session(self, kind: type[S], acknowledge: AcknowledgeMode, redelivery_delay: float) -> S:
-        session = kind(self, acknowledge, redelivery_delay=redelivery_delay)
+    def _open_session(self, acknowledge: AcknowledgeMode, redelivery_delay: float) -> SessionCore:
+        session = SessionCore(self, acknowledge, redelivery_delay=redelivery_delay)
         self.background.call(lambda: self._add_session(session))
         return session
 
-    def _add_session(self, session: Session) -> None:
+    def _add_session(self, session: SessionCore) -> None:
         self._session_refs = (*self._session_refs, weakref.ref(session))
 
     def session_closed(self, session: object) -> None:
@@ -226,7 +221,7 @@ class ConnectionCore(Context):
     def send(self, destination: str | Destination, body: object, arguments: SendArguments) -> str:
         """Send on a pooled session, and return the message id."""
         self.check_open()
-        return self._producers.send(self.create_session, parse_destination(destination), body, arguments, self.request_timeout)
+        return self._producers.send(self.open_session, parse_destination(destination), body, arguments, self.request_timeout)
 
     def request(self, destination: str | Destination, body: object, timeout: float, arguments: RequestArguments) -> Message:
         """Send on a pooled session, and block until the reply arrives."""
@@ -236,7 +231,7 @@ class ConnectionCore(Context):
         self.transport.ready(self.clock.deadline(timeout))
         replies, inbox = self.open_reply_queue(), SimpleQueue[Message]()
         with replies.expect(body, arguments, timeout, inbox.put) as request:
-            replies.sent(request, self._producers.send(self.create_session, target, body, request.arguments, timeout))
+            replies.sent(request, self._producers.send(self.open_session, target, body, request.arguments, timeout))
             while (remaining := deadline - SYSTEM_CLOCK.monotonic()) > 0 or not inbox.empty():
                 with suppress(Empty):
                     return inbox.get(timeout=max(0.0, min(remaining, CHECK_INTERVAL)))
@@ -252,7 +247,7 @@ class ConnectionCore(Context):
             if self._replies is None or self._replies.lost:
                 if self._replies is not None:
                     self._replies.close()
-                self._replies = ReplyQueue(self.create_session)
+                self._replies = ReplyQueue(self.open_session)
             return self._replies
 
     # -- starting and stopping --------------------------------------------------------------------------------------
@@ -262,7 +257,7 @@ class ConnectionCore(Context):
         self.check_open()
         self.started = True
         for session in self.sessions:
-            session.adapt()
+            session.update_delivery()
 
     def stop(self, timeout: float | None) -> None:
         """Pause message delivery, and wait for running listeners."""
@@ -281,12 +276,12 @@ class ConnectionCore(Context):
             return
         thread = get_ident()
         sessions = self.sessions
-        if any(session.is_dispatcher(thread) for session in sessions):
+        if any(session.guard.is_dispatcher(thread) for session in sessions):
             raise IllegalStateError("a listener cannot close its own connection; close it from another thread")
-        if interrupted := [session for session in sessions if session.inside == thread]:  # this is a signal handler
+        if interrupted := [session for session in sessions if session.guard.active_thread == thread]:  # this is a signal handler
             for session in interrupted:
                 session.close()  # only schedules the close, and lets a waiting receive return
-            self.background.note(lambda: sessions[0].in_thread(lambda: self.close(timeout)))
+            self.background.note(lambda: close_in_thread(lambda: self.close(timeout)))
             return
         if self._owns_transport:
             self.transport.closing()
@@ -327,7 +322,7 @@ class ConnectionCore(Context):
     def retry_current(self) -> None:
         """Redeliver the messages that were being processed when an exception left the `with` block (IF-39)."""
         for session in self.sessions:
-            session.retry_in_hand()
+            session.retry_current()
 
     def discard_taken(self) -> None:
         """Report the taken messages that no listener will get, because the process is exiting (RA-16)."""
@@ -360,8 +355,7 @@ class ConnectionCore(Context):
             "this connection was opened before a fork and belongs to the parent process; connect again in the child"
         )
         for session in self.sessions:
-            session.closed = True
-            session.inside = 0
+            session.after_fork()
 
     def __repr__(self) -> str:
         if self.urls is None:

@@ -12,11 +12,11 @@ from jmsclient.clock import Clock
 from jmsclient.jms.receiving.acknowledgement import settle_by_receiver
 from jmsclient.transport.contract import ACCEPT, Arrival
 
-GATHER_TIME = 0.05
+BATCH_TIME = 0.05
 """Seconds that DUPS_OK gathers acknowledges at most (IF-39)."""
 
 
-class GatheredAcknowledges:
+class AckBatcher:
     """DUPS_OK: acknowledges of one consumer that wait to go out together (IF-39). `limit` in messages. `later(due, call)` is how
     the background executor is asked to flush what is due.
 
@@ -37,12 +37,12 @@ class GatheredAcknowledges:
         self._flushing = threading.RLock()  # guards `_going`; a signal handler may flush while its thread does
 
     def add(self, arrival: Arrival) -> None:
-        """Acknowledge it soon: at once where the limit is reached, else within `GATHER_TIME`."""
+        """Acknowledge it soon: at once where the limit is reached, else within `BATCH_TIME`."""
         self._arrivals.append(arrival)
         if len(self._arrivals) >= self._limit:
             self.flush()
         elif not self._timed:
-            self._later(self._clock.monotonic() + GATHER_TIME, self._due)
+            self._later(self._clock.monotonic() + BATCH_TIME, self._due)
             self._timed = True  # after the call: struck in between, it is asked for twice, which does no harm
 
     def _due(self) -> None:

@@ -1,4 +1,4 @@
-"""Opens a consumer: validates its arguments, decides on read ahead, and creates its receiver and buffer.
+"""Opens a consumer: validates its arguments, decides on read ahead, and creates its receiver and buffer. Also unsubscribes.
 
 Unsupported features are refused before any request to the broker. Rules RA-1, RA-3, RA-8, RA-9, IF-25, IF-37; Jakarta Messaging
 3.1 sections 4.11, 8.3 and 8.4.
@@ -7,23 +7,23 @@ Unsupported features are refused before any request to the broker. Rules RA-1, R
 from __future__ import annotations
 
 import weakref
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
 
 from jmsclient.destination import Destination, Persistence, TemporaryQueue, TemporaryTopic, Topic, parse_destination
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError, UnsupportedFeatureError
-from jmsclient.instrumentation import instruments
-from jmsclient.jms.consumer import MessageConsumer
+from jmsclient.jms.core.session_core import SessionCore
 from jmsclient.jms.read_ahead import ReadAheadDecision, decide
-from jmsclient.jms.receiving.sweep import Sweep
+from jmsclient.jms.receiving.buffer_sweeper import BufferSweeper
+from jmsclient.jms.receiving.consumer_core import ConsumerCore
+from jmsclient.jms.receiving.consumer_feed import ConsumerFeed
+from jmsclient.jms.receiving.consumer_reader import BlockingReader, ConsumerReader
 from jmsclient.options import AcknowledgeMode, ConsumerOptions, DefaultReadAhead, count
 from jmsclient.prefetch.intake import Intake, named_in
 from jmsclient.selector import compile_selector
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Receiver, ReceiverSpec, SubscriptionKind
-
-if TYPE_CHECKING:
-    from jmsclient.jms.session import Session
 
 DEFAULT_PREFETCH = 100
 _SETTLED_AT_ONCE = (AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK)
@@ -40,12 +40,13 @@ _NEEDS: dict[SubscriptionKind, tuple[str, ...]] = {
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class WantedConsumer:
-    """What a consumer is to be, checked as far as it can be without the provider; `prefetch` as the caller gave it."""
+class ConsumerRequest:
+    """The arguments of a new consumer, validated as far as possible without the broker."""
 
     spec: ReceiverSpec
     prefetch: int | None
     options: ConsumerOptions
+    create_reader: Callable[[ConsumerFeed], ConsumerReader]
 
 
 # -- checks -------------------------------------------------------------------------------------------------------------
@@ -92,7 +93,7 @@ def checked_client_id(name: str, client_id: str | None) -> None:
         )
 
 
-def checked_owner(session: Session, destination: Destination) -> Destination:
+def checked_owner(session: SessionCore, destination: Destination) -> Destination:
     """Only the connection that made a temporary destination may consume from it (JM 6.2.2). Raises InvalidDestinationError."""
     if isinstance(destination, TemporaryQueue | TemporaryTopic) and not destination.made_by(session.context):
         raise InvalidDestinationError(
@@ -101,7 +102,7 @@ def checked_owner(session: Session, destination: Destination) -> Destination:
     return destination
 
 
-def checked_at_most_once(session: Session, at_most_once: bool) -> bool:
+def checked_at_most_once(session: SessionCore, at_most_once: bool) -> bool:
     """IF-25: what is settled when it is sent leaves nothing to acknowledge, commit or roll back."""
     if at_most_once and session.acknowledge_mode not in _SETTLED_AT_ONCE:
         raise ConfigurationError(
@@ -133,55 +134,138 @@ def checked_prefetch(prefetch: int | None) -> int | None:
 # -- opening ------------------------------------------------------------------------------------------------------------
 
 
-def open_consumer(session: Session, wanted: WantedConsumer) -> MessageConsumer:
-    """Attach a receiver and the buffer it fills; shielded from exceptions of signal handlers, and inside the session.
+def consumer_spec(
+    session: SessionCore,
+    destination: str | Destination,
+    selector: str | None = None,
+    *,
+    no_local: bool = False,
+    at_most_once: bool = False,
+    default_outcome: str | None = "accepted",
+) -> ReceiverSpec:
+    """Validate the arguments of `create_consumer`."""
+    target, capabilities = checked_owner(session, parse_destination(destination)), session.context.capabilities
+    return ReceiverSpec(
+        destination=target,
+        selector=checked_selector(selector, capabilities),
+        kind=checked_kind("topic" if isinstance(target, Topic) else "queue", target, capabilities),
+        no_local=no_local,
+        pre_settled=checked_at_most_once(session, at_most_once),
+        default_outcome=checked_default_outcome(default_outcome, at_most_once),
+    )
 
-    It is known to the session before it looks whether the connection is started, so a start meanwhile is never missed (IF-37)."""
-    options = wanted.options
-    spec = _with_read_ahead(session, wanted.spec, wanted)
+
+def subscription_spec(
+    session: SessionCore, kind: SubscriptionKind, topic: str | Topic, name: str, selector: str | None, *, no_local: bool = False
+) -> ReceiverSpec:
+    """Validate the arguments of a durable or shared consumer."""
+    if kind == "durable":
+        checked_client_id(checked_name(name), session.context.client_id)
+    target, capabilities = checked_owner(session, checked_topic(topic)), session.context.capabilities
+    return ReceiverSpec(
+        destination=target,
+        selector=checked_selector(selector, capabilities),
+        kind=checked_kind(kind, target, capabilities),
+        name=checked_name(name),
+        no_local=no_local,
+    )
+
+
+def open_consumer(
+    session: SessionCore,
+    spec: ReceiverSpec,
+    prefetch: int | None = None,
+    options: ConsumerOptions | None = None,
+    create_reader: Callable[[ConsumerFeed], ConsumerReader] = BlockingReader,
+) -> ConsumerCore:
+    """Apply the destination's configured settings and open a consumer. Raises as `Session.create_consumer` does."""
+    settings, named = session.context.destination_settings, spec.destination
+    request = ConsumerRequest(
+        spec=replace(spec, destination=settings.resolve(named)),
+        prefetch=settings.prefetch(named) if prefetch is None else checked_prefetch(prefetch),
+        options=settings.options(named, options),
+        create_reader=create_reader,
+    )
+    session.context.capabilities.check_destination(request.spec.destination)
+
+    def attach() -> ConsumerCore:
+        if spec.name is None:
+            return _attach(session, request)
+        with _hint_at_lingering(session):
+            return _attach(session, request)
+
+    return session.run_shielded(attach)
+
+
+def delete_subscription(session: SessionCore, name: str) -> None:
+    """Delete a durable subscription. Raises as `Session.unsubscribe` does."""
+    checked_name(name)
+    if not session.context.capabilities.durable_subscriptions:
+        raise UnsupportedFeatureError("unsubscribe: this broker does not support durable subscriptions")
+
+    def delete() -> None:
+        with _hint_at_lingering(session):
+            session.transport_session.unsubscribe(name, session.request_deadline())
+
+    session.run_shielded(delete)
+
+
+@contextmanager
+def _hint_at_lingering(session: SessionCore) -> Iterator[None]:
+    """Explain that a closed consumer keeps its subscription in use until its messages are settled."""
+    try:
+        yield
+    except IllegalStateError as error:
+        if session.resources.lingering:
+            raise IllegalStateError(
+                f"{error}; or this session holds messages of a closed consumer that are not acknowledged or committed"
+            ) from error
+        raise
+
+
+def _attach(session: SessionCore, request: ConsumerRequest) -> ConsumerCore:
+    """Open a receiver and its buffer, inside `run_shielded`.
+
+    The consumer joins the session before checking whether the connection is started, so it cannot miss a start (IF-37).
+    """
+    options = request.options
+    spec = _with_read_ahead(session, request.spec, request)
     if session.acknowledge_mode in (AcknowledgeMode.CLIENT, AcknowledgeMode.DUPS_OK):
         spec = replace(spec, settled_together=True)
     intake = Intake(
-        window=_window(session, spec, wanted.prefetch),
+        window=_window(session, spec, request.prefetch),
         window_bytes=options.buffer_bytes,
         refill=options.read_ahead_refill,
-        records_hand_over=session.capabilities.records_hand_over,
+        records_hand_over=session.context.capabilities.records_hand_over,
         sent_settled=spec.pre_settled or spec.takes_all,
         on_demand=True,
-        clock=session.clock,
-        on_arrival=session.bell.ring,
+        clock=session.context.clock,
+        on_arrival=session.resources.wakeup.ring,
         on_gone=named_in("consumer", spec.destination.address),
     )
     receiver = session.transport_session.open_receiver(spec, intake, session.request_deadline())
-    decision = _decide(session, spec.destination, receiver, wanted)
+    decision = _decide(session, spec.destination, receiver, request)
     if decision.used:
         intake.set_window(options.read_ahead_messages, takes=True)
     transport = session.context.transport
     intake.attach(receiver, lambda: transport.capabilities.records_hand_over)
-    consumer_type = session.consumer_type if instruments.tracer is None else session.traced_consumer_type
-    consumer = consumer_type(
-        session,
-        spec.destination,
-        spec.selector,
-        intake,
-        receiver,
-        decision,
-        close_in_listener=options.close_in_listener,
+    consumer = ConsumerCore(
+        session, spec, intake, receiver, decision, create_reader=request.create_reader, close_in_listener=options.close_in_listener
     )
-    held = weakref.ref(consumer)
-    session.background.call(lambda: session.hold(held))
-    Sweep(consumer, session, options).plan()
+    reference = weakref.ref(consumer)
+    session.context.background.call(lambda: session.consumers.add(reference))
+    BufferSweeper(consumer, session.resources, options).plan()
     failure = session.context.failure
     if failure is not None:
         intake.closed(failure)
     else:
-        session.adapt()
+        session.update_delivery()
     return consumer
 
 
-def _window(session: Session, spec: ReceiverSpec, prefetch: int | None) -> int:
+def _window(session: SessionCore, spec: ReceiverSpec, prefetch: int | None) -> int:
     """Return how many messages to prefetch. Raises ConfigurationError if the receiver cannot hold that many."""
-    capabilities = session.capabilities
+    capabilities = session.context.capabilities
     one_session = session.transacted or spec.settled_together or spec.kind in ("durable", "shared")
     if one_session and capabilities.commit_takes_delivered:
         return 0
@@ -195,14 +279,16 @@ def _window(session: Session, spec: ReceiverSpec, prefetch: int | None) -> int:
     return prefetch
 
 
-def _with_read_ahead(session: Session, spec: ReceiverSpec, wanted: WantedConsumer) -> ReceiverSpec:
+def _with_read_ahead(session: SessionCore, spec: ReceiverSpec, request: ConsumerRequest) -> ReceiverSpec:
     """Tell the backend whether read ahead is used, and whether it takes every message."""
-    if not _decide(session, spec.destination, None, wanted).used:
+    if not _decide(session, spec.destination, None, request).used:
         return spec
     return replace(spec, read_ahead=True, takes_all=spec.destination.persistence is Persistence.NON)
 
 
-def _decide(session: Session, destination: Destination, receiver: Receiver | None, wanted: WantedConsumer) -> ReadAheadDecision:
+def _decide(
+    session: SessionCore, destination: Destination, receiver: Receiver | None, request: ConsumerRequest
+) -> ReadAheadDecision:
     default = DefaultReadAhead.UNKNOWN if receiver is None else receiver.default_read_ahead
     if default is DefaultReadAhead.UNKNOWN:
         default = session.context.options.default_read_ahead
@@ -210,7 +296,7 @@ def _decide(session: Session, destination: Destination, receiver: Receiver | Non
         destination.read_ahead_allowed,
         default,
         mode=session.acknowledge_mode,
-        read_ahead_messages=wanted.options.read_ahead_messages,
-        prefetch=wanted.prefetch,
-        capable=session.capabilities.take_on_arrival,
+        read_ahead_messages=request.options.read_ahead_messages,
+        prefetch=request.prefetch,
+        capable=session.context.capabilities.take_on_arrival,
     )

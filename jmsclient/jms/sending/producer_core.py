@@ -10,22 +10,19 @@ from _thread import get_ident
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain, islice
-from typing import TYPE_CHECKING
 
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.concurrency.waits import WaitSteps, later
 from jmsclient.destination import Destination, Queue, parse_destination
 from jmsclient.errors import ConfigurationError, IllegalStateError, UnsupportedFeatureError
 from jmsclient.instrumentation import MessageTracer, SendSpan, instruments
+from jmsclient.jms.core.session_core import SessionCore
 from jmsclient.jms.sending.outgoing import SendOptions, batch, contents, overridden, with_content_headers
 from jmsclient.jms.sending.pipelined_send import PipelinedSend, ids_of
 from jmsclient.message import DEFAULT_PRIORITY, Message, MessageKind, PlainContent, PropertyValue, checked_properties
 from jmsclient.message.content import metadata_size
 from jmsclient.options import seconds
 from jmsclient.transport.contract import Begun, Receipt, Sender
-
-if TYPE_CHECKING:
-    from jmsclient.jms.session import Session
 
 SEND_BATCH = 256
 """Messages per batch of a `send_many`. At most two batches are in transit, so an endless iterable does not fill the memory."""
@@ -43,7 +40,7 @@ class ProducerCore:
 
     def __init__(
         self,
-        session: Session,
+        session: SessionCore,
         destination: str | Destination | None = None,
         *,
         persistent: bool = True,
@@ -52,9 +49,10 @@ class ProducerCore:
         delivery_delay: float = 0.0,
         send_timeout: float | None = None,
     ) -> None:
-        session.check_alive()
-        session.check_owner(get_ident())
+        session.guard.check_alive()
+        session.guard.check_owner(get_ident())
         self.session = session
+        self._guard = session.guard
         self._context = context = session.context
         self._settings = context.destination_settings
         self._clock = context.clock
@@ -77,7 +75,7 @@ class ProducerCore:
         self.closed = False
         if delivery_delay:
             self._check_delay()
-        session._add_producer(self)
+        session.add_producer(self)
 
     # -- building messages ------------------------------------------------------------------------------------------
 
@@ -198,23 +196,23 @@ class ProducerCore:
 
     def send(self, options: SendOptions, messages: Sequence[PlainContent]) -> Sequence[Receipt]:
         """Send messages and wait for their confirmation. The session's guard is inlined, because this runs once per message."""
-        session = self.session
+        guard = self._guard
         thread = get_ident()
         if self.closed:
             raise _closed_error()
-        if session.closed or self._context.failure is not None:
-            session.check_alive()
-        if session.inside:
-            raise session.busy_error()
-        session.inside = thread
+        if guard.closed or self._context.failure is not None:
+            guard.check_alive()
+        if guard.active_thread:
+            raise guard.busy_error()
+        guard.active_thread = thread
         try:
-            if session.owner:
-                session.check_owner(thread)
+            if guard.owner:
+                guard.check_owner(thread)
             sender = self._senders.get(options.route) or self._open_sender(options.destination)
             deadline = self._clock.deadline(self.send_timeout)
             return sender.send(messages, room_deadline=deadline, confirm_timeout=self._context.request_timeout)
         finally:
-            session.inside = 0
+            guard.active_thread = 0
 
     def send_traced(self, tracer: MessageTracer, options: SendOptions, messages: Sequence[PlainContent]) -> Sequence[Receipt]:
         """Call `send` inside a span."""
@@ -273,18 +271,18 @@ class ProducerCore:
                 return None
             return sender.begin(messages)
 
-        return self.session.run_inside(begin)
+        return self._guard.run(begin)
 
     def _finish(self, begun: Begun) -> Sequence[Receipt]:
         """Wait for the outcome of a started send, even if the session has closed or another thread is using it."""
-        session = self.session
-        if session.inside:
+        guard = self._guard
+        if guard.active_thread:
             return self._wait_for(begun)
-        session.inside = get_ident()
+        guard.active_thread = get_ident()
         try:
             return self._wait_for(begun)
         finally:
-            session.inside = 0
+            guard.active_thread = 0
 
     def _wait_for(self, begun: Begun) -> Sequence[Receipt]:
         return begun.finish(room_deadline=self._clock.deadline(self.send_timeout), confirm_timeout=self._context.request_timeout)
@@ -293,7 +291,7 @@ class ProducerCore:
 
     def check_open(self) -> None:
         """Raise if the session or the producer accepts no more sends."""
-        self.session.check_open()
+        self._guard.check_open()
         if self.closing:
             raise _closed_error()
 
@@ -308,7 +306,7 @@ class ProducerCore:
     def _transmit(
         self, destination: Destination, ready_deadline: float | None, room_deadline: float | None, messages: Sequence[PlainContent]
     ) -> WaitSteps[list[str]]:
-        self.session.check_alive()
+        self._guard.check_alive()
         if self.closed:
             raise _closed_error()
         sender = self._senders.get(destination.route)
@@ -338,7 +336,7 @@ class ProducerCore:
         if not self.closed:
             self.closed = True
             self._context.background.note(self._close_senders)
-            self.session.producer_closed(self)
+            self.session.remove_producer(self)
 
     def _close_senders(self) -> None:
         for sender in self._senders.values():

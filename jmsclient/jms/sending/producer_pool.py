@@ -11,7 +11,9 @@ from typing import TypedDict
 
 from jmsclient.destination import Destination
 from jmsclient.errors import JmsClientError, ResourceAllocationError
-from jmsclient.jms.session import Session
+from jmsclient.jms.core.session_core import SessionCore
+from jmsclient.jms.producer import MessageProducer
+from jmsclient.jms.sending.producer_core import ProducerCore
 from jmsclient.message import MessageKind, PropertyValue
 
 MAX_SESSIONS = 16
@@ -44,17 +46,17 @@ class SendArguments(RequestArguments, total=False):
 class PooledProducer:
     """A session and its producer, used by one thread at a time."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: SessionCore) -> None:
         self._session = session
-        self._producer = session.create_producer()
+        self._producer = MessageProducer(ProducerCore(session))
         self._routes: set[str] = set()
 
     def send(self, destination: Destination, body: object, arguments: SendArguments, timeout: float) -> str:
         self._routes.add(destination.route)
         if self._producer.closed or len(self._routes) > MAX_DESTINATIONS:
             self._producer.close()
-            self._producer, self._routes = self._session.create_producer(), {destination.route}
-        self._producer.send_timeout = min(timeout, self._session.default_send_timeout)
+            self._producer, self._routes = MessageProducer(ProducerCore(self._session)), {destination.route}
+        self._producer.send_timeout = min(timeout, self._session.context.default_send_timeout)
         try:
             return self._producer.send(body, destination=destination, **arguments)
         except JmsClientError:
@@ -73,7 +75,7 @@ class ProducerPool:
 
     def send(
         self,
-        create_session: Callable[[], Session],
+        create_session: Callable[[], SessionCore],
         destination: Destination,
         body: object,
         arguments: SendArguments,

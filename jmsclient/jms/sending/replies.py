@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import re
 import threading
+import weakref
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -12,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import get_args
 from uuid import uuid4
 
-from jmsclient.destination import Destination
+from jmsclient.destination import Destination, TemporaryQueue
 from jmsclient.errors import (
     ConfigurationError,
     ConnectionLostError,
@@ -21,8 +22,9 @@ from jmsclient.errors import (
     JmsClientError,
     RequestTimeoutError,
 )
+from jmsclient.jms.core.session_core import SessionCore
+from jmsclient.jms.receiving.consumer_factory import consumer_spec, open_consumer
 from jmsclient.jms.sending.producer_pool import RequestArguments, SendArguments
-from jmsclient.jms.session import Session
 from jmsclient.message import Message, PropertyValue
 from jmsclient.message.conversion import Int
 from jmsclient.options import AcknowledgeMode, choice
@@ -109,7 +111,7 @@ class ReplyQueue:
     when the send returns, so an unmatched reply is kept until all sends that began before its arrival have returned.
     """
 
-    def __init__(self, create_session: Callable[[AcknowledgeMode], Session]) -> None:
+    def __init__(self, create_session: Callable[[AcknowledgeMode], SessionCore]) -> None:
         self._lock = threading.Lock()  # guards the next four attributes
         self._requests = 0
         self._pending: dict[str, list[PendingRequest]] = {}
@@ -118,8 +120,9 @@ class ReplyQueue:
         self._replaced = False
         self._session = create_session(AcknowledgeMode.DUPS_OK)
         try:
-            self._queue = self._session.create_temporary_queue()
-            self._consumer = self._session.create_consumer(self._queue, listener=self._dispatch)
+            self._queue = TemporaryQueue(self._session.create_temporary("queue"), weakref.ref(self._session.context))
+            self._consumer = open_consumer(self._session, consumer_spec(self._session, self._queue))
+            self._consumer.set_listener(self._dispatch)
         except BaseException:
             self.close()
             raise
@@ -134,7 +137,7 @@ class ReplyQueue:
         """Raise IllegalStateError or ConnectionLostError if no reply can arrive any more."""
         if self._replaced or (self.lost and not self._consumer.closed):
             raise ConnectionLostError("the connection was lost before the reply arrived; the request may have been handled")
-        self._session.check_alive()
+        self._session.guard.check_alive()
 
     def close(self) -> None:
         """Stop listening to a lost queue."""

@@ -17,30 +17,33 @@ from typing import Any, TypeVar
 from jmsclient.aio import SendFate, Sending, Session
 from jmsclient.aio.calls import ProviderCalls
 from jmsclient.aio.session_state import SessionState
-from jmsclient.aio.shared import SharedSession
 from jmsclient.concurrency.thread_pool import ThreadPool
+from jmsclient.destination import Destination
 from jmsclient.errors import IllegalStateError
-from jmsclient.jms.core.guard import Timeout
-from jmsclient.trigger.execution.transaction import BY_TRIGGER, NOT_LENT, HandlerSession, HandlerTransaction
+from jmsclient.jms.core.closing import Timeout
+from jmsclient.jms.sending.producer_core import ProducerCore
+from jmsclient.trigger.execution.handler_session import BY_TRIGGER, NOT_LENT, SessionLoan
+from jmsclient.trigger.execution.transaction import HandlerTransaction
 from jmsclient.trigger.state.work_item import WorkItem
 
 T = TypeVar("T")
 
 
-class SharedHandlerSession(HandlerSession, SharedSession):
-    """The lane's session, with the producers and consumers that tasks can share."""
-
-
 class LentSessionState(SessionState):
     """The open transaction belongs to the handler that runs, and to all the tasks that this handler has begun."""
 
-    core: SharedHandlerSession
-    lent = False
+    def __init__(self, loan: SessionLoan, calls: ProviderCalls) -> None:
+        super().__init__(loan.core, calls, calls)
+        self.loan = loan
+        self.lent = False
+
+    def open_producer(self, destination: str | Destination | None, **settings: Any) -> ProducerCore:
+        return self.loan.open_producer(destination, **settings)
 
     def check_owner(self, task: asyncio.Task[Any] | None = None, *, undoing: bool = False) -> None:
         if not self.lent:
             raise IllegalStateError(NOT_LENT)
-        self.core.check_owner(get_ident())
+        self.core.guard.check_owner(get_ident())
 
     async def call(self, call: Callable[[], T]) -> T:
         self.check_owner()
@@ -50,7 +53,9 @@ class LentSessionState(SessionState):
 class AsyncHandlerSession(Session):
     """What a handler is given by the annotation `aio.Session`; see `HandlerSession`."""
 
-    _state: LentSessionState
+    def __init__(self, state: LentSessionState) -> None:
+        super().__init__(state)
+        self._lent = state
 
     async def commit(self) -> None:
         """Raises IllegalStateError: the trigger commits."""
@@ -58,8 +63,8 @@ class AsyncHandlerSession(Session):
 
     async def rollback(self) -> None:
         """Have everything undone when the handler has returned, and its message delivered again."""
-        self._state.check_owner()
-        self._state.core.rolled_back = True
+        self._lent.check_owner()
+        self._lent.loan.request_rollback()
 
     async def _close(self, timeout: Timeout, *, failed: bool) -> None:
         raise IllegalStateError(f"close: {BY_TRIGGER}")
@@ -68,8 +73,6 @@ class AsyncHandlerSession(Session):
 class AsyncHandlerTransaction(HandlerTransaction):
     """See the module. `lend` and `returned` are called on the handler's loop, `commit` and `failed` off it."""
 
-    session_type = SharedHandlerSession
-    session: SharedHandlerSession
     _state: LentSessionState | None = None
     _unanswered: Sequence[Sending] = ()
 
@@ -77,7 +80,7 @@ class AsyncHandlerTransaction(HandlerTransaction):
         super().lend(to_one_thread=to_one_thread)
         if self._state is None:  # only now is the loop known
             calls = ProviderCalls(ThreadPool("jmsclient-aio-call"))
-            self._state = LentSessionState(self.session, calls, calls)
+            self._state = LentSessionState(self.loan, calls)
         self._state.lent = True
         return AsyncHandlerSession(self._state)
 
@@ -99,7 +102,7 @@ class AsyncHandlerTransaction(HandlerTransaction):
         """A send that fails after the handler has returned counts as if the handler had raised its error."""
         self.wait_for_sends()
         for sending in self._unanswered:
-            if sending.fate is not SendFate.CONFIRMED and not self.session.rolled_back:
+            if sending.fate is not SendFate.CONFIRMED and not self.loan.rollback_requested:
                 raise sending.error or IllegalStateError("a send of this transaction was not confirmed")
         super().commit(works)
 

@@ -11,16 +11,11 @@ from __future__ import annotations
 
 import logging
 from _thread import get_ident
-from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from contextvars import ContextVar
-from typing import Any, TypeVar
-from weakref import WeakValueDictionary
 
 from jmsclient.aio import Session as AsyncSession
-from jmsclient.clock import Clock, SystemBell
-from jmsclient.destination import Destination, parse_destination
+from jmsclient.clock import Clock
 from jmsclient.errors import (
     ConnectionLostError,
     HistoryUnavailableError,
@@ -35,29 +30,15 @@ from jmsclient.events import emit
 from jmsclient.history.contract import DocumentHistory
 from jmsclient.history.entries import Complete
 from jmsclient.jms.core.connection_core import ConnectionCore
-from jmsclient.jms.core.guard import PER_CALL, Timeout
-from jmsclient.jms.sending.producer_core import ProducerCore
 from jmsclient.jms.sending.send_errors import is_outage
 from jmsclient.jms.session import Session
-from jmsclient.options import AcknowledgeMode
 from jmsclient.transport.contract import ACCEPT, Transport
 from jmsclient.trigger.delivery import Delivery
+from jmsclient.trigger.execution.handler_session import HandlerSession, SessionLoan
 from jmsclient.trigger.state.call_record import COMMITTED, COMMITTING, RECORDED, CallPhase
 from jmsclient.trigger.state.work_item import WorkItem
 
 CLOSED_BEFORE = "the trigger was disabled or stopped before the commit"
-BY_TRIGGER = "the trigger does this after the handler returns; raise an exception to roll the transaction back"
-NOT_LENT = (
-    "this session is valid only until the handler returns and, for a plain function, only on its thread; "
-    "elsewhere, send with a producer of your own connection"
-)
-NOBODY = -1
-"""No thread."""
-LOOK_INTERVAL = 0.001
-
-T = TypeVar("T")
-_RUN: ContextVar[object] = ContextVar("run")
-"""Which run of a handler a task belongs to: what that began inherits it, and keeps it when it is over."""
 
 
 class UnrecordedError(JmsClientError):
@@ -108,122 +89,29 @@ class RolledBackError(IllegalStateError):
     """The handler or a refused send of its batch asks for a rollback, which is followed by a planned redelivery (TR-46)."""
 
 
-class HandlerSession(Session):
-    """What a handler is given by the annotation `Session`: it may send, receive and browse. `rollback()` has all of it undone
-    and the message delivered again, New, when the handler has returned.
-
-    All messages of a lane share one session, so each handler is lent it: between two handlers the session is nobody's, and a
-    plain function has it for its own thread. A call that came to be inside before the session was taken back is waited for, and
-    belongs to the transaction.
-    """
-
-    rolled_back = False
-    _lent_to = NOBODY
-    _dispatching = 0
-    _run: object = None
-
-    def __init__(self, connection: ConnectionCore) -> None:
-        super().__init__(connection, AcknowledgeMode.TRANSACTED, redelivery_delay=0.0)
-        self._asked_for: Counter[object] = Counter()  # producers of this run, by destination and settings
-        self._left_open: WeakValueDictionary[object, ProducerCore] = WeakValueDictionary()  # the session holds the open ones
-
-    def _open_producer(self, destination: str | Destination | None, **settings: Any) -> ProducerCore:
-        """See `Session.create_producer`. A producer like this that an earlier handler left open is given out again: the session
-        outlives all handlers, and would else gain a link to the provider with every message."""
-        self.check_alive()
-        self.check_owner(get_ident())
-        alike = (None if destination is None else str(parse_destination(destination)), *settings.items())
-        self._asked_for[alike] += 1
-        key = (alike, self._asked_for[alike])  # no run gets one producer twice, for it may close either
-        producer = self._left_open.get(key)
-        if producer is None or producer.closed or producer.closing:
-            producer = self._left_open[key] = super()._open_producer(destination, **settings)
-        return producer
-
-    @property
-    def owner(self) -> int:
-        """The only thread that it serves; 0: any."""
-        if self._dispatching:
-            return self._dispatching
-        return self._lent_to if _RUN.get(self._run) is self._run else NOBODY
-
-    @owner.setter
-    def owner(self, dispatching: int) -> None:
-        self._dispatching = dispatching
-
-    def lend(self, thread: int) -> None:
-        """Lend the session to the handler that is called next, on this thread and in this context; 0: to whatever threads that
-        uses."""
-        self._run = run = object()
-        _RUN.set(run)
-        self._asked_for.clear()
-        self._lent_to = thread
-
-    def take_back(self, deadline: float | None) -> None:
-        """From now on every call raises; who is inside is waited for until `deadline`."""
-        self._lent_to = NOBODY
-        pause = SystemBell()
-        while self.inside and self.clock.left(deadline) != 0.0:
-            pause.wait(LOOK_INTERVAL)
-
-    def run_inside(self, call: Callable[[], T]) -> T:
-        """See `Session.run_inside`. The session may have been taken back between the look at the owner and the step inside, so
-        the owner is looked at again."""
-
-        def inside() -> T:
-            self.check_owner(get_ident())
-            return call()
-
-        return super().run_inside(inside)
-
-    def _owned_error(self) -> IllegalStateError:
-        return super()._owned_error() if self._dispatching else IllegalStateError(NOT_LENT)
-
-    def commit(self) -> None:
-        """Raises IllegalStateError: the trigger commits."""
-        raise IllegalStateError(f"commit: {BY_TRIGGER}")
-
-    def rollback(self) -> None:
-        """Ask for a rollback when the handler has returned: see the class."""
-        self.run_inside(self._ask_for_rollback)
-
-    def _ask_for_rollback(self) -> None:
-        self.rolled_back = True
-
-    def undo(self) -> None:
-        """Roll back what the handler left, while it is nobody's; a stray thread that is about to be refused is not in the way."""
-        if not self._lost():
-            self.check_open()
-            self.background.call(self._rollback)
-
-    def close(self, timeout: Timeout = PER_CALL) -> None:
-        """Raises IllegalStateError: the session is the trigger's."""
-        raise IllegalStateError(f"close: {BY_TRIGGER}")
-
-
 class HandlerTransaction:
     """A lane's transactions, one at a time. `commit` and `failed` are called where the handler ran, `settle_now` by the
     pipeline while no handler runs; never two at once."""
-
-    session_type = HandlerSession
 
     def __init__(self, transport: Transport, name: str, clock: Clock, request_timeout: float) -> None:
         self._clock = clock
         self._timeout = request_timeout
         self._connection = ConnectionCore.borrow(transport, name, clock, request_timeout)
         try:
-            self.session = self.session_type(self._connection)
+            self.loan = SessionLoan(self._connection)
         except BaseException:
             self._connection.background.stop()
             raise
+        self.session = self.loan.core
         self.transport_session = self.session.transport_session
+        self._handler_session = HandlerSession(self.loan, self._connection)
         self._ended = False  # by a commit that failed
         self._closed = False
 
     def lend(self, *, to_one_thread: bool) -> Session | AsyncSession:
         """The session, for the handler that is called next; by its thread, and only on that if so asked."""
-        self.session.lend(get_ident() if to_one_thread else 0)
-        return self.session
+        self.loan.lend(get_ident() if to_one_thread else 0)
+        return self._handler_session
 
     def returned(self) -> None:
         """An `async def` handler has returned or raised; called on its loop, before any other task has a turn."""
@@ -233,11 +121,11 @@ class HandlerTransaction:
 
     def take_back(self) -> None:
         """The handler has ended, or is not called after all."""
-        self.session.take_back(self._clock.deadline(self._timeout))
+        self.loan.take_back(self._clock.deadline(self._timeout))
 
     def waits(self) -> bool:
         """Return whether a running call is inside its session, and not in the handler's own code."""
-        return bool(self.session.inside)
+        return bool(self.session.guard.active_thread)
 
     def is_disconnected(self) -> bool:
         """Return whether the broker is unavailable, so that the open transaction can never commit."""
@@ -263,7 +151,7 @@ class HandlerTransaction:
         """Accept these, and commit all that was sent. Raises RolledBackError where the handler asked for that (nothing is accepted
         then), TransactionRolledBackError where the provider did it (it has the messages back), TransactionInDoubtError."""
         self.take_back()
-        if self.session.rolled_back:
+        if self.loan.rollback_requested:
             raise RolledBackError("the handler rolled its transaction back")
         try:
             self._accept_and_commit(works)
@@ -301,20 +189,20 @@ class HandlerTransaction:
         """The handler raised, or its commit did: undo what it sent and received, unless the provider has or nobody knows. The
         message itself is not in the transaction then."""
         self.take_back()
-        self.session.rolled_back = False
+        self.loan.rollback_requested = False
         ended, self._ended = self._ended, False
         if self._closed:
             return  # its close has undone it
         if ended and isinstance(error, TransactionRolledBackError | TransactionInDoubtError):
             return  # one of a send says only that the link was lost
         try:
-            self.session.undo()
+            self.session.transaction.force_rollback()
         except JmsClientError as failure:  # the link is gone, and with it the transaction
             emit("trigger", "rollback_failed", f"the transaction could not be rolled back: {failure}", level=logging.WARNING)
 
     def abandon(self, error: BaseException) -> None:
         """Roll back while a timed-out handler still runs. Closing the consumers ends a `receive` that it may be blocked in."""
-        self.session.take_back(self._clock.monotonic())
+        self.loan.take_back(self._clock.monotonic())
         for consumer in self.session.consumers:
             with suppress(JmsClientError):  # the rollback reports a lost connection
                 consumer.close(timeout=self._timeout)
@@ -325,7 +213,7 @@ class HandlerTransaction:
         the provider does not answer; the session is then closed in the background."""
         self._closed = True
         try:
-            Session.close(self.session, 5.0)
+            self.session.close(5.0)
             self._connection.close()
         except JmsClientError:
             self._connection.background.stop()

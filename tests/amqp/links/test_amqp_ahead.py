@@ -281,5 +281,5 @@ def test_an_iterable_that_raises_leaves_nothing_unconfirmed(peer: Peer, connecti
 def test_a_transaction_sends_one_part_after_the_other(peer: Peer, connection: jmsclient.Connection) -> None:
     """What is confirmed may be committed by whoever makes the bodies, so nothing is ahead of it."""
     session = connection.create_session(jmsclient.AcknowledgeMode.TRANSACTED)
-    sender = session.transport_session.open_sender(Queue("q"), None)
+    sender = session._core.transport_session.open_sender(Queue("q"), None)
     assert sender.most_ahead == 0

@@ -265,11 +265,11 @@ def test_if_18_a_drain_that_never_reaches_the_broker(url: str, queue: str, monke
             return
         consumer = connection.create_session().create_consumer(queue, prefetch=10)
         connection.create_session().create_producer(queue).send_many(texts)
-        consumer.intake.asked()  # as whoever receives does
+        consumer._core.intake.asked()  # as whoever receives does
         until(lambda: consumer.read_ahead.buffered_messages == len(texts))
         with monkeypatch.context() as patched:
             patched.setattr("jmsclient_amqp.engine.receiving.ReceivingLink.drain", lambda link: None)
-            consumer.intake.drain(None)  # as a receive does that finds nothing
+            consumer._core.intake.drain(None)  # as a receive does that finds nothing
         found = [consumer.receive(PATIENCE) for _ in texts]
         assert [one.text for one in found if one is not None] == texts
         assert {one.delivery_count for one in found if one is not None} in ({1}, {-1})

@@ -58,7 +58,7 @@ def test_if_17_what_is_granted_and_buffered_fits_into_the_window(connection: Con
 
     def watch() -> None:
         while not over.wait(0.0005):  # a thread that never waits would keep the others waiting, 5 ms at each turn
-            counters = consumer.intake.counters
+            counters = consumer._core.intake.counters
             most[0] = max(most[0], counters.granted + counters.buffered)
 
     watching = threading.Thread(target=watch)
@@ -77,12 +77,12 @@ def test_if_17_without_a_window_one_is_asked_for_while_a_receive_waits(connectio
     one, other = (session.create_consumer(queue, prefetch=0) for _ in range(2))
     assert one.receive(0.0) is None
     if connection.capabilities.drain != "no":
-        assert one.intake.counters.granted == 0
+        assert one._core.intake.counters.granted == 0
     fill(connection, queue, 2)
     assert one.read_ahead.buffered_messages <= (connection.capabilities.drain == "no")
     found = sorted(numbers(other, 1) + numbers(one, 1))
     assert found == [0, 1]
-    assert (one.intake.counters.granted, other.intake.counters.granted) == (0, 0)
+    assert (one._core.intake.counters.granted, other._core.intake.counters.granted) == (0, 0)
 
 
 @pytest.mark.real
@@ -112,7 +112,7 @@ def test_if_20_an_unread_window_goes_back_to_its_place(connection: Connection, q
 def test_if_20_a_stopped_connection_keeps_its_buffer(connection: Connection, queue: str) -> None:
     fill(connection, queue, 10)
     consumer = connection.create_session().create_consumer(queue, prefetch=5)
-    consumer.intake.asked()  # as whoever receives does
+    consumer._core.intake.asked()  # as whoever receives does
     until(lambda: consumer.read_ahead.buffered_messages == 5)
     connection.stop()
     assert consumer.receive(0.0) is None
@@ -129,7 +129,7 @@ def test_if_21_an_idle_window_ages_out(connection: Connection, queue: str) -> No
     end = events.subscribe(heard.append)
     session = connection.create_session()
     idle = session.create_consumer(queue, options=ConsumerOptions(idle_timeout=0.3))
-    idle.intake.asked()  # as whoever receives does
+    idle._core.intake.asked()  # as whoever receives does
     until(lambda: idle.read_ahead.buffered_messages == 5)
     with connection.create_session() as another, another.create_consumer(queue) as other:
         taken = [other.receive(PATIENCE) for _ in range(5)]
@@ -211,7 +211,7 @@ def test_if_39_individual_covers_one_message_and_close_retries_the_rest(url: str
 
 def served(peer: Peer, consumer: MessageConsumer, count: int) -> Conversation:
     conversation = peer.last
-    consumer.intake.asked()  # as whoever receives does
+    consumer._core.intake.asked()  # as whoever receives does
     link = conversation.receiving_link()
     for number in range(count):
         conversation.transfer(link, described(0x77, text(str(number))))
@@ -239,12 +239,12 @@ def test_if_39_a_loop_accepts_when_the_next_is_asked_for(peer: Peer) -> None:
         consumer = session.create_consumer("q")
         conversation = served(peer, consumer, 3)
         for count, _ in enumerate(consumer):
-            session.transport_session.flush(None)
+            session._core.transport_session.flush(None)
             assert settled(conversation) == count, "what is in hand is not settled"
             if count == 2:
                 break
         consumer.close()
-        session.transport_session.flush(None)
+        session._core.transport_session.flush(None)
         assert settled(conversation) == 3, "at close it is"
 
 
@@ -261,7 +261,7 @@ def test_if_39_a_listener_accepts_when_it_returns(peer: Peer) -> None:
         conversation = served(peer, consumer, 1)
         assert inside.wait(PATIENCE)
         with connection.create_session() as other:
-            other.transport_session.flush(None)
+            other._core.transport_session.flush(None)
         assert settled(conversation) == 0
         go_on.set()
         until(lambda: settled(conversation) == 1)

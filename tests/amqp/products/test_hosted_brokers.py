@@ -47,12 +47,12 @@ def test_a_service_bus_message_is_persistent_and_has_its_real_lock(peer, lock, e
     with connect(peer.url + SERVICE_BUS) as connection:
         session = connection.create_session(AcknowledgeMode.CLIENT)
         consumer = session.create_consumer("q?readAheadAllowed=YES")
-        consumer.intake.asked()
+        consumer._core.intake.asked()
         deliver(peer, lock)
         message = consumer.receive(20)
         assert message.persistent
         assert message.arrival.locked_until - connection._core.clock.monotonic() == pytest.approx(expected, abs=10)
-        assert session.longest_hold(1000) == pytest.approx(expected / 2, abs=5)
+        assert session._core.longest_hold(1000) == pytest.approx(expected / 2, abs=5)
         assert not connection.capabilities.release_without_count
 
 
@@ -94,7 +94,7 @@ def test_a_delivery_that_the_broker_takes_back_is_settled_and_reported(peer, hea
     peer.product = "RabbitMQ"
     with connect(peer.url) as connection:
         consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer("q")
-        consumer.intake.asked()
+        consumer._core.intake.asked()
         link = deliver(peer)
         consumer.receive(20)
         peer.last.send(link.channel, DISPOSITION, FALSE, uint(0), NULL, TRUE, RELEASE.encoded)

@@ -283,7 +283,7 @@ SUBSCRIBER = """
         session.create_producer("topic:///t").send_many(["a", "b", "c"])
         consumer = session.create_durable_consumer("topic:///t", "s", prefetch=1)
         assert consumer.receive(5).text == "a"
-        session.transport_session.flush(None)
+        session._core.transport_session.flush(None)
         os.kill(os.getpid(), signal.SIGKILL)
 """
 

@@ -298,7 +298,7 @@ def on_receiver(name: str, *, first: bool) -> Strike:
     """That call of the receiver raises, before or after it did what it does."""
 
     def strike(consumer: Any, patch: pytest.MonkeyPatch) -> None:
-        receiver = consumer.intake._receiver
+        receiver = consumer._core.intake._receiver
         real = getattr(receiver, name)
 
         def struck(*given: object) -> None:
@@ -320,7 +320,7 @@ def on_bell(consumer: Any, patch: pytest.MonkeyPatch) -> None:
             patch.undo()
             raise Struck
 
-    patch.setattr(consumer._session, "bell", StruckBell())
+    patch.setattr(consumer._core.owner.resources, "wakeup", StruckBell())
 
 
 def on_timer(consumer: Any, patch: pytest.MonkeyPatch) -> None:

@@ -27,7 +27,7 @@ from jmsclient.jms.sending.sender_cache import SenderCache
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.testing import TestBroker
 from jmsclient.trigger.delivery import PendingMessage
-from jmsclient.trigger.execution.transaction import NOBODY
+from jmsclient.trigger.execution.handler_session import NOBODY
 
 Q = "queue:///orders"
 OUT = "queue:///invoices"
@@ -352,15 +352,15 @@ def test_tr46_what_was_inside_when_the_handler_raised_is_rolled_back_with_it(unt
         attempts.append(body)
         if len(attempts) > 1:
             return
-        line = SenderCache(session.transport_session, session.clock)
+        line = SenderCache(session._core.transport_session, session._core.resources.clock)
 
         def send_late() -> None:
             inside.set()
-            until(lambda: session.owner == NOBODY)
+            until(lambda: session._core.guard.owner == NOBODY)
             line.send(parse_destination(OUT), [PlainContent(kind=MessageKind.TEXT, body="late", message_id="ID:1")])
             ended.set()
 
-        threads.append(threading.Thread(target=session.run_inside, args=(send_late,), daemon=True))
+        threads.append(threading.Thread(target=session._core.guard.run, args=(send_late,), daemon=True))
         threads[0].start()
         inside.wait(30)
         raise ValueError("no")

@@ -1,34 +1,28 @@
-"""What a background executor does now and then for a consumer whose buffer waits: purge what is too old, give back what nobody
-takes and what the provider lets nobody hold any longer.
+"""Periodically purges a consumer's old messages, and releases those that are idle or near the broker's hold limit.
 
-Owns when; how is the intake's. It holds the consumer weakly, so that a forgotten one can be collected (RA-25). "Nothing taken" is
-seen by two looks that find the same number delivered, so that taking a message costs nothing here; an idle consumer's messages
-are released up to one check early, never late. It must not know sockets or histories. Rules RA-11, RA-13, RA-15, IF-21.
+This module decides when, and the intake does the work. A consumer is idle if two checks find the same delivery count, so a receive
+costs nothing here. Its messages are released up to one check early, never late. Rules RA-11, RA-13, RA-15, IF-21.
 """
 
 from __future__ import annotations
 
 import math
 import weakref
-from typing import TYPE_CHECKING
 
 from jmsclient.events import emit_messages
-from jmsclient.jms.consumer import MessageConsumer
+from jmsclient.jms.core.session_resources import SessionResources
+from jmsclient.jms.receiving.consumer_core import ConsumerCore
 from jmsclient.options import ConsumerOptions
 from jmsclient.prefetch.overdue import MIN_DELAY, Overdue
-
-if TYPE_CHECKING:
-    from jmsclient.jms.session import Session
 
 IDLE_CHECKS = 30
 """Checks for activity per `idle_timeout`."""
 
 
-class Sweep:
-    """Looks after what waits too long in one consumer's buffer; in the background only. `options` give the limits in seconds, 0 for
-    never."""
+class BufferSweeper:
+    """Checks one consumer's buffer in the background. The consumer is held weakly, so that it can be collected (RA-25)."""
 
-    def __init__(self, consumer: MessageConsumer, session: Session, options: ConsumerOptions) -> None:
+    def __init__(self, consumer: ConsumerCore, session: SessionResources, options: ConsumerOptions) -> None:
         transport = session.context.transport  # not the connection: it may be forgotten
         address = consumer.destination.address
         self._transport = transport
@@ -52,13 +46,13 @@ class Sweep:
         self._interval = min(self._overdue.interval, max(options.idle_timeout / IDLE_CHECKS or math.inf, MIN_DELAY))
 
     def plan(self) -> None:
-        """Look again later, where there is any limit."""
+        """Schedule the next check, if any limit applies."""
         if self._interval:
             now = self._clock.monotonic()
             release_at = max(self._release_at, now + MIN_DELAY)
-            self._background.at(min(now + self._interval, self._overdue.next_check(now), release_at), self._look)
+            self._background.at(min(now + self._interval, self._overdue.next_check(now), release_at), self._check)
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         consumer = self._consumer()
         if consumer is None or consumer.closed:
             return
@@ -67,11 +61,11 @@ class Sweep:
                 self._purge(consumer)
             self._overdue.release_held()
             if self._idle_timeout:
-                self._give_back(consumer)
+                self._release_idle(consumer)
         finally:
             self.plan()
 
-    def _purge(self, consumer: MessageConsumer) -> None:
+    def _purge(self, consumer: ConsumerCore) -> None:
         purged = consumer.intake.purge(self._purge_after, releasable=self._transport.capabilities.release_without_count)
         for kept, fate in ((False, "dropped"), (True, "released")):
             some = [(arrival.content.message_id, age) for arrival, age, was_kept in purged if was_kept is kept]
@@ -81,7 +75,7 @@ class Sweep:
                 text = f"of {address} {fate} after {max(ages):.1f} s in the buffer of {consumer!r}"
                 emit_messages("consumer", "purged", text, ids, destination=address, age=max(ages), kept=kept)
 
-    def _give_back(self, consumer: MessageConsumer) -> None:
+    def _release_idle(self, consumer: ConsumerCore) -> None:
         intake = consumer.intake
         delivered = intake.buffer.delivered
         now = self._clock.monotonic()

@@ -1,11 +1,17 @@
-"""Waiting in a session: the time limits of a close (RA-19), and the wakeups of a receive and the dispatcher."""
+"""The time limits of a close (RA-19), and the thread for a close that a signal handler requests."""
 
 from __future__ import annotations
 
+import logging
+import threading
 from collections.abc import Callable
 
-from jmsclient.clock import Clock, Wakeup, checked_timeout
+from jmsclient.clock import Clock, checked_timeout
+from jmsclient.errors import JmsClientError
+from jmsclient.events import emit
 
+POLL_INTERVAL = 0.002
+"""Seconds between checks while waiting for another thread to leave a session or a listener."""
 CLOSE_SLACK = 0.5
 """Seconds past its timeout that a close waits for the background executor."""
 CALL_TIME = 30.0
@@ -57,21 +63,13 @@ class CloseLimit:
         return PER_CALL if self._per_call else self._clock.left(self.deadline)
 
 
-class Bells(Wakeup):
-    """The bell of a receive that waits, and of the dispatcher: two waiters for a while, where a listener is set while a receive
-    waits, and a ring that one of them took would not wake the other."""
+def close_in_thread(call: Callable[[], object]) -> None:
+    """Run a close that a signal handler requested. A close may wait, so neither the handler nor the background executor can."""
+    threading.Thread(target=_close_and_log, args=(call,), name="jmsclient-closer", daemon=True).start()
 
-    __slots__ = ("_receiving", "listening")
 
-    def __init__(self, clock: Clock) -> None:
-        self._receiving = clock.bell()
-        self.listening: Wakeup | None = None
-        """The bell at which the dispatcher waits, once there is one; or the tasks of `jmsclient.aio`."""
-
-    def ring(self) -> None:
-        self._receiving.ring()
-        if self.listening is not None:
-            self.listening.ring()
-
-    def wait(self, timeout: float | None = None) -> bool:
-        return self._receiving.wait(timeout)
+def _close_and_log(call: Callable[[], object]) -> None:
+    try:
+        call()
+    except JmsClientError as error:
+        emit("session", "close_failed", f"a close requested by a signal handler failed: {error}", level=logging.WARNING)

@@ -20,8 +20,8 @@ HeldBack: TypeAlias = dict[int, Arrival]
 more."""
 
 
-class Redelivery:
-    """`held_back` is the session's, and read by any thread."""
+class RedeliveryTimer:
+    """Holds one consumer's messages until their delay is over. `held_back` is the session's, and any thread may read it."""
 
     def __init__(self, held_back: HeldBack, background: BackgroundExecutor, clock: Clock) -> None:
         self._held_back = held_back

@@ -1,0 +1,156 @@
+"""Acknowledges and recovers the messages that a session has delivered. Rules IF-14, IF-39, IF-41, IF-43."""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from typing import Literal
+
+from jmsclient.concurrency.waits import WaitSteps, later, wait_here, waits
+from jmsclient.errors import IllegalStateError
+from jmsclient.events import emit
+from jmsclient.instrumentation import instruments
+from jmsclient.jms.core.session_consumers import SessionConsumers
+from jmsclient.jms.core.session_resources import SessionResources
+from jmsclient.jms.receiving.acknowledgement import BY_APPLICATION, settle_by_receiver, when_asked
+from jmsclient.jms.receiving.redelivery_timer import retry_served
+from jmsclient.transport.contract import ACCEPT, RETRY, Arrival, Outcome, Verb
+
+
+class SessionAcknowledger:
+    """Implements `acknowledge` and `recover` for threads, and `acknowledge` in two halves for an event loop."""
+
+    def __init__(self, session: SessionResources, consumers: SessionConsumers) -> None:
+        self._session = session
+        self._consumers = consumers
+
+    # -- acknowledging on a thread ----------------------------------------------------------------------------------
+
+    def acknowledge(self) -> None:
+        """Acknowledge all delivered messages and wait for the broker."""
+        session = self._session
+        if session.acknowledge_mode not in BY_APPLICATION:
+            session.guard.check_alive()
+            return
+        session.guard.run(self._accept_all)
+        if session.lingering:
+            session.background.call(session.close_lingering)
+        session.background.shielded(self._flush)
+
+    def acknowledge_message(self, arrival: Arrival) -> None:
+        """Acknowledge the messages that `message.acknowledge()` covers. In INDIVIDUAL mode, any thread may call this."""
+        session = self._session
+        scope = self._scope_of(arrival)
+        if scope == "session":
+            self.acknowledge()
+        elif scope == "message":
+            if instruments.tracer is not None:
+                self._trace([arrival], ACCEPT)
+            arrival.receiver.settle((arrival,), ACCEPT)
+            if session.lingering:
+                session.background.note(session.close_lingering)
+            session.background.shielded(self._flush)
+
+    def _flush(self) -> None:
+        self._session.transport_session.flush(self._session.request_deadline())
+
+    # -- acknowledging on an event loop -----------------------------------------------------------------------------
+
+    def accept(self, arrival: Arrival | None) -> bool:
+        """Settle the messages that acknowledging `arrival`, or the session for None, covers. Return whether to `confirm`.
+
+        This never waits, so it covers no message that is delivered later. Neither half takes the try-lock, so a send that waits
+        for credit delays no acknowledgement.
+        """
+        session = self._session
+        if session.acknowledge_mode not in BY_APPLICATION:
+            session.guard.check_alive()
+            return False
+        if arrival is None or (scope := self._scope_of(arrival)) == "session":
+            session.guard.check_open()
+            self._accept_all()
+            return True
+        if scope == "message":
+            if instruments.tracer is not None:
+                self._trace([arrival], ACCEPT)
+            arrival.receiver.settle((arrival,), ACCEPT)
+        return scope == "message"
+
+    @waits
+    def confirm(self) -> WaitSteps[None]:
+        """Wait until the broker has the acknowledgements from `accept`."""
+        session = self._session
+        if session.lingering:
+            yield partial(session.background.call, session.close_lingering)
+        yield from later(session.transport_session.flush, session.request_deadline())
+
+    # -- recovering -------------------------------------------------------------------------------------------------
+
+    def recover(self) -> None:
+        """Have all unacknowledged messages redelivered in order."""
+        session = self._session
+        if session.transacted:
+            raise IllegalStateError("recover: this session is TRANSACTED; use rollback()")
+        session.guard.run(lambda: session.background.call(self._recover))
+
+    def _recover(self) -> None:
+        session, consumers = self._session, self._consumers
+        delay = session.redelivery_delay
+        with consumers.demand_suspended():
+            wait_here(consumers.cancel_demand())
+            arrivals = session.unacknowledged.all()
+            for consumer in consumers:
+                arrivals += consumer.recover_current(delay)
+            self._trace(arrivals, RETRY)
+            if delay and not session.context.capabilities.delayed_release:
+                self._hold_back(arrivals, delay)
+                settle_by_receiver([arrival for arrival in arrivals if id(arrival) not in session.held_back], RETRY)
+            else:
+                settle_by_receiver(arrivals, Outcome(verb=Verb.RETRY, delay=delay) if delay else RETRY)
+            session.unacknowledged.forget(arrivals)
+            consumers.release_buffered()  # last, because some brokers redeliver in the order of release
+            session.wait_for_requeue()
+        session.close_lingering()
+
+    def _hold_back(self, arrivals: list[Arrival], delay: float) -> None:
+        """Have each open consumer hold its own messages, because the broker would redeliver them at once."""
+        delay = self._consumers.longest_hold(delay)
+        for consumer in self._consumers:
+            present = consumer.receiver.present
+            own = [arrival for arrival in arrivals if arrival.receiver is present]
+            consumer.feed.redelivery_timer.after(delay, own, partial(retry_served, self._session.transport_session, own))
+
+    # -- shared steps -----------------------------------------------------------------------------------------------
+
+    def _scope_of(self, arrival: Arrival) -> Literal["ignore", "message", "session"]:
+        """Return what acknowledging this message covers. Raises IllegalStateError if the session is closed."""
+        session = self._session
+        closed = session.guard.closed or session.guard.closing
+        settled = arrival.settled or id(arrival) in session.held_back
+        scope = when_asked(session.acknowledge_mode, closed=closed, settled=settled)
+        if scope != "ignore" and not session.transport_session.serves(arrival.receiver):
+            text = (
+                f"{arrival.content.message_id}: the acknowledgement has no effect because the connection was lost; "
+                "the message will be redelivered"
+            )
+            emit("session", "stale_acknowledge", text, level=logging.WARNING, message_id=arrival.content.message_id)
+            return "ignore"
+        return scope
+
+    def _accept_all(self) -> None:
+        for consumer in self._consumers:
+            consumer.feed.restore_pending()
+        arrivals = self._session.unacknowledged.all()
+        if instruments.tracer is not None:
+            self._trace(arrivals, ACCEPT)
+        settle_by_receiver(arrivals, ACCEPT)
+        self._session.unacknowledged.forget(arrivals)
+
+    def _trace(self, arrivals: list[Arrival], outcome: Outcome) -> None:
+        if (tracer := instruments.tracer) is not None:
+            common_source = (
+                consumer.destination
+                for consumer in self._consumers
+                if all(arrival.receiver is consumer.receiver.present for arrival in arrivals)
+            )
+            tracer.settling(self._session.context.transport.peer, next(common_source, None), arrivals, outcome)

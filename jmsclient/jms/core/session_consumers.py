@@ -1,0 +1,69 @@
+"""The open consumers of one session, and the steps that a recover or rollback applies to all of them."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from jmsclient.concurrency.waits import WaitSteps, later
+from jmsclient.jms.core.session_resources import SessionResources
+from jmsclient.jms.receiving.consumer_core import ConsumerCore
+
+
+class SessionConsumers:
+    """Holds a session's consumers weakly, so that one that the application drops is closed (RA-25). Any thread may iterate."""
+
+    def __init__(self, session: SessionResources) -> None:
+        self._session = session
+        self._references: tuple[weakref.ref[ConsumerCore], ...] = ()  # replaced whole, in the background only
+
+    def __iter__(self) -> Iterator[ConsumerCore]:
+        return iter([consumer for reference in self._references if (consumer := reference()) is not None])
+
+    @property
+    def snapshot(self) -> tuple[ConsumerCore, ...]:
+        """The consumers that are open now."""
+        return tuple(self)
+
+    def add(self, consumer: weakref.ref[ConsumerCore]) -> None:
+        """Add a consumer. Runs in the background."""
+        self._references = (*self._references, consumer)
+
+    def remove(self, consumer: ConsumerCore) -> None:
+        """Remove a consumer, and any that were collected. Runs in the background."""
+        self._references = tuple(reference for reference in self._references if reference() not in (None, consumer))
+
+    def longest_hold(self, delay: float) -> float:
+        """Limit a redelivery delay that the client implements to half the time that the broker lets it hold a message (RA-15)."""
+        limit = self._session.context.capabilities.hold_limit
+        if limit is None:
+            return delay
+        return min(delay, min((consumer.intake.hold_limit or limit for consumer in self), default=limit) / 2)
+
+    @contextmanager
+    def demand_suspended(self) -> Iterator[None]:
+        """Request no messages inside the block, because those that it releases would return at once and out of order."""
+        consumers = self.snapshot
+        try:
+            for consumer in consumers:
+                consumer.intake.held_off = True
+            yield
+        finally:
+            for consumer in consumers:
+                consumer.intake.held_off = False
+                if self._session.context.started and not consumer.fetch_suspended:
+                    consumer.intake.start()
+
+    def cancel_demand(self) -> WaitSteps[None]:
+        """Cancel the outstanding requests, so that no more messages arrive."""
+        for consumer in self:
+            consumer.feed.restore_pending()
+            consumer.feed.flush_acknowledgements()
+            yield from later(consumer.intake.call_off, self._session.request_deadline())
+            consumer.feed.drop_enlisted()
+
+    def release_buffered(self) -> None:
+        """Release the unread messages without counting a delivery."""
+        for consumer in self:
+            consumer.intake.release_buffered()

@@ -1,0 +1,92 @@
+"""The thread that calls a session's listeners, one message at a time (Jakarta Messaging 6.2.5, 6.2.12).
+
+Rules RA-12, RA-18, RA-24, IF-12, IF-17.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from _thread import get_ident
+
+from jmsclient.clock import SystemBell, Wakeup
+from jmsclient.errors import CloseTimeout, JmsClientError
+from jmsclient.events import emit
+from jmsclient.jms.core.closing import POLL_INTERVAL
+from jmsclient.jms.core.session_consumers import SessionConsumers
+from jmsclient.jms.core.session_resources import SessionResources
+
+PAUSE_AFTER_ERROR = 1.0
+"""Seconds before the next attempt after an error from the broker."""
+
+
+class SessionDispatcher:
+    """Starts the listener thread and runs its loop. The thread ends when the session closes."""
+
+    def __init__(self, session: SessionResources, consumers: SessionConsumers) -> None:
+        self._session = session
+        self._guard = session.guard
+        self._consumers = consumers
+
+    def start(self, core: object) -> None:
+        """Start the thread, unless it was started before. It keeps the session's `core` from being collected."""
+        guard = self._guard
+        if guard.dispatcher is None and not guard.closed:
+            self._session.wakeup.listening = wakeup = self._session.clock.bell()
+            thread = threading.Thread(target=self._run, args=(wakeup, core), name=f"jmsclient-listener-{id(core):x}", daemon=True)
+            guard.dispatcher = thread  # before it starts, because a listener may call `is_dispatcher` at once
+            thread.start()
+
+    def set_ownership(self, *, owns: bool) -> None:
+        """Reserve the session for the dispatcher, or return it to the application."""
+        guard = self._guard
+        guard.owner = guard.dispatcher.ident or 0 if owns and guard.dispatcher is not None else 0
+        self._session.wakeup.ring()
+        pause = SystemBell()
+        while guard.dispatcher_taking and not guard.owner:  # the application must not find the try-lock held
+            pause.wait(POLL_INTERVAL)
+
+    def wait_for_listener(self, deadline: float | None) -> None:
+        """Wait for the running listener call, unless that is the caller. Raises CloseTimeout at the deadline."""
+        guard, pause = self._guard, SystemBell()
+        while guard.serving is not None and not guard.is_dispatcher(get_ident()):
+            left = self._session.clock.left(deadline)
+            if left is not None and left <= 0:
+                raise CloseTimeout("stop: a listener is still running", listener_running=True)
+            pause.wait(POLL_INTERVAL)
+
+    def join(self, deadline: float | None) -> None:
+        """Wait until the thread of a closed session has ended, or until the deadline."""
+        if self._guard.dispatcher is not None:
+            self._guard.dispatcher.join(self._session.clock.left(deadline))
+
+    def _run(self, wakeup: Wakeup, _core: object) -> None:
+        guard, context = self._guard, self._session.context
+        pause = SystemBell()
+        me = get_ident()
+        while not guard.closed:
+            if not context.started or guard.owner != me:
+                wakeup.wait()
+            elif guard.active_thread:  # a call that began before the listener was set
+                pause.wait(POLL_INTERVAL)
+            else:
+                try:
+                    if not self._dispatch_round():
+                        wakeup.wait()
+                except JmsClientError as error:
+                    if guard.closed or guard.failed:
+                        return
+                    emit("session", "dispatch_failed", f"{type(error).__name__}: {error}", level=logging.ERROR)
+                    pause.wait(PAUSE_AFTER_ERROR)
+
+    def _dispatch_round(self) -> bool:
+        """Dispatch one message from each consumer with a listener. Return False if none has a message."""
+        listening = [consumer for consumer in self._consumers if consumer.listening]
+        empty = [consumer for consumer in listening if not consumer.dispatch()]
+        if len(empty) < len(listening):
+            for consumer in empty:
+                if consumer.feed.starved:  # the others may keep the dispatcher busy for a long time
+                    consumer.listener_delivery.request_messages()
+            return True
+        buffered = [consumer.listener_delivery.request_messages() for consumer in listening]  # a list, so that all request
+        return any(buffered)

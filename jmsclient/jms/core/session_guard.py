@@ -1,0 +1,102 @@
+"""Decides whether a call may enter a session: the session must be open, and only one thread may use it at a time.
+
+`active_thread` is a try-lock; a second thread gets IllegalStateError. It is tested, set and cleared with no call in between.
+CPython switches threads and runs signal handlers only after calls and at backward jumps, so an exception from a signal handler
+cannot leave it held (IF-40). The hot paths of consumers and producers repeat the steps of `SessionGuard.run` inline.
+"""
+
+from __future__ import annotations
+
+import threading
+from _thread import get_ident
+from collections.abc import Callable
+from typing import TypeVar
+
+from jmsclient.errors import IllegalStateError
+from jmsclient.jms.core.context import Context
+from jmsclient.transport.contract import Receiver
+
+T = TypeVar("T")
+
+
+class SessionGuard:
+    """Records whether a session is open and which threads are using it. Any thread may read the attributes."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self.closed = False
+        self.closing = False
+        self.active_thread = 0
+        """The id of the thread whose call is in progress, or 0."""
+        self.owner = 0
+        """The id of the only thread that may call, or 0. The dispatcher owns a started session that has a listener."""
+        self.dispatcher: threading.Thread | None = None
+        """The thread that calls the listeners, once a listener has been set."""
+        self.serving: Receiver | None = None
+        """The receiver of the consumer that the dispatcher is serving, from taking a message until the listener returns."""
+        self.dispatcher_taking = False
+        """Whether the dispatcher holds the try-lock to take a message. It does not hold it during the listener call."""
+
+    def run(self, call: Callable[[], T]) -> T:
+        """Run `call` with the try-lock held. Raises as `check_open` does, and IllegalStateError for the wrong thread."""
+        me = get_ident()
+        self.check_open()
+        self.check_owner(me)
+        if self.active_thread:
+            raise self.busy_error()
+        self.active_thread = me
+        try:
+            return call()
+        finally:
+            self.active_thread = 0
+
+    def check_alive(self) -> None:
+        """Raise the connection's failure if it has one, or IllegalStateError if the session is closed."""
+        if self._context.failure is not None:
+            raise self._context.failure
+        if self.closed:
+            raise IllegalStateError("this session is closed")
+
+    def check_open(self) -> None:
+        """Raise as `check_alive` does, and also while the session is closing."""
+        self.check_alive()
+        if self.closing:
+            raise IllegalStateError("this session is closed")
+
+    def check_owner(self, thread: int) -> None:
+        """Raise IllegalStateError if the session belongs to another thread."""
+        if self.owner not in (0, thread):
+            raise self.owner_error()
+
+    def is_dispatcher(self, thread: int) -> bool:
+        """Return whether `thread` is the one that calls the listeners."""
+        return self.dispatcher is not None and self.dispatcher.ident == thread
+
+    @property
+    def dispatching(self) -> bool:
+        """Whether the dispatcher is running. It outlives a lost connection until the taken messages are delivered."""
+        return self.dispatcher is not None and self.dispatcher.is_alive()
+
+    @property
+    def failed(self) -> bool:
+        """Whether the connection has failed permanently."""
+        return self._context.failure is not None
+
+    def busy_error(self) -> IllegalStateError:
+        """Return the error for a thread that finds the try-lock held."""
+        if self.owner not in (0, get_ident()):
+            return self.owner_error()
+        return IllegalStateError(
+            f"this session is in use by thread {self.active_thread}; sessions are not thread-safe, so create one session per thread"
+        )
+
+    def owner_error(self) -> IllegalStateError:
+        """Return the error for a thread that is not the owner."""
+        return IllegalStateError(
+            "a listener is set on this session, so it belongs to its dispatcher thread; use another session here"
+        )
+
+    def fork_error(self) -> IllegalStateError | None:
+        """Return the connection's failure if this process inherited the connection in a fork."""
+        failure = self._context.failure
+        return failure if isinstance(failure, IllegalStateError) else None

@@ -1,0 +1,119 @@
+"""The state that the parts of a session and its consumers share.
+
+Nothing here refers to `SessionCore` or to a consumer. That keeps both out of reference cycles, so they are closed as soon as the
+application drops them (RA-25).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+
+from jmsclient.clock import Clock, Wakeup
+from jmsclient.errors import CloseTimeout, JmsClientError, RequestTimeoutError, UnsupportedFeatureError
+from jmsclient.jms.core.closing import CLOSE_SLACK
+from jmsclient.jms.core.context import Context
+from jmsclient.jms.core.session_guard import SessionGuard
+from jmsclient.jms.receiving.acknowledgement import Unacknowledged, checked_mode
+from jmsclient.jms.receiving.redelivery_timer import HeldBack
+from jmsclient.options import AcknowledgeMode, seconds
+from jmsclient.prefetch.intake import Intake
+from jmsclient.transport.contract import Receiver
+
+
+class SessionWakeup(Wakeup):
+    """Wakes both a waiting receive and the dispatcher.
+
+    Both wait at once if a listener is set during a receive. With a single wakeup, one of them would consume the other's signal.
+    """
+
+    __slots__ = ("_receiving", "listening")
+
+    def __init__(self, clock: Clock) -> None:
+        self._receiving = clock.bell()
+        self.listening: Wakeup | None = None
+        """The wakeup of the dispatcher, once there is one, or of the tasks of `jmsclient.aio`."""
+
+    def ring(self) -> None:
+        self._receiving.ring()
+        if self.listening is not None:
+            self.listening.ring()
+
+    def wait(self, timeout: float | None = None) -> bool:
+        return self._receiving.wait(timeout)
+
+
+class SessionResources:
+    """A session's settings, its transport session, and the messages that it has yet to settle."""
+
+    def __init__(self, context: Context, guard: SessionGuard, acknowledge: AcknowledgeMode, redelivery_delay: float) -> None:
+        self.context = context
+        self.guard = guard
+        self.clock = context.clock
+        self.background = context.background
+        self.request_timeout = context.request_timeout
+        self.wakeup = SessionWakeup(context.clock)
+        self.acknowledge_mode = checked_mode(acknowledge, transactions=context.capabilities.transactions)
+        self.transacted = self.acknowledge_mode is AcknowledgeMode.TRANSACTED
+        self.redelivery_delay = redelivery_delay
+        self.unacknowledged = Unacknowledged()
+        self.held_back: HeldBack = {}
+        """The messages that the client holds until their redelivery delay is over."""
+        self.rollback_only = False
+        """Whether an exception interrupted a receive, so that the transaction may hold an unseen message."""
+        self.lingering: tuple[tuple[Intake, Receiver], ...] = ()
+        """The receivers of closed consumers, which stay open for unsettled messages or an open transaction (IF-9)."""
+        self.transport_session = context.transport.open_session(transacted=self.transacted, deadline=self.request_deadline())
+
+    @property
+    def redelivery_delay(self) -> float:
+        """Seconds before messages are redelivered after a recover or rollback."""
+        return self._redelivery_delay
+
+    @redelivery_delay.setter
+    def redelivery_delay(self, value: float) -> None:
+        seconds("redelivery_delay", value)
+        if value and self.transacted and not self.context.capabilities.delayed_release:
+            raise UnsupportedFeatureError(
+                f"redelivery_delay={value!r}: this broker redelivers immediately after a TRANSACTED session rolls back; "
+                "leave it at 0 and configure the delay on the broker, or use recover() with another acknowledge mode"
+            )
+        self._redelivery_delay = value
+
+    def request_deadline(self) -> float | None:
+        """Return the monotonic deadline for a request to the broker that starts now."""
+        return self.clock.deadline(self.request_timeout)
+
+    def wait_for_requeue(self) -> None:
+        """Wait until the broker has requeued the released messages, because messages requested earlier could overtake them."""
+        with suppress(JmsClientError):  # only the order is lost
+            self.transport_session.flush(self.request_deadline())
+
+    def close_lingering(self) -> None:
+        """Close the lingering receivers that are no longer needed. Runs in the background or on the dispatcher.
+
+        A TRANSACTED session calls this only after its transaction has ended.
+        """
+        if not self.lingering:
+            return
+        serving = self.guard.serving
+        needed = [
+            (intake, receiver)
+            for intake, receiver in self.lingering
+            if self.unacknowledged.any_of(receiver.present) or receiver is serving
+        ]
+        unneeded = [pair for pair in self.lingering if pair not in needed]
+        self.lingering = tuple(needed)
+        for intake, _ in unneeded:
+            intake.close_receiver(self.request_deadline())
+
+    def close_in_background(self, call: Callable[[], object], deadline: float | None) -> None:
+        """Run one step of a close in the background, and raise CloseTimeout `CLOSE_SLACK` after `deadline` (RA-19).
+
+        The step observes the deadline itself, but the tasks queued before it may not.
+        """
+        left = self.clock.left(deadline)
+        try:
+            self.background.call(call, None if left is None else left + CLOSE_SLACK)
+        except RequestTimeoutError as error:
+            raise CloseTimeout(f"close: {error}; nothing is lost, close it again") from error

@@ -1,0 +1,141 @@
+"""Commits and rolls back a TRANSACTED session.
+
+Each message is accepted into the transaction before it is delivered. A commit or rollback inside a listener therefore covers the
+current message, which also stays in the transaction if the listener raises. Rules IF-14, IF-28, IF-40.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from jmsclient.concurrency.waits import WaitSteps, apart, later, waits
+from jmsclient.errors import (
+    ConnectionLostError,
+    IllegalStateError,
+    RequestTimeoutError,
+    TransactionInDoubtError,
+    TransactionRolledBackError,
+)
+from jmsclient.jms.core.session_consumers import SessionConsumers
+from jmsclient.jms.core.session_resources import SessionResources
+
+
+class SessionTransaction:
+    """Ends a session's transactions. The `…_in_steps` methods are for an event loop and do not take the try-lock."""
+
+    def __init__(self, session: SessionResources, consumers: SessionConsumers) -> None:
+        self._session = session
+        self._guard = session.guard
+        self._consumers = consumers
+
+    def commit(self) -> None:
+        """Commit on the calling thread. Raises as `Session.commit` does."""
+        session = self._session
+        self._check_commit()
+        self._guard.run(self._commit)
+        if session.lingering:
+            session.background.call(session.close_lingering)
+
+    def commit_in_steps(self) -> WaitSteps[None]:
+        """Return the steps of `commit`."""
+        self._check_commit()
+        self._guard.check_open()
+        yield from later(self._commit)
+        yield from self._close_lingering()
+
+    def rollback(self) -> None:
+        """Roll back on the calling thread. Raises as `Session.rollback` does."""
+        if self._needs_rollback():
+            self._guard.run(lambda: self._session.background.call(self._rollback))
+
+    def rollback_in_steps(self) -> WaitSteps[None]:
+        """Return the steps of `rollback`."""
+        if self._needs_rollback():
+            self._guard.check_open()
+            yield from later(self._rollback)
+
+    def force_rollback(self) -> None:
+        """Roll back without the try-lock, for a caller that has already locked all other threads out."""
+        if not self._connection_lost():
+            self._guard.check_open()
+            self._session.background.call(self._rollback)
+
+    def _check_commit(self) -> None:
+        self._check_transacted("commit", "")
+        if self._connection_lost():
+            raise TransactionRolledBackError("the connection was lost before the commit") from self._session.context.failure
+
+    @waits
+    def _commit(self) -> WaitSteps[None]:
+        session = self._session
+        background = session.background
+        for consumer in self._consumers:
+            consumer.feed.restore_pending()
+        if session.rollback_only:
+            yield from apart(background.call, later(self._rollback))
+            raise TransactionRolledBackError(
+                "an exception interrupted a receive, so this transaction may hold an unseen message; "
+                "all its messages will be redelivered"
+            )
+        try:
+            if background.exposed():
+                yield from apart(background.call, self._send_commit())
+            else:
+                yield from later(session.transport_session.commit, session.request_deadline())
+        except (TransactionRolledBackError, ConnectionLostError) as error:
+            yield from apart(background.call, self._after_broker_rollback())
+            if isinstance(error, TransactionRolledBackError):
+                raise
+            raise TransactionRolledBackError(f"the connection was lost before the commit: {error}") from error
+        except RequestTimeoutError as error:
+            raise TransactionInDoubtError(f"the broker did not answer the commit in time: {error}") from error
+        finally:
+            self._ended()
+
+    def _send_commit(self) -> WaitSteps[None]:
+        """Start the timeout at the first step, which may have had to wait for the background executor."""
+        yield from later(self._session.transport_session.commit, self._session.request_deadline())
+
+    def _needs_rollback(self) -> bool:
+        self._check_transacted("rollback", "; use recover()")
+        if self._connection_lost():
+            self._session.rollback_only = False
+            return False
+        return True
+
+    @waits
+    def _rollback(self) -> WaitSteps[None]:
+        session, consumers = self._session, self._consumers
+        with consumers.demand_suspended():
+            yield from consumers.cancel_demand()
+            consumers.release_buffered()  # first, because a broker's rollback may take back every message of the session
+            can_delay = session.context.capabilities.delayed_release  # may have changed in a failover
+            delay = session.redelivery_delay if can_delay else 0.0
+            yield from later(session.transport_session.rollback, redelivery_delay=delay, deadline=session.request_deadline())
+            session.rollback_only = False
+            self._ended()
+        yield from self._close_lingering()
+
+    def _after_broker_rollback(self) -> WaitSteps[None]:
+        """Release the unread messages, so that they follow the redelivered ones."""
+        with self._consumers.demand_suspended():
+            yield from self._consumers.cancel_demand()
+            self._consumers.release_buffered()
+            self._session.rollback_only = False
+
+    def _ended(self) -> None:
+        for consumer in self._consumers:
+            consumer.feed.transaction_ended()
+
+    def _close_lingering(self) -> WaitSteps[None]:
+        if self._session.lingering:
+            yield partial(self._session.background.call, self._session.close_lingering)
+
+    def _connection_lost(self) -> bool:
+        """Return whether the connection has failed permanently. A fork does not count, because it makes every call an error."""
+        guard = self._guard
+        return guard.failed and not guard.closed and guard.fork_error() is None
+
+    def _check_transacted(self, action: str, advice: str) -> None:
+        if not self._session.transacted:
+            raise IllegalStateError(f"{action}: this session is {self._session.acknowledge_mode.name}, not TRANSACTED{advice}")

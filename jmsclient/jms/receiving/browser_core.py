@@ -1,0 +1,177 @@
+"""`BrowserCore`: the browser behind `QueueBrowser` and `aio.QueueBrowser`. It holds no messages and counts no deliveries.
+
+A cursor requests a page, drains, and yields the messages that arrived; an empty page is the end. So there is no buffer to release.
+The broker decides whether a loop sees a snapshot or later changes.
+
+Jakarta Messaging 3.1 section 8.6; rules RA-7, RA-9, RA-11, RA-12.
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections import deque
+from collections.abc import Iterator
+
+from jmsclient.destination import Queue, parse_destination
+from jmsclient.errors import ConnectionLostError, IllegalStateError, InvalidDestinationError
+from jmsclient.jms.core.session_core import SessionCore
+from jmsclient.jms.receiving.consumer_factory import checked_kind, checked_owner, checked_selector
+from jmsclient.message import Message
+from jmsclient.transport.contract import RELEASE, Arrival, Receiver, ReceiverSpec
+
+FIRST_PAGE = 10
+"""Messages asked for before anything is known of their size."""
+PAGE = 100
+PAGE_BYTES = 8 << 20
+"""Bytes that a page has at most, by the size of the largest message of the page before (RA-9); one message always fits. Where they
+turn out larger, the rest of the page is taken back; what is on its way then is the backend's bound, as for consumers."""
+
+
+def open_browser(session: SessionCore, destination: str | Queue, selector: str | None) -> BrowserCore:
+    """Validate the arguments of `create_browser`, and check that the broker accepts them."""
+    context = session.context
+    target = context.destination_settings.resolve(parse_destination(destination))
+    if not isinstance(target, Queue):
+        raise InvalidDestinationError(f"{target.address}: only queues can be browsed")
+    spec = ReceiverSpec(
+        destination=checked_owner(session, target),
+        selector=checked_selector(selector, context.capabilities),
+        kind=checked_kind("browse", target, context.capabilities),
+    )
+    browser = BrowserCore(session, spec)
+    session.guard.run(browser.check)
+    return browser
+
+
+class BrowserCore:
+    """Opens a cursor for each loop over a queue, and closes the cursors with the browser."""
+
+    def __init__(self, session: SessionCore, spec: ReceiverSpec) -> None:
+        self.closed = False
+        self.destination = spec.destination
+        self.selector = spec.selector
+        self._session = session
+        self._background = session.context.background
+        self._spec = spec
+        self._cursors: weakref.WeakSet[BrowserCursor] = weakref.WeakSet()
+
+    def check(self) -> None:
+        """Open and close a receiver, which raises if the broker refuses it."""
+        self._background.shielded(lambda: self._open_receiver(_Page()).close(self._session.request_deadline()))
+
+    def open_cursor(self) -> BrowserCursor:
+        """Start a loop at the head of the queue."""
+        if self.closed:
+            raise IllegalStateError(f"the browser of {self.destination.address} is closed")
+        return self._session.guard.run(lambda: self._background.shielded(self._open_cursor))
+
+    def _open_cursor(self) -> BrowserCursor:
+        page = _Page()
+        cursor = BrowserCursor(self, self._session, page, self._open_receiver(page))
+        self._cursors.add(cursor)
+        return cursor
+
+    def _open_receiver(self, page: _Page) -> Receiver:
+        return self._session.transport_session.open_receiver(self._spec, page, self._session.request_deadline())
+
+    def close(self) -> None:
+        """Close the browser and end its loops. Idempotent."""
+        if not self.closed:
+            self.closed = True
+            self._background.note(self._close_cursors)
+
+    def _close_cursors(self) -> None:
+        for cursor in list(self._cursors):
+            cursor.end()
+
+    def __repr__(self) -> str:
+        return f"<QueueBrowser {self.destination}{' closed' if self.closed else ''}>"
+
+
+class _Page:
+    """The sink of a cursor, which collects the current page."""
+
+    def __init__(self) -> None:
+        self.arrivals: deque[Arrival] = deque()
+        self.room = PAGE_BYTES
+        """Bytes that may still come before the next is asked for."""
+        self.error: Exception | None = None
+        """Why no more will come. A loop never goes on over another link: that would show some again, or leave some out."""
+
+    def delivered(self, batch: list[Arrival]) -> None:
+        self.arrivals.extend(batch)
+        held = [arrival for arrival in batch if not arrival.settled]
+        if held:  # a provider that wants an answer: nobody takes it
+            held[0].receiver.settle(held, RELEASE)
+        self.room -= sum(arrival.size for arrival in batch)
+        if self.room < 0:
+            batch[0].receiver.withdraw()
+
+    def closed(self, error: Exception | None) -> None:
+        self.error = error or ConnectionLostError("the broker closed the browser")
+
+    def recall(self) -> None:
+        """Nothing is to be given back: a browser's messages are copies."""
+
+
+class BrowserCursor(Iterator[Message]):
+    """One loop over a queue, from its head."""
+
+    def __init__(self, browser: BrowserCore, session: SessionCore, page: _Page, receiver: Receiver) -> None:
+        self._browser = browser
+        self._session = session
+        self._page = page
+        self._receiver = receiver
+        self._size = FIRST_PAGE
+        self._over = False
+
+    def __next__(self) -> Message:
+        while (message := self.poll()) is None:
+            if self._ended:
+                raise StopIteration
+            self._session.guard.run(lambda: self._session.context.background.shielded(self._fetch_page))
+            if not self._page.arrivals:
+                self._session.context.background.shielded(self.end)
+        return message
+
+    @property
+    def _ended(self) -> bool:
+        return self._over or self._browser.closed or self._session.guard.closed
+
+    def poll(self) -> Message | None:
+        """The next message of the page that is here; None at its end. Never waits."""
+        arrivals = self._page.arrivals
+        while arrivals and not self._ended:
+            arrival = arrivals.popleft()
+            if arrival.expires_at is None or arrival.expires_at > self._session.context.clock.wall():
+                return Message.received(arrival.content, arrival.delivery_count, None, arrival)
+        return None
+
+    def _fetch_page(self) -> None:
+        """Request the next page and wait for it."""
+        if not self._session.context.started:
+            raise IllegalStateError("the connection is stopped; start it to browse")
+        receiver = self._receiver
+        link = receiver.present
+        self._page.room = PAGE_BYTES
+        receiver.request(self._size)
+        receiver.drain(self._session.request_deadline())
+        lost = link is None or receiver.present is not link
+        if lost and self._page.error is None:  # then a drain that finds nothing is no end
+            self._page.closed(ConnectionLostError(f"the connection was lost while browsing {self._browser.destination.address}"))
+        if self._page.error is not None:
+            raise self._page.error
+        largest = max((arrival.size for arrival in tuple(self._page.arrivals)), default=0)
+        self._size = max(1, min(PAGE, PAGE_BYTES // max(largest, 1)))
+
+    def end(self) -> None:
+        """Close the receiver. Idempotent."""
+        if not self._over:
+            self._over = True
+            self._receiver.close(self._session.request_deadline())
+
+    def __del__(self) -> None:
+        """Schedule the close of a loop that was left early. A finalizer must not take a lock."""
+        if not self._over and not self._session.guard.closed:
+            receiver, session = self._receiver, self._session
+            session.context.background.note(lambda: receiver.close(session.request_deadline()))

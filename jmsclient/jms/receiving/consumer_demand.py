@@ -1,0 +1,57 @@
+"""Requests messages for one consumer, and cancels the request when no caller waits for them. Rules RA-13, IF-17, IF-18."""
+
+from __future__ import annotations
+
+from jmsclient.concurrency.waits import WaitSteps, later, waits
+from jmsclient.errors import RequestTimeoutError
+from jmsclient.jms.core.session_resources import SessionResources
+from jmsclient.prefetch.intake import Intake
+
+DRAIN_TIME = 1.0
+"""The most seconds past its timeout that a receive with prefetch waits for the broker to finish a drain."""
+MIN_WAIT = 0.05
+"""The fewest seconds that a receive waits if the broker cannot confirm that no message is in transit (IF-18)."""
+
+
+class ConsumerDemand:
+    """Controls a consumer's outstanding request for messages."""
+
+    def __init__(self, session: SessionResources, intake: Intake) -> None:
+        self.quiesced = False
+        """Whether the application has stopped the fetching for good."""
+        self._session = session
+        self._intake = intake
+        self._buffer = intake.buffer
+
+    def request(self) -> None:
+        """Request the prefetch window, or one message if there is no window (IF-17)."""
+        if not self._buffer.window:
+            self._intake.want_one()
+        elif not self.quiesced:
+            self._intake.asked()
+
+    @waits
+    def drain(self) -> WaitSteps[None]:
+        """Receive the messages that the broker has ready, and cancel the rest of the demand.
+
+        With a window, a slow message, such as a large one, can still enter the buffer later. So this waits only `DRAIN_TIME`,
+        and the next receive that has to wait finishes the drain.
+        """
+        if not self._buffer.window:
+            yield from later(self.drain_fully)
+            return
+        session = self._session
+        try:
+            yield from later(self._intake.end_demand, session.clock.deadline(min(session.request_timeout, DRAIN_TIME)))
+        except RequestTimeoutError:
+            pass  # the demand is unknown until the next drain
+
+    @waits
+    def drain_fully(self) -> WaitSteps[None]:
+        """Drain, and raise RequestTimeoutError if the broker does not respond."""
+        yield from later(self._intake.end_demand, self._session.request_deadline())
+
+    def wait_time(self, timeout: float | None) -> float | None:
+        """Return the seconds that a receive waits: `timeout`, but at least `MIN_WAIT` if the broker cannot drain."""
+        too_short = timeout is not None and timeout < MIN_WAIT and self._session.context.capabilities.drain == "no"
+        return MIN_WAIT if too_short else timeout

@@ -1,0 +1,219 @@
+"""Takes one consumer's messages out of its buffer, one at a time, for a receive, a loop, a task or a listener.
+
+A message is stored in `pending` before it is popped, and `pending` is cleared only when the caller has the message. A signal
+handler can raise after any call or backward jump, but not between plain stores. So stores that belong together have no call between
+them, and the next caller finds an interrupted delivery in `pending` and puts its message back at the head of the buffer.
+
+Rules RA-11, RA-17, RA-22, IF-1, IF-11, IF-39, IF-40, TR-74.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from jmsclient.destination import Destination
+from jmsclient.errors import ConnectionLostError, IllegalStateError
+from jmsclient.instrumentation import instruments
+from jmsclient.jms.core.session_resources import SessionResources
+from jmsclient.jms.receiving.ack_batcher import AckBatcher
+from jmsclient.jms.receiving.acknowledgement import BY_APPLICATION
+from jmsclient.jms.receiving.consumer_demand import ConsumerDemand
+from jmsclient.jms.receiving.delivery_recorder import DeliveryRecorder
+from jmsclient.jms.receiving.redelivery_timer import RedeliveryTimer
+from jmsclient.message import Message
+from jmsclient.options import AcknowledgeMode
+from jmsclient.prefetch.intake import Intake
+from jmsclient.transport.contract import ACCEPT, Arrival, Receiver
+
+SKIP_TIME = 0.1
+"""Seconds past its timeout for which a receive keeps skipping expired messages to find a valid one."""
+
+
+class ConsumerFeed:
+    """The source of a consumer's messages, which its reader and its listener share."""
+
+    def __init__(
+        self,
+        session: SessionResources,
+        destination: Destination,
+        intake: Intake,
+        receiver: Receiver,
+        acknowledge: Callable[[Message], object],
+    ) -> None:
+        self.session = session
+        self.destination = destination
+        self.intake = intake
+        self.receiver = receiver
+        self.buffer = intake.buffer
+        self.queue = intake.queue
+        self.closing = False
+        self.closed = False
+        self.transacted = session.transacted
+        self.manual_acknowledge = session.acknowledge_mode in BY_APPLICATION
+        self.acknowledge: Callable[[Any], Any] | None = acknowledge if self.manual_acknowledge else None
+        """The function behind `message.acknowledge()`. `jmsclient.aio` replaces it and `build_message`."""
+        self.build_message = Message.received
+        self.traced = instruments.tracer is not None
+        """Whether tracing was started when the consumer was created. Other consumers do not pay for spans."""
+        self.pending: Arrival | None = None
+        """The message that is being delivered."""
+        self.demand = ConsumerDemand(session, intake)
+        self.recorder = DeliveryRecorder(intake)
+        self.redelivery_timer = RedeliveryTimer(session.held_back, session.background, session.clock)
+        self.batcher: AckBatcher | None = None
+        if session.acknowledge_mode is AcknowledgeMode.DUPS_OK:
+            self.batcher = AckBatcher(self.buffer.window // 4, session.clock, session.background.at)
+        self._accepting = False  # the acknowledgement of `pending` may have been sent
+        self._delivered_before_transaction = 0
+
+    # -- delivering -------------------------------------------------------------------------------------------------
+
+    def pop(self) -> Arrival | None:
+        """Move the next message to `pending` and return it. Return None if the buffer is empty or the message had expired."""
+        queue = self.queue
+        while True:
+            try:
+                arrival = queue[0]
+                self.pending = arrival
+                popped = queue.popleft()
+            except IndexError:  # empty, or a close took the last message in between
+                self.pending = None
+                return None
+            if popped is not arrival:
+                self.pending = arrival = popped
+            if arrival.expires_at is not None and arrival.expires_at <= self.session.clock.wall():
+                self.intake.drop_expired(arrival)
+                self.pending = None
+                if len(queue) <= self.buffer.mark:
+                    self.intake.asked()
+                return None
+            if arrival.persistent and self.intake.records_hand_over and not arrival.settled and not self.recorder.record(arrival):
+                self.pending = None
+                continue
+            arrival.handed_over = True
+            if len(queue) <= self.buffer.mark:
+                self.intake.asked()
+            if self.traced:
+                self._trace_receive(arrival)
+            return arrival
+
+    def _trace_receive(self, arrival: Arrival) -> None:
+        """Create the span while the message is pending. Around `receive`, Ctrl-C could lose an acknowledged message."""
+        tracer = instruments.tracer
+        if tracer is not None and self.session.guard.serving is not self.receiver:
+            tracer.received(self.session.context.transport.peer, self.destination, arrival)
+
+    def deliver(self, arrival: Arrival) -> Message:
+        """Finish delivering the pending message: acknowledge it, or leave that to the application if the mode says so."""
+        message = self.build_message(arrival.content, arrival.delivery_count, self.acknowledge, arrival)
+        if self.manual_acknowledge:
+            self.session.unacknowledged.append(arrival)
+        elif not arrival.settled:
+            self._accepting = True
+            if self.transacted:
+                self.session.transport_session.enlist(arrival)
+            if self.batcher is None:
+                arrival.receiver.accept(arrival)
+            else:
+                self.accept(arrival)
+        self.buffer.delivered += 1
+        self._accepting = False
+        self.pending = None
+        return message
+
+    def restore_pending(self) -> None:
+        """Put the message of an interrupted or cancelled delivery back at the head of the buffer (RA-22). Idempotent."""
+        arrival = self.pending
+        if arrival is None:
+            return
+        self.session.unacknowledged.undo(arrival)
+        if self._accepting:
+            if self.transacted:
+                self.session.rollback_only = True  # the transaction may hold a message that the application has not seen
+            else:  # the broker may have the acknowledgement, so repeat it and treat the message as taken
+                arrival.receiver.settle((arrival,), ACCEPT)
+                arrival.settled = True
+            self._accepting = False
+        if not (self.queue and self.queue[0] is arrival):
+            arrival.handed_over = False
+            self.queue.appendleft(arrival)
+        self.pending = None
+
+    # -- settling ---------------------------------------------------------------------------------------------------
+
+    def accept(self, arrival: Arrival) -> None:
+        """Acknowledge a message now, or with the next batch in DUPS_OK mode."""
+        if self.batcher is None or self.closed:
+            arrival.receiver.accept(arrival)
+        else:
+            self.batcher.add(arrival)
+
+    def flush_acknowledgements(self) -> None:
+        """Send the batched acknowledgements and log lost messages, before a wait or a close (IF-39). Any thread may call this."""
+        self.intake.name_gone()
+        if self.batcher is not None:
+            self.batcher.flush()
+
+    def recover(self, arrival: Arrival | None, delay: float) -> list[Arrival]:
+        """Return the application's current message for the session to release. Runs in the background.
+
+        The broker cannot redeliver a taken message, so that returns to the buffer after `delay` seconds instead.
+        """
+        if arrival is None:
+            return []
+        if not arrival.settled:
+            return [arrival]
+        redeliver = partial(self.intake.hand_over_again, arrival)
+        if delay:
+            self.redelivery_timer.after(delay, (arrival,), redeliver)
+        else:
+            redeliver()
+        return []
+
+    @property
+    def in_transaction(self) -> bool:
+        """Whether the open transaction holds messages of this consumer."""
+        return self.transacted and self.buffer.delivered != self._delivered_before_transaction
+
+    def transaction_ended(self) -> None:
+        """Note that a new transaction has begun."""
+        self._delivered_before_transaction = self.buffer.delivered
+
+    def drop_enlisted(self) -> None:
+        """Drop restored messages that are already in the transaction. It can only roll back, which redelivers them."""
+        while self.transacted and self.queue and self.queue[0].settled:
+            self.queue.popleft()
+            self.buffer.released += 1
+
+    # -- state ------------------------------------------------------------------------------------------------------
+
+    @property
+    def starved(self) -> bool:
+        """Whether no message is buffered or requested."""
+        return not (self.queue or self.buffer.granted)
+
+    def more_may_come(self) -> bool:
+        """Return whether to wait for a message. Raises the reason why none will come, unless that is a close or a quiesce."""
+        self.session.guard.check_alive()
+        if self.intake.ended:
+            if self.closing:  # a waiting receive returns None (IF-27)
+                return False
+            error = self.intake.closed_error
+            raise ConnectionLostError(f"the broker closed the consumer of {self.destination.address}") if error is None else error
+        return not self.demand.quiesced or bool(self.queue)
+
+    def mark_closing(self) -> None:
+        """Deliver no more, and make a waiting receive return None. Safe in a signal handler."""
+        self.closing = True
+        self.session.wakeup.ring()
+
+    def check_open(self) -> None:
+        """Raise IllegalStateError if the consumer is closed or closing."""
+        if self.closed or self.closing:
+            raise self.closed_error()
+
+    def closed_error(self) -> IllegalStateError:
+        """Return the error for a call to a closed consumer."""
+        return self.session.guard.fork_error() or IllegalStateError(f"the consumer of {self.destination.address} is closed")

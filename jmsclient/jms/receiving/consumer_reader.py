@@ -1,0 +1,261 @@
+"""How an application pulls messages from a consumer: the interface, and its implementation for threads.
+
+In AUTO mode, a `for` loop acknowledges a message when it requests the next one or the consumer closes. The loop holds only the
+current message. All others stay in the buffer, where a close and the statistics find them and an exception from a signal handler
+cannot strand them.
+
+Rules RA-13, RA-22, IF-1, IF-4, IF-18, IF-39, IF-40.
+"""
+
+from __future__ import annotations
+
+from _thread import get_ident
+from abc import ABC, abstractmethod
+from collections.abc import Iterator
+from typing import TypeVar
+
+from jmsclient.errors import MessageFormatError
+from jmsclient.jms.receiving.consumer_demand import DRAIN_TIME
+from jmsclient.jms.receiving.consumer_feed import SKIP_TIME, ConsumerFeed
+from jmsclient.message import Message
+from jmsclient.transport.contract import ACCEPT, RETRY, Arrival
+
+B = TypeVar("B", str, bytes, dict, list)  # type: ignore[type-arg]  # the four body types as `isinstance` takes them
+
+
+class ConsumerReader(ABC):
+    """Serves a consumer's receives and loops, and holds the current message of each loop in AUTO and DUPS_OK modes."""
+
+    @property
+    @abstractmethod
+    def waiting(self) -> bool:
+        """Whether the application is waiting for a message."""
+
+    @property
+    @abstractmethod
+    def blocks_close(self) -> bool:
+        """Whether a receive is in progress that a close must wait for."""
+
+    @abstractmethod
+    def accept_current(self) -> None:
+        """Acknowledge the current messages of loops that end with the consumer."""
+
+    @abstractmethod
+    def retry_current(self) -> None:
+        """Have the current messages redelivered, because their processing may have failed (IF-39)."""
+
+    @abstractmethod
+    def recover_current(self, delay: float) -> list[Arrival]:
+        """Give up the current messages, and return those that the session must release. Runs in the background."""
+
+
+class BlockingReader(ConsumerReader):
+    """Receives on the calling thread, which holds the session's try-lock meanwhile."""
+
+    def __init__(self, feed: ConsumerFeed) -> None:
+        self.active = False
+        """Whether a receive is in progress. It is set and cleared together with the try-lock."""
+        self._feed = feed
+        self._session = feed.session
+        self._guard = feed.session.guard
+        self._context = feed.session.context
+        self._current: Arrival | None = None
+
+    # -- receiving --------------------------------------------------------------------------------------------------
+
+    def receive_body(self, body_type: type[B], timeout: float | None) -> B | None:
+        """Receive a message and return its body. The message stays in the buffer if its body has another type."""
+        feed, guard = self._feed, self._guard
+        me = get_ident()
+        if feed.closed or feed.closing:
+            raise feed.closed_error()
+        if guard.active_thread:
+            raise guard.busy_error()
+        guard.active_thread = me
+        self.active = True
+        try:
+            if guard.owner:
+                guard.check_owner(me)
+            arrival = self.take(timeout)
+            if arrival is None:
+                return None
+            try:
+                body = feed.build_message(arrival.content, arrival.delivery_count, feed.acknowledge, arrival).get_body(body_type)
+            except MessageFormatError as error:
+                feed.restore_pending()
+                raise MessageFormatError(f"{error}; read it with receive()") from error
+            feed.deliver(arrival)
+            return body
+        finally:
+            self.active = False
+            guard.active_thread = 0
+
+    def take(self, timeout: float | None) -> Arrival | None:
+        """Wait for a message and make it pending. Return None after the timeout or on a close. The caller holds the try-lock.
+
+        The clock is read only before a wait and after an expired message: a broker whose clock is behind may keep sending those.
+        """
+        feed, context = self._feed, self._context
+        deadline: float | None = None
+        waited = False
+        while True:
+            if feed.pending is not None:
+                feed.restore_pending()
+            if feed.closing:
+                return None
+            if feed.queue and context.started:
+                arrival = feed.pop()
+                if arrival is not None:
+                    return arrival
+                if deadline is not None and context.clock.monotonic() > deadline + SKIP_TIME:
+                    return None
+            if not waited:
+                deadline = context.clock.deadline(feed.demand.wait_time(timeout))
+                waited = True
+            if not (feed.queue and context.started) and not self._wait(deadline):
+                return None
+
+    def _wait(self, deadline: float | None) -> bool:
+        """Wait for a change and return True. At the deadline, drain (IF-18, RA-13) and return whether a message arrived."""
+        feed, session = self._feed, self._session
+        if not feed.more_may_come():
+            return False
+        if self._guard.owner:
+            self._guard.check_owner(get_ident())
+        started = self._context.started
+        try:
+            if started and feed.intake.unsure:
+                session.background.shielded(feed.demand.drain)
+            if started:
+                feed.demand.request()
+            if started and feed.queue:
+                return True
+            left = session.clock.left(deadline)
+            feed.flush_acknowledgements()
+            if left is None or left > 0:
+                if feed.intake.unsure:  # repeat the unfinished drain soon
+                    left = DRAIN_TIME if left is None else min(left, DRAIN_TIME)
+                session.wakeup.wait(left)
+                return True
+            if not started or feed.closing:
+                return False
+            session.background.shielded(feed.demand.drain)
+        except BaseException:
+            session.background.note(self._abandon_wait)
+            raise
+        return bool(feed.queue)
+
+    def _abandon_wait(self) -> None:
+        """Cancel the demand of an interrupted wait, so that other consumers get its message (IF-4). Runs in the background."""
+        feed = self._feed
+        try:
+            feed.demand.drain()
+        finally:
+            if not feed.buffer.window:  # prefetched messages stay for the next receive, in order
+                feed.intake.release_buffered()
+            self._session.wakeup.ring()  # a receive that has begun meanwhile must request again
+
+    # -- iterating --------------------------------------------------------------------------------------------------
+
+    def iterate(self, _consumer: object) -> Iterator[Message]:
+        """Yield messages until the consumer closes. The generator keeps `_consumer` from being collected."""
+        feed, guard, context = self._feed, self._guard, self._context
+        intake, buffer, queue, recorder, build_message = feed.intake, feed.buffer, feed.queue, feed.recorder, feed.build_message
+        plain_auto = not (feed.manual_acknowledge or feed.transacted or feed.traced or feed.batcher is not None)
+        while True:
+            message: Message | None = None
+            me = get_ident()
+            # Hot path: `next_message` and `ConsumerFeed.pop` without their calls, for an ordinary buffered message.
+            if (
+                plain_auto
+                and queue
+                and context.started
+                and feed.pending is None
+                and not (guard.active_thread or guard.owner or feed.closing or feed.closed)
+            ):
+                guard.active_thread = me
+                self.active = True
+                try:
+                    done = self._current
+                    if done is not None:
+                        if not done.settled:
+                            done.receiver.accept(done)
+                        self._current = None
+                    arrival = queue[0] if queue else None
+                    if arrival is not None and arrival.expires_at is None:
+                        feed.pending = arrival
+                        queue.popleft()  # the same message: with no call in between, no thread or signal handler ran
+                        if arrival.persistent and intake.records_hand_over and not (arrival.settled or recorder.record(arrival)):
+                            feed.pending = None
+                        else:
+                            arrival.handed_over = True
+                            if len(queue) <= buffer.mark:
+                                intake.asked()
+                            message = build_message(arrival.content, arrival.delivery_count, None, arrival)
+                            buffer.delivered += 1
+                            self._current = arrival
+                            feed.pending = None
+                finally:
+                    self.active = False
+                    guard.active_thread = 0
+            if message is None:
+                message = self.next_message()
+                if message is None:
+                    return
+            yield message
+
+    def next_message(self) -> Message | None:
+        """Acknowledge the loop's current message and wait for the next. Return None once the consumer is closed."""
+        feed, guard = self._feed, self._guard
+        me = get_ident()
+        if feed.closed or feed.closing:
+            return None
+        if guard.active_thread:
+            raise guard.busy_error()
+        guard.active_thread = me
+        self.active = True
+        try:
+            if guard.owner:
+                guard.check_owner(me)
+            done = self._current
+            if done is not None:
+                if not done.settled:
+                    feed.accept(done)
+                self._current = None
+            arrival = self.take(None)
+            if arrival is None:
+                return None
+            if feed.transacted or feed.manual_acknowledge:
+                return feed.deliver(arrival)
+            message = feed.build_message(arrival.content, arrival.delivery_count, None, arrival)
+            feed.buffer.delivered += 1
+            self._current = arrival
+            feed.pending = None
+            return message
+        finally:
+            self.active = False
+            guard.active_thread = 0
+
+    # -- for the consumer: see `ConsumerReader` ---------------------------------------------------------------------
+
+    @property
+    def waiting(self) -> bool:
+        return self.active
+
+    @property
+    def blocks_close(self) -> bool:
+        return self.active
+
+    def accept_current(self) -> None:
+        if (current := self._current) is not None:
+            self._feed.intake.settle((current,), ACCEPT)
+            self._current = None
+
+    def retry_current(self) -> None:
+        if (current := self._current) is not None:
+            self._feed.intake.settle((current,), RETRY)
+            self._current = None
+
+    def recover_current(self, delay: float) -> list[Arrival]:
+        current, self._current = self._current, None
+        return self._feed.recover(current, delay)

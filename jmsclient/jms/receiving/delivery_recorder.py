@@ -1,0 +1,62 @@
+"""Tells the broker that a message is about to be delivered, so that a crash counts as a delivery (IF-11)."""
+
+from __future__ import annotations
+
+from jmsclient.concurrency.waits import WaitSteps, later
+from jmsclient.errors import ConnectionLostError
+from jmsclient.prefetch.intake import Intake
+from jmsclient.transport.contract import Arrival
+
+
+class DeliveryRecorder:
+    """Records the deliveries of one consumer.
+
+    A thread just calls `record`, which may block. An event loop must not block, so it first runs the steps of `announce` while
+    the message is still in the buffer. `record` then only reports the result.
+    """
+
+    def __init__(self, intake: Intake) -> None:
+        self._intake = intake
+        self._queue = intake.queue
+        self._announced: Arrival | None = None
+        self._announce_error: ConnectionLostError | None = None
+
+    def record(self, arrival: Arrival) -> bool:
+        """Record a delivery. Return False if the message's connection was lost, so that it will arrive again on the next."""
+        if arrival is self._announced:
+            self._announced = None
+            if self._announce_error is not None and not self._intake.drop_lost():
+                raise self._announce_error
+            return self._announce_error is None
+        try:
+            arrival.receiver.handing_over((arrival,))
+        except ConnectionLostError:
+            if not self._intake.drop_lost():
+                raise
+            return False
+        return True
+
+    def unannounced(self) -> Arrival | None:
+        """Return the first buffered message if recording it would block."""
+        head = self._queue[0] if self._queue else None
+        if head is None or not head.receiver.hand_over_waits or head is self._announced:
+            return None
+        return head if head.persistent and not head.settled and self._intake.records_hand_over else None
+
+    def announce(self, arrival: Arrival) -> WaitSteps[None]:
+        """Record the delivery of a buffered message in advance."""
+        self.retract()
+        self._announce_error = None
+        try:
+            yield from later(arrival.receiver.handing_over, (arrival,))
+        except ConnectionLostError as error:
+            self._announce_error = error
+        else:
+            arrival.handed_over = True
+        self._announced = arrival
+
+    def retract(self) -> None:
+        """Mark the announced message as undelivered, because no task took it."""
+        arrival, self._announced = self._announced, None
+        if arrival is not None:
+            arrival.handed_over = False

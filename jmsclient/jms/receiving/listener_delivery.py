@@ -1,0 +1,135 @@
+"""Calls one consumer's listener on the session's dispatcher thread, and settles each message by the result.
+
+Rules IF-12, IF-17, IF-39, TR-74; Jakarta Messaging 3.1 sections 6.2.7 and 8.7.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from functools import partial
+
+from jmsclient.errors import in_words
+from jmsclient.events import emit
+from jmsclient.instrumentation import instruments
+from jmsclient.jms.receiving.consumer_feed import ConsumerFeed
+from jmsclient.jms.receiving.failures import Failures
+from jmsclient.jms.receiving.listener_redelivery import ListenerRedelivery
+from jmsclient.message import Message
+from jmsclient.system.fork import end_child, forks
+from jmsclient.transport.contract import ACCEPT, Arrival
+
+MessageListener = Callable[[Message], object]
+
+
+class ListenerDelivery:
+    """Delivers a consumer's messages to its listener."""
+
+    def __init__(self, feed: ConsumerFeed, redelivery: ListenerRedelivery) -> None:
+        self.listener: MessageListener | None = None
+        self.redelivery = redelivery
+        self._feed = feed
+        self._session = feed.session
+        self._failures = Failures()
+        self._current: Arrival | None = None  # the listener's message; cleared early if the listener calls `recover`
+
+    def request_messages(self) -> bool:
+        """Finish an unfinished drain and request messages, before the dispatcher waits. Return whether one has arrived."""
+        feed = self._feed
+        if self.redelivery.paused:
+            feed.flush_acknowledgements()
+            return False
+        if feed.intake.unsure:
+            feed.demand.drain_fully()
+        if not feed.closing:
+            feed.demand.request()
+        feed.flush_acknowledgements()
+        return bool(feed.queue)
+
+    def take(self) -> tuple[MessageListener, Message, Arrival] | None:
+        """Return the arguments for `call`, or None if there is no message or no listener. The caller holds the try-lock."""
+        feed, session = self._feed, self._session
+        if feed.pending is not None:
+            feed.restore_pending()
+        arrival = feed.pop()
+        listener = self.listener
+        if arrival is None or listener is None or not session.context.started:
+            feed.restore_pending()
+            return None
+        message = feed.build_message(arrival.content, arrival.delivery_count, feed.acknowledge, arrival)
+        if feed.manual_acknowledge:
+            session.unacknowledged.append(arrival)
+        elif feed.transacted and not arrival.settled:
+            session.transport_session.enlist(arrival)
+            arrival.receiver.accept(arrival)  # before the call, so that a commit or rollback in the listener covers it
+        feed.buffer.delivered += 1
+        feed.pending = None
+        return partial(self._call_in_span, listener) if feed.traced else listener, message, arrival
+
+    def call(self, listener: MessageListener, message: Message, arrival: Arrival) -> None:
+        """Call the listener. An exception from it counts as a failed delivery (IF-12)."""
+        feed = self._feed
+        self._current = arrival
+        forks_before = forks.number  # `contained`, inlined to save a call
+        try:
+            listener(message)
+            if forks.number != forks_before:
+                end_child()
+        except BaseException as error:  # noqa: BLE001  the dispatcher thread has no caller to handle it
+            if forks.number != forks_before:
+                end_child(error)
+            self._failed(arrival, error)
+        else:
+            if self._failures.lasting:
+                self._failures.lasting.clear()
+            if feed.manual_acknowledge or feed.transacted or self._recovered:
+                return
+            if feed.batcher is not None and not arrival.settled:
+                feed.accept(arrival)
+            else:
+                feed.intake.settle((arrival,), ACCEPT)
+        finally:
+            self._current = None
+
+    def recover_current(self, delay: float) -> list[Arrival]:
+        """Give up the listener's message, and return it if the session must release it. Runs in the background."""
+        current, self._current = self._current, None
+        return [] if self._feed.manual_acknowledge else self._feed.recover(current, delay)
+
+    @property
+    def _recovered(self) -> bool:
+        """Whether the listener called `recover` during the call that is ending."""
+        return self._current is None
+
+    def _call_in_span(self, listener: MessageListener, message: Message) -> object:
+        if (tracer := instruments.tracer) is None:
+            return listener(message)
+        with tracer.processing(self._session.context.transport.peer, self._feed.destination, [message.arrival]):
+            return listener(message)
+
+    def _failed(self, arrival: Arrival, error: BaseException) -> None:
+        """Log the listener's error, and have the message redelivered if that is still possible."""
+        feed = self._feed
+        failure = self._failures.note(arrival, error)
+        if feed.transacted:
+            outcome = "is still part of the transaction"  # the application commits or rolls back
+        elif self._recovered:
+            outcome = "will be redelivered because the listener called recover()"
+        elif arrival.settled:
+            outcome = "was already acknowledged" if feed.manual_acknowledge else "is lost because it was acknowledged on arrival"
+            if not (failure.news or feed.manual_acknowledge):  # the event below reports only new errors above DEBUG
+                feed.intake.note_gone("failed", arrival)
+        else:
+            outcome = "will be redelivered" + (f" in {failure.wait:g} s" if failure.wait else "")
+            self._session.unacknowledged.forget((arrival,))
+            self.redelivery.retry(arrival, failure.wait)
+        emit(
+            "consumer",
+            "listener_failed",
+            f"the listener of {feed.destination.address} raised {type(error).__name__}: {in_words(error)}; the message {outcome}",
+            level=logging.ERROR if failure.news else logging.DEBUG,
+            traceback_of=error if failure.traced else None,
+            exception=error if failure.news else None,
+            destination=feed.destination.address,
+            message_id=arrival.content.message_id,
+        )

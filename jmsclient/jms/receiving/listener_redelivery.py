@@ -1,0 +1,65 @@
+"""Redelivers a message whose listener raised, with a delay that grows from the second failure on. Each attempt is counted.
+
+If the broker cannot delay the message, the client holds it unsettled, up to half a window of such messages at once. With a window
+of one, queue order is kept: the following messages wait until the failed one is released, and are released after it.
+
+Rules IF-12, IF-16, RA-15, TR-67.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from jmsclient.jms.receiving.consumer_feed import ConsumerFeed
+from jmsclient.jms.receiving.redelivery_timer import retry_served
+from jmsclient.transport.contract import RETRY, Arrival, Outcome, Verb
+
+
+class ListenerRedelivery:
+    """Releases the failed messages of one listener. `retry` runs on the dispatcher, and the rest in the background.
+
+    `longest_hold` and `update_delivery` are the session's: see `ConsumerOwner`.
+    """
+
+    def __init__(self, feed: ConsumerFeed, longest_hold: Callable[[float], float], update_delivery: Callable[[], None]) -> None:
+        self.paused = False
+        """Whether the listener gets no messages for now."""
+        self.keeping_order = False
+        """Whether the consumer also fetches nothing, because any message would be behind the delayed one."""
+        self._session = feed.session
+        self._intake = feed.intake
+        self._timer = feed.redelivery_timer
+        self._longest_hold = longest_hold
+        self._update_delivery = update_delivery
+        self._held = 0
+
+    def retry(self, arrival: Arrival, delay: float) -> None:
+        """Have a message redelivered after `delay` seconds, or at once if its consumer is closing."""
+        keep_order = self._intake.buffer.window <= 1
+        if keep_order or (delay and not self._session.context.capabilities.delayed_release):
+            self._session.background.call(lambda: self._hold(arrival, delay, keep_order=keep_order))
+        else:
+            self._intake.settle((arrival,), Outcome(verb=Verb.RETRY, back_off=delay) if delay else RETRY)
+
+    def _hold(self, arrival: Arrival, delay: float, *, keep_order: bool) -> None:
+        if keep_order:
+            self.keeping_order = True
+            self._intake.call_off(self._session.request_deadline())
+        self._held += 1
+        self.paused = keep_order or self._held >= max(1, self._intake.buffer.window // 2)
+        if delay:
+            self._timer.after(self._longest_hold(delay), (arrival,), partial(self._release, arrival))
+        else:
+            self._release(arrival)
+
+    def _release(self, arrival: Arrival) -> None:
+        retry_served(self._session.transport_session, (arrival,))
+        self._held -= 1
+        self.paused = False
+        if self.keeping_order:
+            self._intake.release_buffered()
+            self._session.wait_for_requeue()
+            self.keeping_order = False
+            self._update_delivery()
+        self._session.wakeup.ring()

@@ -1,0 +1,146 @@
+"""The session that a lane lends to each transacted handler in turn.
+
+Between handlers, no thread may use the session. A call that was already running when the session was taken back is waited for, and
+belongs to the transaction. Rule TR-62.
+"""
+
+from __future__ import annotations
+
+from _thread import get_ident
+from collections import Counter
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import Any, TypeVar
+from weakref import WeakValueDictionary
+
+from jmsclient.clock import SystemBell
+from jmsclient.destination import Destination, parse_destination
+from jmsclient.errors import IllegalStateError
+from jmsclient.jms.connection import Connection
+from jmsclient.jms.core.closing import PER_CALL, Timeout
+from jmsclient.jms.core.connection_core import ConnectionCore
+from jmsclient.jms.core.session_core import SessionCore
+from jmsclient.jms.core.session_guard import SessionGuard
+from jmsclient.jms.producer import MessageProducer
+from jmsclient.jms.sending.producer_core import ProducerCore
+from jmsclient.jms.session import Session
+from jmsclient.options import AcknowledgeMode
+
+BY_TRIGGER = "the trigger does this after the handler returns; raise an exception to roll the transaction back"
+NOT_LENT = (
+    "this session is valid only until the handler returns and, for a plain function, only on its thread; "
+    "elsewhere, send with a producer of your own connection"
+)
+NOBODY = -1
+"""The id of no thread."""
+POLL_INTERVAL = 0.001
+
+T = TypeVar("T")
+_RUN: ContextVar[object] = ContextVar("run")
+"""Identifies a handler call. Tasks that the handler starts inherit the value, and keep it after the handler returns."""
+
+
+class LentGuard(SessionGuard):
+    """A session guard whose owner is the running handler, unless a listener has claimed the session for the dispatcher."""
+
+    _borrower = NOBODY
+    _listener_thread = 0
+    _run: object = None
+
+    @property
+    def owner(self) -> int:
+        if self._listener_thread:
+            return self._listener_thread
+        return self._borrower if _RUN.get(self._run) is self._run else NOBODY
+
+    @owner.setter
+    def owner(self, thread: int) -> None:
+        self._listener_thread = thread
+
+    def lend(self, thread: int) -> None:
+        """Admit calls from the current context, on `thread` or, for 0, on any thread."""
+        self._run = run = object()
+        _RUN.set(run)
+        self._borrower = thread
+
+    def revoke(self) -> None:
+        """Refuse all further calls."""
+        self._borrower = NOBODY
+
+    def run(self, call: Callable[[], T]) -> T:
+        """Check the owner again with the try-lock held, because the session may have been taken back in between."""
+
+        def checked() -> T:
+            self.check_owner(get_ident())
+            return call()
+
+        return super().run(checked)
+
+    def owner_error(self) -> IllegalStateError:
+        return super().owner_error() if self._listener_thread else IllegalStateError(NOT_LENT)
+
+
+class SessionLoan:
+    """A lane's transacted session, and the state of its loan to the current handler."""
+
+    def __init__(self, connection: ConnectionCore) -> None:
+        self.guard = LentGuard(connection)
+        self.core = SessionCore(connection, AcknowledgeMode.TRANSACTED, redelivery_delay=0.0, guard=self.guard)
+        self.rollback_requested = False
+        self._requested: Counter[object] = Counter()  # the current handler's producers, by destination and settings
+        self._left_open: WeakValueDictionary[object, ProducerCore] = WeakValueDictionary()  # the session holds the open ones
+
+    def lend(self, thread: int) -> None:
+        """Lend the session to the handler that is called next in this context, on `thread` or, for 0, on any thread."""
+        self._requested.clear()
+        self.guard.lend(thread)
+
+    def take_back(self, deadline: float | None) -> None:
+        """Refuse further calls, and wait until `deadline` for a running one."""
+        self.guard.revoke()
+        pause = SystemBell()
+        while self.guard.active_thread and self.core.context.clock.left(deadline) != 0.0:
+            pause.wait(POLL_INTERVAL)
+
+    def request_rollback(self) -> None:
+        """Have the transaction rolled back after the handler returns."""
+        self.rollback_requested = True
+
+    def open_producer(self, destination: str | Destination | None, **settings: Any) -> ProducerCore:
+        """Return an equal producer that an earlier handler left open, or a new one.
+
+        The session outlives all handlers, so without reuse it would gain a link to the broker with every message.
+        """
+        self.guard.check_alive()
+        self.guard.check_owner(get_ident())
+        arguments = (None if destination is None else str(parse_destination(destination)), *settings.items())
+        self._requested[arguments] += 1
+        key = (arguments, self._requested[arguments])  # no handler gets one producer twice, because it may close either
+        producer = self._left_open.get(key)
+        if producer is None or producer.closed or producer.closing:
+            producer = self._left_open[key] = ProducerCore(self.core, destination, **settings)
+        return producer
+
+
+class HandlerSession(Session):
+    """The argument of a handler's `Session` parameter. The handler may send, receive and browse, and the trigger commits."""
+
+    def __init__(self, loan: SessionLoan, connection: ConnectionCore) -> None:
+        super().__init__(loan.core, Connection(connection))
+        self._loan = loan
+
+    def create_producer(self, destination: str | Destination | None = None, **settings: Any) -> MessageProducer:
+        """Create a producer as `Session.create_producer` does, or reuse one that an earlier handler left open."""
+        return MessageProducer(self._loan.open_producer(destination, **settings))
+
+    def commit(self) -> None:
+        """Raise IllegalStateError, because the trigger commits."""
+        raise IllegalStateError(f"commit: {BY_TRIGGER}")
+
+    def rollback(self) -> None:
+        """Have the handler's work rolled back after it returns, and its message redelivered as New."""
+        self._loan.guard.run(self._loan.request_rollback)
+
+    def close(self, timeout: Timeout = PER_CALL) -> None:
+        """Raise IllegalStateError, because the session belongs to the trigger."""
+        raise IllegalStateError(f"close: {BY_TRIGGER}")

@@ -1,0 +1,73 @@
+"""The objects that applications hold show only their documented members, and their deprecated members still work."""
+
+import ast
+import asyncio
+import inspect
+import re
+from itertools import pairwise
+from pathlib import Path
+
+import pytest
+
+import jmsclient
+from jmsclient import aio
+from jmsclient.deprecated import FORWARDERS
+
+REFERENCE = (Path(__file__).parents[2] / "docs/reference/api.md").read_text(encoding="utf-8")
+URL = "embedded:?private=yes"
+CLASSES = ["Connection", "Session", "MessageConsumer", "MessageProducer", "QueueBrowser"]
+
+
+def members_with_docstrings(cls):
+    """Return the members that a bare `:members:` option documents: methods, properties and attributes with a docstring."""
+    names = {name for name, member in vars(cls).items() if inspect.getdoc(member) and name not in deprecated_members(cls)}
+    for statement, following in pairwise(ast.parse(inspect.getsource(cls.__init__).strip()).body[0].body):
+        if isinstance(statement, ast.Assign) and isinstance(following, ast.Expr) and isinstance(following.value, ast.Constant):
+            names.add(statement.targets[0].attr)
+    return {name for name in names if not name.startswith("_")}
+
+
+def documented_members(cls):
+    module = "jmsclient.aio" if cls.__module__.startswith("jmsclient.aio") else "jmsclient"
+    section = REFERENCE.partition(f".. currentmodule:: {module}\n")[2]
+    listed = re.search(rf"autoclass:: {cls.__name__}\(\)\n +:members:(.*(?:\n {{6}}.*)*)", section)[1]
+    return set(re.findall(r"\w+", listed)) or members_with_docstrings(cls)
+
+
+def deprecated_members(cls):
+    return FORWARDERS.get(f"{cls.__module__}.{cls.__name__}", {})
+
+
+def public_members(instance):
+    return {name for name in dir(instance) if not name.startswith("_")}
+
+
+@pytest.fixture
+def instances():
+    with jmsclient.connect(URL) as connection:
+        session = connection.create_session()
+        created = [connection, session, session.create_consumer("Q"), session.create_producer("Q"), session.create_browser("Q")]
+        yield dict(zip(CLASSES, created, strict=True))
+
+
+@pytest.mark.parametrize("name", CLASSES)
+def test_an_object_shows_only_its_documented_members(instances, name):
+    assert public_members(instances[name]) == documented_members(getattr(jmsclient, name))
+
+
+def test_asyncio_objects_show_only_their_documented_members():
+    async def check():
+        async with aio.connect(URL) as connection:
+            session = await connection.create_session()
+            created = [await create("Q") for create in (session.create_consumer, session.create_producer, session.create_browser)]
+            for name, instance in zip(CLASSES, [connection, session, *created], strict=True):
+                assert public_members(instance) == documented_members(getattr(aio, name)), name
+
+    asyncio.run(check())
+
+
+@pytest.mark.parametrize("name", CLASSES)
+def test_deprecated_members_can_be_read_with_a_warning(instances, name):
+    for member in deprecated_members(getattr(jmsclient, name)):
+        with pytest.deprecated_call(match=rf"{name}\.{member} is deprecated"):
+            getattr(instances[name], member)
