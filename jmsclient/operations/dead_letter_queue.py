@@ -140,9 +140,7 @@ class DeadLetterQueue:
         self._session.close(self._deadline())
 
     def _new_intake(self, window: int) -> Intake:
-        intake = Intake(window=window, clock=self._clock, on_arrival=self._bell.ring)
-        intake.on_batch = _ignore_expiry
-        return intake
+        return Intake(window=window, clock=self._clock, on_arrival=self._bell.ring, on_batch=_ignore_expiry)
 
     def _next(self, number: int) -> list[Arrival]:
         """What comes next; nothing: there is no more."""

@@ -103,10 +103,10 @@ class Intake:
         self._losses = LossReporter(on_gone)
         self.note_gone = self._losses.add
         self.name_gone = self._losses.flush
-        self.on_lost = on_lost
+        self._on_lost = on_lost
         """Called with what was kept here when its link was lost, where the provider may count what it sent; on the backend's
         thread."""
-        self.on_batch = on_batch
+        self._on_batch = on_batch
         """Called with each batch before it is buffered; on the backend's thread."""
         self._receiver: Receiver | None = None
         self._present: Receiver | None = None  # of that, the one to ask; None during an outage
@@ -147,7 +147,7 @@ class Intake:
             if present is not None and self._asks_records is not None:
                 self.records_hand_over = self._asks_records()
         if lost and counts_sent:
-            self.on_lost(lost)
+            self._on_lost(lost)
         self.top_up()
         self._on_arrival()
 
@@ -314,8 +314,8 @@ class Intake:
 
     def delivered(self, batch: list[Arrival]) -> None:
         """See `Sink`. Appended first and settled then: a message is never in neither place."""
-        if self.on_batch is not None:
-            self.on_batch(batch)
+        if self._on_batch is not None:
+            self._on_batch(batch)
         now = self._clock.monotonic()
         with self._lock:
             gone = self._is_gone(batch[0].receiver)
