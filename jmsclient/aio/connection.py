@@ -165,11 +165,16 @@ class Connection:
             IllegalStateError: The connection is closed.
             ConnectionLostError: The connection is lost.
         """
+        return Session(await self._open_session(acknowledge, redelivery_delay))
+
+    async def _open_session(
+        self, acknowledge: AcknowledgeMode = AcknowledgeMode.AUTO, redelivery_delay: float = 0.0
+    ) -> SessionState:
         await link_ready(self._core, self._calls)
         core = await self._calls.run(partial(self._core.open_session, acknowledge, redelivery_delay))
         state = SessionState(core, self._calls, self._send_calls)
         self._sessions.add(state)
-        return Session(state)
+        return state
 
     @coroutine_function
     def send(self, destination: str | Destination, body: object, **arguments: Unpack[SendArguments]) -> Coroutine[Any, Any, str]:
@@ -190,7 +195,7 @@ class Connection:
 
     async def _send(self, destination: str | Destination, body: object, arguments: SendArguments) -> str:
         self._calls.check_loop()
-        return await self._producer.send(self.create_session, parse_destination(destination), body, arguments)
+        return await self._producer.send(self._open_session, parse_destination(destination), body, arguments)
 
     @coroutine_function
     def request(

@@ -8,11 +8,12 @@ from contextlib import suppress
 from typing import Any, TypeVar
 
 from jmsclient.aio.producer import MessageProducer
-from jmsclient.aio.session import Session
+from jmsclient.aio.session_state import SessionState
 from jmsclient.destination import Destination
 from jmsclient.errors import JmsClientError
 from jmsclient.jms.sending.outgoing import mark_as_sent, overridden
-from jmsclient.jms.sending.producer_pool import MAX_DESTINATIONS, SendArguments
+from jmsclient.jms.sending.producer_pool import SendArguments
+from jmsclient.jms.sending.sender_cache import LruSenders
 from jmsclient.message import Message, checked_properties
 
 T = TypeVar("T")
@@ -22,14 +23,14 @@ class DefaultProducer:
     """Opens one session at the first send, and keeps a producer for each recently used destination."""
 
     def __init__(self) -> None:
-        self._opening: asyncio.Task[Session] | None = None
-        self._session: Session | None = None
-        self._producers: dict[str, MessageProducer] = {}  # least recently used first
+        self._opening: asyncio.Task[SessionState] | None = None
+        self._session: SessionState | None = None
+        self._producers = LruSenders[MessageProducer]()
         self._closing: set[asyncio.Task[None]] = set()
 
     async def send(
         self,
-        create_session: Callable[[], Coroutine[Any, Any, Session]],
+        open_session: Callable[[], Coroutine[Any, Any, SessionState]],
         destination: Destination,
         body: object,
         arguments: SendArguments,
@@ -37,19 +38,21 @@ class DefaultProducer:
         """Send a message and return its id."""
         if self._session is None:
             if self._opening is None:
-                self._opening = asyncio.create_task(create_session())
+                self._opening = asyncio.create_task(open_session())
                 self._opening.add_done_callback(self._opened)
             self._session = await asyncio.shield(self._opening)  # all senders share one attempt, which none may cancel
-        route = destination.route
-        producer = self._producers.pop(route) if route in self._producers else await self._session.create_producer()
-        self._producers[route] = producer
-        if len(self._producers) > MAX_DESTINATIONS:
-            closing = asyncio.create_task(_close(self._producers.pop(next(iter(self._producers)))))
-            self._closing.add(closing)
-            closing.add_done_callback(self._closing.discard)
+        producer = self._producers.get(destination, self._open_producer)
         return await producer.send(body, destination=destination, **arguments)
 
-    def _opened(self, opening: asyncio.Task[Session]) -> None:
+    def _open_producer(self, _: Destination, evicted: MessageProducer | None) -> MessageProducer:
+        if evicted is not None:
+            closing = asyncio.create_task(_close(evicted))
+            self._closing.add(closing)
+            closing.add_done_callback(self._closing.discard)
+        assert self._session is not None
+        return MessageProducer(self._session.open_producer(None), self._session)
+
+    def _opened(self, opening: asyncio.Task[SessionState]) -> None:
         if opening.cancelled() or opening.exception() is not None:
             self._opening = None
 

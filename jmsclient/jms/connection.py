@@ -169,7 +169,7 @@ class Connection:
         Raises:
             JmsClientError: As for `MessageProducer.send`.
         """
-        return self._core.send(destination, body, arguments)
+        return self._core.send(destination, body, arguments, self._core.request_timeout)
 
     def request(
         self, destination: str | Destination, body: object, *, timeout: float = 30.0, **arguments: Unpack[RequestArguments]

@@ -59,7 +59,7 @@ def test_concurrent_sends_all_arrive(url, queue, concurrently):
 
 @both
 def test_sends_to_many_destinations(jms, concurrently, monkeypatch):
-    monkeypatch.setattr("jmsclient.jms.sending.producer_pool.MAX_SESSIONS", 1)
+    monkeypatch.setattr("jmsclient.jms.core.connection_core.MAX_SESSIONS", 1)
     concurrently(jms.url, lambda connection, text: connection.send(text, text), TEXTS[:70])
     assert [jms.receive(text).body for text in TEXTS[:70]] == TEXTS[:70]
 

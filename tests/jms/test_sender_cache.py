@@ -7,7 +7,8 @@ import pytest
 
 from jmsclient import Delivery, Queue, Worker, connect
 from jmsclient.clock import SYSTEM_CLOCK
-from jmsclient.jms.sending import sender_cache
+from jmsclient.jms.sending import producer_pool, sender_cache
+from jmsclient.jms.sending.producer_core import ProducerCore
 
 BROKERS = ["embedded", *(pytest.param(name, marks=pytest.mark.real) for name in ("artemis_url", "classic_url", "broker_j_url"))]
 
@@ -22,6 +23,15 @@ def test_the_least_recently_used_sender_is_closed():
     a, b, a_again, c = (cache.sender(Queue(name)) for name in "abac")
     assert a_again is a
     assert [one.close.called for one in (a, b, c)] == [False, True, False]
+
+
+def test_connection_send_closes_only_the_least_recently_used_producer(jms, monkeypatch):
+    opened = []
+    monkeypatch.setattr(producer_pool, "ProducerCore", lambda session: opened.append(ProducerCore(session)) or opened[-1])
+    with connect(jms.url) as connection:
+        for name in "abac":
+            connection.send(name, "text")
+        assert [producer.closed for producer in opened] == [False, True, False]
 
 
 @pytest.mark.timeout(300)

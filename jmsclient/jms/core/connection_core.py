@@ -27,8 +27,9 @@ from jmsclient.jms.core.context import Context
 from jmsclient.jms.core.session_core import SessionCore
 from jmsclient.jms.receiving.totals import CountersByDestination, ReadAheadTotals
 from jmsclient.jms.sending.outgoing import MessageIds
-from jmsclient.jms.sending.producer_pool import ProducerPool, RequestArguments, SendArguments
+from jmsclient.jms.sending.producer_pool import PooledProducers, RequestArguments, SendArguments
 from jmsclient.jms.sending.replies import CHECK_INTERVAL, ReplyQueue, no_reply
+from jmsclient.jms.sending.session_pool import SessionPool
 from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.message import Message
 from jmsclient.options import AcknowledgeMode, ConnectionOptions, seconds
@@ -45,6 +46,8 @@ from jmsclient.transport.registry import parse_places
 EXIT_TIMEOUT = 2.0
 """Seconds that closing one connection may take when the process exits."""
 EMBEDDED_SEND_TIMEOUT = 0.01
+MAX_SESSIONS = 16
+"""The most sessions that `send` opens, because brokers limit the sessions per connection."""
 _close_at_exit: weakref.WeakSet[ConnectionCore] = weakref.WeakSet()
 _all_connections: weakref.WeakSet[ConnectionCore] = weakref.WeakSet()
 """Also includes the connections that borrow a worker's transport, because a fork invalidates them too."""
@@ -112,7 +115,7 @@ class ConnectionCore(Context):
         self.message_ids = MessageIds()
         self._session_refs: tuple[weakref.ref[SessionCore], ...] = ()  # replaced as a whole, only by the background executor
         self._counters = CountersByDestination()  # used only by the background executor
-        self._producers = ProducerPool()
+        self._send_pool = SessionPool[PooledProducers](MAX_SESSIONS)
         self._replies: ReplyQueue | None = None
         self._replies_lock = threading.Lock()
         self.background = BackgroundExecutor(name, clock)
@@ -218,10 +221,16 @@ class ConnectionCore(Context):
 
     # -- sending without a session ----------------------------------------------------------------------------------
 
-    def send(self, destination: str | Destination, body: object, arguments: SendArguments) -> str:
-        """Send on a pooled session, and return the message id."""
+    def send(self, destination: str | Destination, body: object, arguments: SendArguments, timeout: float) -> str:
+        """Send on a pooled session, and return the message id. `timeout` limits the waits for a session and for credit."""
         self.check_open()
-        return self._producers.send(self.open_session, parse_destination(destination), body, arguments, self.request_timeout)
+        target = parse_destination(destination)
+        return self._send_pool.send(
+            self._open_pooled, target, lambda producers: producers.send(target, body, arguments, timeout), timeout
+        )
+
+    def _open_pooled(self) -> PooledProducers:
+        return PooledProducers(self.open_session())
 
     def request(self, destination: str | Destination, body: object, timeout: float, arguments: RequestArguments) -> Message:
         """Send on a pooled session, and block until the reply arrives."""
@@ -231,7 +240,7 @@ class ConnectionCore(Context):
         self.transport.ready(self.clock.deadline(timeout))
         replies, inbox = self.open_reply_queue(), SimpleQueue[Message]()
         with replies.expect(body, arguments, timeout, inbox.put) as request:
-            replies.sent(request, self._producers.send(self.open_session, target, body, request.arguments, timeout))
+            replies.sent(request, self.send(target, body, request.arguments, timeout))
             while (remaining := deadline - SYSTEM_CLOCK.monotonic()) > 0 or not inbox.empty():
                 with suppress(Empty):
                     return inbox.get(timeout=max(0.0, min(remaining, CHECK_INTERVAL)))

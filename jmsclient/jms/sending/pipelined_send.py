@@ -13,24 +13,29 @@ from jmsclient.errors import ConnectionLostError, JmsClientError, SendError
 from jmsclient.message import PlainContent, Texts
 from jmsclient.transport.contract import Begun, Receipt
 
-Parts = Sequence[PlainContent]
+Batch = Sequence[PlainContent]
 
 
 def ids_of(receipts: Sequence[Receipt]) -> list[str]:
-    """The ids of messages that were sent. Texts that were sent at once are their own receipts."""
-    given: object = receipts
-    return given.ids if isinstance(given, Texts) else [receipt.message_id for receipt in cast(list[Receipt], given)]
+    """Return the ids of confirmed messages. A batch of `Texts` serves as its own receipts."""
+    sent: object = receipts
+    return sent.ids if isinstance(sent, Texts) else [receipt.message_id for receipt in cast(list[Receipt], sent)]
 
 
 class PipelinedSend:
-    """See the module. `send` as `Sender.send`; `begin` as `Sender.begin`, given the bytes that are under way too, None where only
-    `send` will do; `finish` as `Begun.finish`."""
+    """The batches of one `send_many`, of which at most two are in transit.
+
+    Args:
+        send: Sends a batch and waits, like `Sender.send`.
+        begin: Starts a batch, like `Sender.begin`. It also gets the bytes in transit, and returns None if `send` must be used.
+        finish: Waits for a started batch, like `Begun.finish`.
+    """
 
     def __init__(
         self,
         *,
-        send: Callable[[Parts], Sequence[Receipt]],
-        begin: Callable[[Parts, int], Begun | None],
+        send: Callable[[Batch], Sequence[Receipt]],
+        begin: Callable[[Batch, int], Begun | None],
         finish: Callable[[Begun], Sequence[Receipt]],
     ) -> None:
         self._send = send
@@ -38,69 +43,71 @@ class PipelinedSend:
         self._finish = finish
         self._last: Begun | None = None
 
-    def send(self, part: Parts) -> list[str]:
-        """Send this one behind those before; the ids of what is confirmed since. Raises as `Sender.send`, for all that is not
-        confirmed yet, this part included."""
+    def send(self, batch: Batch) -> list[str]:
+        """Start a batch after the earlier ones, and return the ids confirmed since the last call.
+
+        Raises like `Sender.send`. The error covers all unconfirmed messages, including this batch.
+        """
         confirmed: list[str] = []
         if self._last is not None and self._last.failed:
-            confirmed = self._confirmed(part)
+            confirmed = self._wait_for_last(batch)
         last = self._last
         begun: Begun | None = None
         try:
-            begun = self._begin(part, 0 if last is None else last.size)
+            begun = self._begin(batch, 0 if last is None else last.size)
         except ConnectionLostError:
-            pass  # `send` knows what to do about that
+            pass  # `send` handles a lost connection
         except Exception:
-            self._confirmed(part)
+            self._wait_for_last(batch)
             raise
         if begun is None:
-            confirmed += self._confirmed(part)
-            return confirmed + ids_of(self._send(part))
+            confirmed += self._wait_for_last(batch)
+            return confirmed + ids_of(self._send(batch))
         self._last = begun
         return confirmed if last is None else self._wait(last, begun, ())
 
     def finish(self) -> list[str]:
-        """Wait for what is under way; its ids. Raises as `Sender.send`."""
-        return self._confirmed(())
+        """Wait for the batch in transit and return its ids. Raises like `Sender.send`."""
+        return self._wait_for_last(())
 
     def stop(self) -> None:
-        """Nobody will wait for the part that is on its way: send nothing more of it."""
+        """Abandon the batch in transit, and send no more of it."""
         last, self._last = self._last, None
         if last is not None:
             last.stop()
 
-    def _confirmed(self, unsent: Parts) -> list[str]:
-        """Wait for the part that is on its way, as `finish` does; where it fails, `unsent` is not sent."""
+    def _wait_for_last(self, unsent: Batch) -> list[str]:
+        """Wait for the batch in transit. If it fails, the error lists `unsent` as unsent too."""
         last = self._last
         return [] if last is None else self._wait(last, None, unsent)
 
-    def _wait(self, part: Begun, behind: Begun | None, unsent: Parts) -> list[str]:
+    def _wait(self, batch: Begun, successor: Begun | None, unsent: Batch) -> list[str]:
         try:
-            receipts = self._finish(part)
+            receipts = self._finish(batch)
         except JmsClientError as error:
             self._last = None
-            fate = Fate.of(error, part)
-            if behind is not None:
-                fate.add(self._ended(behind))
-            fate.unsent += [content.message_id for content in unsent if content.message_id is not None]
-            if not (fate.confirmed or fate.in_doubt) and not isinstance(error, SendError):
-                raise  # nothing was sent at all: it says why
-            raise fate.error(error) from error.__cause__
-        if behind is None:
+            outcome = BatchOutcome.of(error, batch)
+            if successor is not None:
+                outcome.add(self._abort(successor))
+            outcome.unsent += [content.message_id for content in unsent if content.message_id is not None]
+            if not (outcome.confirmed or outcome.in_doubt) and not isinstance(error, SendError):
+                raise  # nothing was sent, and the original error gives the reason
+            raise outcome.error(error) from error.__cause__
+        if successor is None:
             self._last = None
         return ids_of(receipts)
 
-    def _ended(self, behind: Begun) -> Fate:
-        """What became of a part whose predecessor failed."""
-        behind.stop()
+    def _abort(self, successor: Begun) -> BatchOutcome:
+        """Stop a batch whose predecessor failed, and return its outcome."""
+        successor.stop()
         try:
-            return Fate(confirmed=ids_of(self._finish(behind)))
+            return BatchOutcome(confirmed=ids_of(self._finish(successor)))
         except JmsClientError as error:
-            return Fate.of(error, behind)
+            return BatchOutcome.of(error, successor)
 
 
-class Fate:
-    """Which of several parts are confirmed, in doubt, unsent: message ids in order."""
+class BatchOutcome:
+    """The ids of the confirmed, in-doubt and unsent messages of one or more batches, in order."""
 
     def __init__(self, *, confirmed: Sequence[str] = (), in_doubt: Sequence[str] = (), unsent: Sequence[str] = ()) -> None:
         self.confirmed = list(confirmed)
@@ -108,18 +115,18 @@ class Fate:
         self.unsent = list(unsent)
 
     @classmethod
-    def of(cls, error: JmsClientError, part: Begun) -> Fate:
-        """What an error says about a part: one that is no SendError, that nothing of it was sent."""
+    def of(cls, error: JmsClientError, batch: Begun) -> BatchOutcome:
+        """Return a failed batch's outcome. Any error but a SendError means that none of it was sent."""
         if isinstance(error, SendError):
             return cls(confirmed=error.confirmed, in_doubt=error.in_doubt, unsent=error.unsent)
-        return cls(unsent=part.ids)
+        return cls(unsent=batch.ids)
 
-    def add(self, other: Fate) -> None:
-        """Add what became of the part that was sent next."""
+    def add(self, other: BatchOutcome) -> None:
+        """Append the outcome of the next batch."""
         self.confirmed += other.confirmed
         self.in_doubt += other.in_doubt
         self.unsent += other.unsent
 
     def error(self, first: JmsClientError) -> SendError:
-        """One error for all parts, with the text of the first that failed."""
+        """Return one error for all batches, with the text of the first failure."""
         return SendError(str(first.args[0] if first.args else first), self.confirmed, self.in_doubt, self.unsent)

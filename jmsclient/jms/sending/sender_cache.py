@@ -1,9 +1,11 @@
-"""Keeps a bounded number of senders open on a transport session."""
+"""Keeps a bounded number of senders open on a session."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import OrderedDict
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from typing import Generic, TypeVar
 
 from jmsclient.clock import Clock
 from jmsclient.destination import Destination
@@ -11,35 +13,58 @@ from jmsclient.errors import JmsClientError
 from jmsclient.message import PlainContent
 from jmsclient.transport.contract import Sender, TransportSession
 
+S = TypeVar("S")
 MAX_SENDERS = 64
 """Handlers that reply may name a new destination for every message."""
 
 
+class LruSenders(Generic[S]):
+    """Holds a sender or producer for each of the `MAX_SENDERS` most recently used destinations. One thread at a time."""
+
+    def __init__(self) -> None:
+        self._by_route: OrderedDict[str, S] = OrderedDict()  # the least recently used first
+
+    def get(self, destination: Destination, open_sender: Callable[[Destination, S | None], S]) -> S:
+        """Return the destination's sender. On a miss, call `open_sender` with the evicted sender, if any, which it must close."""
+        route = destination.route
+        sender = self._by_route.get(route)
+        if sender is None:
+            evicted = self._by_route.popitem(last=False)[1] if len(self._by_route) >= MAX_SENDERS else None
+            sender = self._by_route[route] = open_sender(destination, evicted)
+        else:
+            self._by_route.move_to_end(route)
+        return sender
+
+    def remove(self, destination: Destination) -> None:
+        """Remove the destination's sender without closing it."""
+        del self._by_route[destination.route]
+
+
 class SenderCache:
-    """Opens senders on first use and closes the least recently used. `timeout` limits each request. One thread at a time."""
+    """A transport session with its `LruSenders`. `timeout` limits each request. One thread at a time."""
 
     def __init__(self, session: TransportSession, clock: Clock, timeout: float = 30.0) -> None:
         self._session = session
         self._clock = clock
         self._timeout = timeout
-        self._senders: dict[str, Sender] = {}  # the least recently used first
+        self._senders = LruSenders[Sender]()
 
     def sender(self, destination: Destination) -> Sender:
         """Return the destination's sender, which stays open at least until the next call."""
-        sender = self._senders.pop(destination.route, None)
-        if sender is None:
-            deadline = self._clock.deadline(self._timeout)
-            if len(self._senders) >= MAX_SENDERS:
-                with suppress(JmsClientError):
-                    self._senders.pop(next(iter(self._senders))).close(deadline)
-            sender = self._session.open_sender(destination, deadline)
-        self._senders[destination.route] = sender
-        return sender
+        return self._senders.get(destination, self._open_sender)
+
+    def _open_sender(self, destination: Destination, evicted: Sender | None) -> Sender:
+        deadline = self._clock.deadline(self._timeout)
+        if evicted is not None:
+            with suppress(JmsClientError):
+                evicted.close(deadline)
+        return self._session.open_sender(destination, deadline)
 
     def send(self, destination: Destination, contents: Sequence[PlainContent], deadline: float | None = None) -> None:
         """Send and wait for the confirmation. `deadline` replaces the timeout of the wait for room. Raises like `Sender.send`."""
         deadline = self._clock.deadline(self._timeout) if deadline is None else deadline
-        self.sender(destination).send(contents, room_deadline=deadline, confirm_timeout=self._timeout)
+        sender = self._senders.get(destination, self._open_sender)
+        sender.send(contents, room_deadline=deadline, confirm_timeout=self._timeout)
 
     def close(self) -> None:
         """Close the session and its senders. Errors are ignored, because every send has already reported its result."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
+from functools import partial
 from itertools import groupby
 from typing import Any
 
@@ -20,6 +21,7 @@ from jmsclient.instrumentation import instruments
 from jmsclient.jms.sending.outgoing import MessageIds, outgoing
 from jmsclient.jms.sending.send_errors import is_outage, is_permanent
 from jmsclient.jms.sending.sender_cache import SenderCache
+from jmsclient.jms.sending.session_pool import SessionPool
 from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.message import Message, PlainContent
 from jmsclient.message.copies import faithful_copy, keep_identity
@@ -82,9 +84,8 @@ class Publisher:
         self._transport = transport
         self._clock = clock
         self._ids = MessageIds()
-        self._pool: deque[SenderCache] = deque()
-        self._idle: dict[bool, deque[PooledSession]] = {False: deque(), True: deque()}
-        """By whether they are transacted. Append and pop are atomic: no lock."""
+        self._opened: deque[SenderCache] = deque()
+        self._pools = {transacted: SessionPool[PooledSession]() for transacted in (False, True)}
 
     def prepare(self, token: str, pending: PendingMessage) -> OutgoingMessage:
         """Copy a handler's message and give it an id and headers. Raises MessageFormatError."""
@@ -203,10 +204,10 @@ class Publisher:
     def close(self) -> None:
         """Close its sessions. Idempotent."""
         self.queue.close()
-        while self._pool:
-            self._pool.pop().close()
-        for idle in self._idle.values():
-            idle.clear()
+        while self._opened:
+            self._opened.pop().close()
+        for pool in self._pools.values():
+            pool.clear()
 
     def _mode(self) -> SendMode:
         capabilities = self._transport.capabilities
@@ -218,18 +219,18 @@ class Publisher:
         self, destination: Destination, contents: Sequence[PlainContent], deadline: float | None, atomic: bool = False
     ) -> None:
         self._transport.ready(deadline)  # opening would wait longer for the end of an outage
-        idle = self._idle[atomic]
-        try:
-            session = idle.pop()  # the one used last
-        except IndexError:
-            opened = self._transport.open_session(transacted=atomic, deadline=self._clock.deadline(SEND_TIMEOUT))
-            session = PooledSession(opened, self._clock)
-            self._pool.append(session.senders)
-        try:
+
+        def send(session: PooledSession) -> None:
             with self.watch.attempt(destination.address):
                 (session.send_atomically if atomic else session.senders.send)(destination, contents, deadline)
-        finally:
-            idle.append(session)
+
+        self._pools[atomic].send(partial(self._open_session, transacted=atomic), destination, send)
+
+    def _open_session(self, *, transacted: bool) -> PooledSession:
+        opened = self._transport.open_session(transacted=transacted, deadline=self._clock.deadline(SEND_TIMEOUT))
+        session = PooledSession(opened, self._clock)
+        self._opened.append(session.senders)
+        return session
 
 
 def _send_in_transaction(senders: SenderCache, destination: Destination, contents: Sequence[PlainContent]) -> None:
