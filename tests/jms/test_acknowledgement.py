@@ -122,3 +122,18 @@ def test_if39_what_is_gathered_is_settled_once_though_two_threads_flush() -> Non
         thread.join(10.0)
     assert receiver.settled == arrivals
     assert len(gathered) == 0
+
+
+def test_if39_an_acknowledgement_added_during_a_flush_goes_out_with_the_next() -> None:
+    """Without the GIL, a whole flush can run between the lookup of the list and the append."""
+    receiver = SlowReceiver()
+    receiver.may_end.set()
+    batcher = AckBatcher(100, SYSTEM_CLOCK, lambda due, call: None)
+    content = PlainContent(kind=MessageKind.TEXT, body="x")
+    first, second = (Arrival(cast(Any, receiver), n, content, delivery_count=1, persistent=False, size=1) for n in range(2))
+    batcher.add(first)
+    append = batcher._arrivals.append
+    batcher.flush()
+    append(second)
+    batcher.flush()
+    assert receiver.settled == [first, second]

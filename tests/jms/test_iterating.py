@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from collections import deque
 from collections.abc import Callable
 from typing import Any
 
@@ -174,3 +175,27 @@ def test_if39_in_other_modes_a_loop_hands_over_as_receive_does(
                 break
     session.close()
     assert rest() == [("c", 1)]
+
+
+@pytest.mark.parametrize(("released", "expected"), [(["a"], ["b", "c"]), (["a", "b", "c"], [])])
+def test_a_message_released_just_before_the_pop_is_not_delivered(
+    connection: Connection, put: Put, rest: Rest, monkeypatch: pytest.MonkeyPatch, released: list[str], expected: list[str]
+) -> None:
+    """Without the GIL, another thread can remove the head between the peek and the pop."""
+    before_pop: list[Callable[[], object]] = []
+
+    class RacingQueue(deque[Any]):
+        def popleft(self) -> Any:
+            if before_pop:
+                before_pop.pop()()
+            return super().popleft()
+
+    monkeypatch.setattr("jmsclient.prefetch.buffer.deque", RacingQueue)
+    consumer = connection.create_session().create_consumer("Q")
+    put("a", "b", "c")
+    fill(consumer, 3)
+    consumer.quiesce()
+    before_pop.append(lambda: consumer._core.intake.release_buffered(lambda arrival: arrival.content.body() in released))
+    assert [message.text for message in consumer] == expected
+    consumer.close()
+    assert rest() == [(text, 1) for text in released]

@@ -3,6 +3,8 @@
 `active_thread` is a try-lock; a second thread gets IllegalStateError. It is tested, set and cleared with no call in between.
 CPython switches threads and runs signal handlers only after calls and at backward jumps, so an exception from a signal handler
 cannot leave it held (IF-40). The hot paths of consumers and producers repeat the steps of `SessionGuard.run` inline.
+
+Without the GIL, two threads can both pass the test, which is why `jmsclient.system.gil` warns.
 """
 
 from __future__ import annotations

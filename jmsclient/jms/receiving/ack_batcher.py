@@ -21,8 +21,9 @@ class AckBatcher:
     the background executor is asked to flush what is due.
 
     One thread adds, any thread flushes, one at a time: two would settle the same messages twice, and the provider would take the
-    second for one that comes too late. The lists are exchanged by plain stores, between which CPython neither switches threads nor
-    runs signal handlers; what a struck flush leaves in `_going` goes out with the next one.
+    second for one that comes too late. A flush moves the messages to `_going` with no call in between, so no signal handler runs
+    halfway; what an interrupted flush leaves there goes out with the next one. `_arrivals` is never replaced, because without the
+    GIL another thread could still append to the old list.
     """
 
     __slots__ = ("__weakref__", "_arrivals", "_clock", "_flushing", "_going", "_later", "_limit", "_timed")
@@ -56,9 +57,10 @@ class AckBatcher:
 
     def _flush(self) -> None:
         while self._arrivals or self._going:
+            count = len(self._arrivals)
             if not self._going:
-                fresh: list[Arrival] = []
-                self._going, self._arrivals = self._arrivals, fresh
+                self._going = self._arrivals[:count]
+                del self._arrivals[:count]
             going = self._going
             if going:
                 settle_by_receiver(going, ACCEPT)

@@ -161,7 +161,7 @@ class BrowserCursor(Iterator[Message]):
             self._page.closed(ConnectionLostError(f"the connection was lost while browsing {self._browser.destination.address}"))
         if self._page.error is not None:
             raise self._page.error
-        largest = max((arrival.size for arrival in tuple(self._page.arrivals)), default=0)
+        largest = max((arrival.size for arrival in self._page.arrivals.copy()), default=0)
         self._size = max(1, min(PAGE, PAGE_BYTES // max(largest, 1)))
 
     def end(self) -> None:

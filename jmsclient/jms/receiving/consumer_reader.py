@@ -181,20 +181,23 @@ class BlockingReader(ConsumerReader):
                         if not done.settled:
                             done.receiver.accept(done)
                         self._current = None
-                    arrival = queue[0] if queue else None
-                    if arrival is not None and arrival.expires_at is None:
-                        feed.pending = arrival
-                        queue.popleft()  # the same message: with no call in between, no thread or signal handler ran
-                        if arrival.persistent and intake.records_hand_over and not (arrival.settled or recorder.record(arrival)):
-                            feed.pending = None
-                        else:
-                            arrival.handed_over = True
-                            if len(queue) <= buffer.mark:
-                                intake.asked()
-                            message = build_message(arrival.content, arrival.delivery_count, None, arrival)
-                            buffer.delivered += 1
-                            self._current = arrival
-                            feed.pending = None
+                    try:  # without the GIL, another thread can remove the head before the pop
+                        feed.pending = head = queue[0]
+                        arrival = queue.popleft() if head.expires_at is None else None
+                    except IndexError:
+                        arrival = None
+                    if arrival is None or (
+                        arrival.persistent and intake.records_hand_over and not (arrival.settled or recorder.record(arrival))
+                    ):
+                        feed.pending = None
+                    else:
+                        arrival.handed_over = True
+                        if len(queue) <= buffer.mark:
+                            intake.asked()
+                        message = build_message(arrival.content, arrival.delivery_count, None, arrival)
+                        buffer.delivered += 1
+                        self._current = arrival
+                        feed.pending = None
                 finally:
                     self.active = False
                     guard.active_thread = 0
