@@ -108,8 +108,8 @@ class PolledReader(ConsumerReader):
             return
         if arrival.settled:
             if failed:
-                feed.intake.note_gone("failed", arrival)
-                feed.intake.name_gone()
+                feed.intake.losses.add("failed", arrival)
+                feed.intake.losses.flush()
         elif not (failed or feed.closing):
             feed.accept(arrival)
         elif not self._session.guard.closed:

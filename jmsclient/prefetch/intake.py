@@ -22,7 +22,7 @@ from jmsclient.concurrency.waits import WaitSteps, later, waits
 from jmsclient.errors import ConnectionLostError, JmsClientError, UnsupportedFeatureError
 from jmsclient.events import emit
 from jmsclient.prefetch.buffer import Buffer, BufferCounters
-from jmsclient.prefetch.losses import LossCallback, LossReporter, loss_emitter, report_interrupted
+from jmsclient.prefetch.losses import LossCallback, LossReporter, report_interrupted
 from jmsclient.prefetch.settlement import group_by_receiver, settle_all
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import ACCEPT, EXPIRE, RELEASE, Arrival, Outcome, Receiver, Verb
@@ -41,7 +41,6 @@ class CloseReport:
 
 
 _settled = attrgetter("settled")
-named_in = loss_emitter
 
 
 def _ignore(*_: object) -> None:
@@ -100,9 +99,7 @@ class Intake:
         self._clock = clock
         self._on_arrival = on_arrival
         self._on_closed = on_closed
-        self._losses = LossReporter(on_gone)
-        self.note_gone = self._losses.add
-        self.name_gone = self._losses.flush
+        self.losses = LossReporter(on_gone)
         self._on_lost = on_lost
         """Called with what was kept here when its link was lost, where the provider may count what it sent; on the backend's
         thread."""
@@ -343,7 +340,7 @@ class Intake:
         """Nobody wants these any more. One that the provider settled when it sent it cannot go back, and is gone."""
         gone = [arrival for arrival in late if arrival.settled]
         settle_all(late, RELEASE)
-        self._losses.report("unread", gone)
+        self.losses.report("unread", gone)
 
     def _make_room(self, receiver: Receiver, surplus: list[Arrival]) -> None:
         """Messages may be larger than the demand was meant for (RA-9): what does not fit goes back, where the provider takes it as
@@ -409,7 +406,7 @@ class Intake:
     def _have_taken(self, expired: Sequence[Arrival]) -> None:
         if expired:
             settle_all(expired, EXPIRE)
-            self._losses.report("expired", expired)
+            self.losses.report("expired", expired)
         if len(self.queue) <= self.buffer.mark:
             self.top_up()
 
@@ -443,7 +440,7 @@ class Intake:
         with self._lock:
             self.buffer.expired += 1
         settle_all([arrival], EXPIRE)
-        self._losses.add("expired", arrival)
+        self.losses.add("expired", arrival)
 
     def handing_over(self, arrivals: Sequence[Arrival]) -> None:
         """The application is about to see these (IF-11)."""
@@ -494,11 +491,11 @@ class Intake:
 
     def discard_taken(self) -> int:
         """Discard and report every buffered taken message (RA-16), and return their number."""
-        self._losses.flush()
+        self.losses.flush()
         with self._lock:
             discarded, interrupted = self.buffer.discard_taken(sent_settled=self._sent_settled)
         report_interrupted(interrupted)
-        self._losses.report("unread", discarded)
+        self.losses.report("unread", discarded)
         return len(discarded)
 
     # -- the end ----------------------------------------------------------------------------------------------------

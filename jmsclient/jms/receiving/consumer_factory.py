@@ -20,7 +20,8 @@ from jmsclient.jms.receiving.consumer_core import ConsumerCore
 from jmsclient.jms.receiving.consumer_feed import ConsumerFeed
 from jmsclient.jms.receiving.consumer_reader import BlockingReader, ConsumerReader
 from jmsclient.options import AcknowledgeMode, ConsumerOptions, DefaultReadAhead, count
-from jmsclient.prefetch.intake import Intake, named_in
+from jmsclient.prefetch.intake import Intake
+from jmsclient.prefetch.losses import loss_emitter
 from jmsclient.selector import compile_selector
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Receiver, ReceiverSpec, SubscriptionKind
@@ -241,7 +242,7 @@ def _attach(session: SessionCore, request: ConsumerRequest) -> ConsumerCore:
         on_demand=True,
         clock=session.context.clock,
         on_arrival=session.resources.wakeup.ring,
-        on_gone=named_in("consumer", spec.destination.address),
+        on_gone=loss_emitter("consumer", spec.destination.address),
     )
     receiver = session.transport_session.open_receiver(spec, intake, session.request_deadline())
     decision = _decide(session, spec.destination, receiver, request)

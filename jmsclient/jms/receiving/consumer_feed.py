@@ -152,7 +152,7 @@ class ConsumerFeed:
 
     def flush_acknowledgements(self) -> None:
         """Send the batched acknowledgements and log lost messages, before a wait or a close (IF-39). Any thread may call this."""
-        self.intake.name_gone()
+        self.intake.losses.flush()
         if self.batcher is not None:
             self.batcher.flush()
 

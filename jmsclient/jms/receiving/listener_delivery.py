@@ -118,7 +118,7 @@ class ListenerDelivery:
         elif arrival.settled:
             outcome = "was already acknowledged" if feed.manual_acknowledge else "is lost because it was acknowledged on arrival"
             if not (failure.news or feed.manual_acknowledge):  # the event below reports only new errors above DEBUG
-                feed.intake.note_gone("failed", arrival)
+                feed.intake.losses.add("failed", arrival)
         else:
             outcome = "will be redelivered" + (f" in {failure.wait:g} s" if failure.wait else "")
             self._session.unacknowledged.forget((arrival,))
