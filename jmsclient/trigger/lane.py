@@ -75,8 +75,9 @@ class Lane:
         self._transaction: HandlerTransaction | None = None
         if declaration.transacted:
             transaction_type = AsyncHandlerTransaction if takes_async_session(declaration.function) else HandlerTransaction
-            self._transaction = transaction_type(transport, declaration.name, clock, request_timeout)
-            self._transaction.session.context.destination_settings = declaration.destination_settings
+            self._transaction = transaction_type(
+                transport, declaration.name, clock, request_timeout, declaration.destination_settings
+            )
             self._session = self._transaction.transport_session
         else:
             self._session = transport.open_session(transacted=False, deadline=deadline)

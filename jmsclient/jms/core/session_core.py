@@ -24,7 +24,7 @@ from jmsclient.jms.core.session_consumers import SessionConsumers
 from jmsclient.jms.core.session_dispatcher import SessionDispatcher
 from jmsclient.jms.core.session_guard import SessionGuard
 from jmsclient.jms.core.session_resources import SessionResources
-from jmsclient.jms.core.session_transaction import SessionTransaction
+from jmsclient.jms.core.transaction_controller import TransactionController
 from jmsclient.jms.receiving.consumer_core import ConsumerCore, ConsumerOwner
 from jmsclient.message import Message
 from jmsclient.options import AcknowledgeMode
@@ -62,7 +62,7 @@ class SessionCore(ConsumerOwner):
         self.request_deadline = resources.request_deadline
         self.consumers = SessionConsumers(resources)
         self.acknowledger = SessionAcknowledger(resources, self.consumers)
-        self.transaction = SessionTransaction(resources, self.consumers)
+        self.transaction = TransactionController(resources, self.consumers)
         self._dispatcher = SessionDispatcher(resources, self.consumers)
         self._background = context.background
         self._producers: tuple[SessionProducer, ...] = ()  # replaced whole, in the background only

@@ -13,7 +13,7 @@ from jmsclient.errors import in_words
 from jmsclient.events import emit
 from jmsclient.instrumentation import instruments
 from jmsclient.jms.receiving.consumer_feed import ConsumerFeed
-from jmsclient.jms.receiving.failures import Failures
+from jmsclient.jms.receiving.failure_tracker import FailureTracker
 from jmsclient.jms.receiving.listener_redelivery import ListenerRedelivery
 from jmsclient.message import Message
 from jmsclient.system.fork import end_child, forks
@@ -30,7 +30,7 @@ class ListenerDelivery:
         self.redelivery = redelivery
         self._feed = feed
         self._session = feed.session
-        self._failures = Failures()
+        self._failures = FailureTracker()
         self._current: Arrival | None = None  # the listener's message; cleared early if the listener calls `recover`
 
     def request_messages(self) -> bool:

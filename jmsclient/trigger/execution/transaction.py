@@ -32,6 +32,7 @@ from jmsclient.history.entries import Complete
 from jmsclient.jms.core.connection_core import ConnectionCore
 from jmsclient.jms.sending.send_errors import is_outage
 from jmsclient.jms.session import Session
+from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.transport.contract import ACCEPT, Transport
 from jmsclient.trigger.delivery import Delivery
 from jmsclient.trigger.execution.handler_session import HandlerSession, SessionLoan
@@ -93,10 +94,13 @@ class HandlerTransaction:
     """A lane's transactions, one at a time. `commit` and `failed` are called where the handler ran, `settle_now` by the
     pipeline while no handler runs; never two at once."""
 
-    def __init__(self, transport: Transport, name: str, clock: Clock, request_timeout: float) -> None:
+    def __init__(
+        self, transport: Transport, name: str, clock: Clock, request_timeout: float, settings: DestinationSettings
+    ) -> None:
         self._clock = clock
         self._timeout = request_timeout
         self._connection = ConnectionCore.borrow(transport, name, clock, request_timeout)
+        self._connection.destination_settings = settings
         try:
             self.loan = SessionLoan(self._connection)
         except BaseException:

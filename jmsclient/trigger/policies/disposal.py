@@ -25,7 +25,7 @@ from jmsclient.events import emit
 from jmsclient.history.commands import DEAD_LETTERED, FAILED_ONCE
 from jmsclient.history.contract import new_token, stored_id
 from jmsclient.history.entries import Reply, State
-from jmsclient.jms.receiving.failures import wait_after
+from jmsclient.jms.receiving.failure_tracker import wait_after
 from jmsclient.message import Content, PropertyValue
 from jmsclient.message.envelope import decode
 from jmsclient.message.unreadable import envelope_of, readable

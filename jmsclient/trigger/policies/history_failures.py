@@ -10,7 +10,7 @@ import logging
 from jmsclient.concurrency.standstill import Standstill
 from jmsclient.errors import HistoryDataError, in_words
 from jmsclient.history.entries import Command, Park, State
-from jmsclient.jms.receiving.failures import LONGEST_WAIT, wait_after
+from jmsclient.jms.receiving.failure_tracker import LONGEST_WAIT, wait_after
 from jmsclient.transport.contract import RETRY
 from jmsclient.trigger.execution.transaction import UnrecordedError
 from jmsclient.trigger.policies.disposal import Disposal

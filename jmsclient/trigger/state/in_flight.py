@@ -19,7 +19,7 @@ from jmsclient.history.contract import DocumentHistory
 from jmsclient.history.entries import Command, Entry, Reply
 from jmsclient.history.owner import is_dead
 from jmsclient.instrumentation import instruments
-from jmsclient.jms.receiving.failures import Failures
+from jmsclient.jms.receiving.failure_tracker import FailureTracker
 from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import ACCEPT, RELEASE, Arrival, Outcome, Peer, Verb
 from jmsclient.trigger.state.call_record import RECORDED
@@ -87,7 +87,7 @@ class InFlight:
         declaration = context.declaration
         self.unseen = unseen
         self.demand = Demand(context, intake)
-        self.failures = Failures()
+        self.failures = FailureTracker()
         self.running: dict[int, WorkItem] = {}
         self.finished = 0
         """Messages whose handlers have ended, and are not tried again in place."""

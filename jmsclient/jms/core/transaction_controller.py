@@ -20,7 +20,7 @@ from jmsclient.jms.core.session_consumers import SessionConsumers
 from jmsclient.jms.core.session_resources import SessionResources
 
 
-class SessionTransaction:
+class TransactionController:
     """Ends a session's transactions. The `…_in_steps` methods are for an event loop and do not take the try-lock."""
 
     def __init__(self, session: SessionResources, consumers: SessionConsumers) -> None:

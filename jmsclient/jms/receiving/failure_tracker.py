@@ -31,8 +31,8 @@ class Failure:
     traced: bool
 
 
-class Failures:
-    """The failures of one consumer or trigger."""
+class FailureTracker:
+    """Counts the failures of one consumer or trigger, by message and by error."""
 
     __slots__ = ("_times", "_traced", "lasting")
 
