@@ -15,6 +15,7 @@ from functools import partial
 from typing import Any
 
 from jmsclient import Connection, aio
+from jmsclient.jms.connection import core_of
 
 Face = Callable[[Connection], AbstractContextManager[Connection]]
 """A connection as the application has it."""
@@ -25,7 +26,7 @@ synchronous: Face = nullcontext
 def asynchronous(connection: Connection) -> Iterator[Any]:
     application = ApplicationTask()
     try:
-        yield application.do(aio.Connection, connection)
+        yield application.do(aio.Connection, core_of(connection))
     finally:
         application.end()
 

@@ -132,7 +132,7 @@ def test_a_transacted_handlers_session_uses_physical_names(configure):
 def test_consumers_and_triggers_get_the_buffer_settings(configure, destination, window):
     configure("[destinations.q]\nname = 'Q.1'\nreadAheadAllowed = true\nread_ahead_messages = 17\nprefetch = 5")
     with connect() as connection, worker_on(destination, name="t") as worker:
-        assert connection.create_session().create_consumer(destination).intake.buffer.window == window
+        assert connection.create_session().create_consumer(destination)._core.intake.buffer.window == window
         assert worker.triggers["t"]._lanes[0]._intake.buffer.window == window
 
 
