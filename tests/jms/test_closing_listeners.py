@@ -138,7 +138,7 @@ def test_ra19_a_timeout_that_was_given_bounds_all_of_it(timed: Connection, busy:
     """Two calls of 20 s each are too many, although the listener gets on."""
     listener, consumer = busy(20.0)
     listener.halts_after = 2
-    listener.go.set()
+    when(lambda: consumer._feed.closing, listener.go.set)  # the calls must not advance the clock before the timeout starts
     with pytest.raises(CloseTimeout):
         WAYS[way](timed, Session(consumer._core.owner, timed), consumer)(timeout=30.0)  # type: ignore[call-arg]
     listener.go.set()

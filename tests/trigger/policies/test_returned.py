@@ -218,7 +218,7 @@ def test_tr37_what_threads_send_while_the_handler_returns_goes_out_or_raises() -
             begin.wait(30)
             try:
                 for number in range(50):
-                    message = Message(str(number))
+                    message = Message(f"{threading.current_thread().name}-{number}")
                     delivery.send(OUT, message)
                     accepted.append(message)
             except IllegalStateError:
@@ -231,7 +231,7 @@ def test_tr37_what_threads_send_while_the_handler_returns_goes_out_or_raises() -
         out = [one.message for one in delivery.returned()]
         for thread in threads:
             thread.join(30)
-        assert {id(one) for one in out} == {id(one) for one in accepted}
+        assert {one.text for one in out} == {one.text for one in accepted}  # `send` copies the message
 
 
 # -- the session of a transacted trigger --------------------------------------------------------------------------
