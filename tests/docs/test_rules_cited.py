@@ -1,4 +1,4 @@
-"""The numbered rules: each number stands for one rule, and what is cited exists."""
+"""The numbered rules: each number stands for one rule, and every cited rule or sub-rule exists."""
 
 from __future__ import annotations
 
@@ -8,9 +8,13 @@ from pathlib import Path
 
 from .conftest import ROOT
 
-RULES = (ROOT / "docs" / "rules.md").read_text(encoding="utf-8")
-NUMBERS = re.findall(r"^\*\*((?:RA|TR|IF|DO|OP)-\d+)\*\*", RULES, re.MULTILINE)
-CITED = re.compile(r"\b((?:RA|TR|IF|DO|OP)-\d+)\b")
+NUMBER = r"(?:RA|TR|IF|DO|OP)-\d+"
+RULES = "\n".join(page.read_text(encoding="utf-8") for page in sorted((ROOT / "docs" / "rules").glob("*.md")))
+NUMBERS = re.findall(rf"^## ({NUMBER}) ", RULES, re.MULTILINE)
+SUB_RULES = re.findall(rf"^\*\*({NUMBER}\.\d+)\*\*", RULES, re.MULTILINE)
+WITHDRAWN = {"IF": {38}}
+"""The numbers of withdrawn rules, which must not be reused."""
+CITED = re.compile(rf"\b({NUMBER}(?:\.\d+)?)\b")
 SOURCES = [
     path
     for folder in ("jmsclient", "backends", "tests", "docs")
@@ -21,22 +25,31 @@ SOURCES = [
 
 def test_each_number_stands_for_one_rule() -> None:
     assert [number for number, times in Counter(NUMBERS).items() if times > 1] == []
-    for prefix, last in (("RA", 27), ("TR", 67), ("IF", 40), ("DO", 3), ("OP", 3)):
+    for prefix, last in (("RA", 27), ("TR", 84), ("IF", 49), ("DO", 3), ("OP", 12)):
         ours = sorted(int(number[3:]) for number in NUMBERS if number.startswith(prefix))
         assert ours[-1] >= last
-        assert ours == list(range(ours[0], ours[-1] + 1)), "a number was dropped"
+        expected = [number for number in range(ours[0], ours[-1] + 1) if number not in WITHDRAWN.get(prefix, ())]
+        assert ours == expected, "a number was dropped or reused"
+
+
+def test_sub_rules_are_unique_and_under_their_rule() -> None:
+    assert [number for number, times in Counter(SUB_RULES).items() if times > 1] == []
+    for section in re.split(r"^## ", RULES, flags=re.MULTILINE):
+        assert set(re.findall(rf"^\*\*({NUMBER})\.", section, re.MULTILINE)) <= {section.partition(" ")[0]}
 
 
 def test_each_rule_can_be_linked_to() -> None:
     for number in NUMBERS:
-        assert f"({number.lower()})=\n\n**{number}**" in RULES
+        assert f"({number.lower()})=\n\n## {number} " in RULES
 
 
 def test_every_rule_that_is_cited_exists() -> None:
+    known = {*NUMBERS, *SUB_RULES}
     cited = {str(path.relative_to(ROOT)): set(CITED.findall(path.read_text(encoding="utf-8"))) for path in SOURCES}
-    assert {path: sorted(unknown) for path, numbers in cited.items() if (unknown := numbers - set(NUMBERS))} == {}
+    assert {path: sorted(unknown) for path, numbers in cited.items() if (unknown := numbers - known)} == {}
 
 
 def test_the_search_finds_what_is_cited() -> None:
     assert CITED.findall("as RA-6 and IF-7 say") == ["RA-6", "IF-7"]
+    assert CITED.findall("See TR-45.2 and TR-46.") == ["TR-45.2", "TR-46"]
     assert Path(__file__) in SOURCES
