@@ -9,7 +9,7 @@ from __future__ import annotations
 import importlib
 import warnings
 from collections.abc import Callable
-from functools import reduce
+from functools import reduce, wraps
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -134,25 +134,34 @@ FORWARDERS: dict[str, dict[str, str]] = {
 """Maps a class or module to its deprecated names and their targets.
 
 The target of a class member is an attribute path that starts at the instance. The target of a module's name is `module:name`.
+The entry `"method(old)": "new"` is a renamed keyword argument.
 """
 
 
 class DeprecatedMember:
     """A descriptor that reads and writes a deprecated member through an attribute path."""
 
-    def __init__(self, label: str, path: str) -> None:
-        self.label = label
+    def __init__(self, cls: type, name: str, path: str) -> None:
+        self.name = name
+        self.label = f"{cls.__name__}.{name}"
         *self.parents, self.attribute = path.split(".")
 
     def __get__(self, instance: object, owner: type) -> Any:
         if instance is None:
             return self if self.parents else getattr(owner, self.attribute, self)
         _warn(self.label)
+        if overriders := [cls for cls in type(instance).__mro__ if self.is_overridden_in(cls)]:
+            # An override called `super()`. It also serves as the new name, so skip it to avoid endless recursion.
+            instance = super(overriders[-1], instance)
         return getattr(reduce(getattr, self.parents, instance), self.attribute)
 
     def __set__(self, instance: object, value: object) -> None:
         _warn(self.label)
         setattr(reduce(getattr, self.parents, instance), self.attribute, value)
+
+    def is_overridden_in(self, cls: type) -> bool:
+        """Return whether `cls` defines this renamed member under its deprecated name."""
+        return not self.parents and not isinstance(vars(cls).get(self.name, self), DeprecatedMember)
 
 
 def forward_deprecated_members(cls: type[T]) -> type[T]:
@@ -160,8 +169,23 @@ def forward_deprecated_members(cls: type[T]) -> type[T]:
 
     This uses descriptors because a `__getattr__` method would slow down access to all other attributes.
     """
-    for name, path in FORWARDERS[f"{cls.__module__}.{cls.__qualname__}"].items():
-        setattr(cls, name, DeprecatedMember(f"{cls.__name__}.{name}", path))
+    forwarders = []
+    for name, target in FORWARDERS[f"{cls.__module__}.{cls.__qualname__}"].items():
+        method, _, keyword = name.removesuffix(")").partition("(")
+        if keyword:
+            setattr(cls, method, _accept_keyword(getattr(cls, method), keyword, target))
+        else:
+            forwarders.append(DeprecatedMember(cls, name, target))
+            setattr(cls, name, forwarders[-1])
+
+    def adopt_overrides(subclass: type, **options: Any) -> None:
+        """Let the library call a member that a subclass overrides under its deprecated name."""
+        super(cls, subclass).__init_subclass__(**options)  # type: ignore[arg-type]
+        for forwarder in forwarders:
+            if forwarder.is_overridden_in(subclass) and forwarder.attribute not in vars(subclass):
+                setattr(subclass, forwarder.attribute, vars(subclass)[forwarder.name])
+
+    cls.__init_subclass__ = classmethod(adopt_overrides)  # type: ignore[method-assign, assignment]
     cls.__dir__ = _current_members  # type: ignore[method-assign, assignment]
     return cls
 
@@ -181,6 +205,18 @@ def forward_deprecated_names(module: str) -> Callable[[str], Any]:
         return getattr(importlib.import_module(target_module), target_name)
 
     return resolve
+
+
+def _accept_keyword(function: Callable[..., T], old: str, new: str) -> Callable[..., T]:
+    @wraps(function)
+    def call(*arguments: Any, **keywords: Any) -> T:
+        if old in keywords:
+            _warn(f"{function.__qualname__}({old}=)")
+            keywords[new] = keywords.pop(old)
+        return function(*arguments, **keywords)
+
+    vars(call)["deprecated_keywords"] = {**getattr(function, "deprecated_keywords", {}), new: old}
+    return call
 
 
 def _current_members(instance: object) -> list[str]:

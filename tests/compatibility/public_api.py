@@ -122,7 +122,7 @@ def attribute_names(cls):
     yield from inspect.get_annotations(cls)
     if inspect.isfunction(constructor := vars(cls).get("__init__")):
         loaded = None
-        for instruction in dis.get_instructions(constructor):
+        for instruction in dis.get_instructions(inspect.unwrap(constructor)):
             if instruction.opname == "STORE_ATTR" and loaded == "self":
                 yield instruction.argval
             value = instruction.argval
@@ -145,7 +145,8 @@ def parameters(key, function, skip=0):
                 "keyword": parameter.kind is not parameter.POSITIONAL_ONLY,
                 "optional": parameter.default is not parameter.empty,
             }
-            yield f"{key}({parameter.name}) | " + " ".join(trait for trait, holds in traits.items() if holds)
+            name = getattr(function, "deprecated_keywords", {}).get(parameter.name, parameter.name)
+            yield f"{key}({name}) | " + " ".join(trait for trait, holds in traits.items() if holds)
 
 
 def commands(key="command jmsclient", command=None):

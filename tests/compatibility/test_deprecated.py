@@ -23,6 +23,23 @@ def test_deprecated_member_reads_and_writes_its_target(monkeypatch):
     assert [name for name in dir(facade) if not name.startswith("_")] == []
 
 
+class Timer:
+    def start(self, timeout=0):
+        return f"started for {timeout} s"
+
+
+def test_override_and_keyword_work_under_their_deprecated_names(monkeypatch):
+    monkeypatch.setitem(FORWARDERS, f"{__name__}.Timer", {"begin": "start", "start(patience)": "timeout"})
+
+    class LoudTimer(forward_deprecated_members(Timer)):
+        def begin(self):
+            return super().begin(patience=5).upper()
+
+    with pytest.deprecated_call() as warned:
+        assert LoudTimer().start() == "STARTED FOR 5 S"
+    assert [str(warning.message).split()[0] for warning in warned] == ["Timer.begin", "Timer.start(patience=)"]
+
+
 def test_module_serves_only_its_deprecated_names(monkeypatch):
     monkeypatch.setitem(FORWARDERS, "old", {"Namespace": "types:SimpleNamespace"})
     resolve = forward_deprecated_names("old")
@@ -36,7 +53,9 @@ def test_every_entry_of_the_table_is_installed():
     for path, targets in FORWARDERS.items():
         owner = pkgutil.resolve_name(path)
         for name, target in targets.items():
-            if isinstance(owner, type):
+            if "(" in name:
+                assert target in getattr(owner, name.partition("(")[0]).deprecated_keywords, f"{path}.{name}"
+            elif isinstance(owner, type):
                 assert isinstance(vars(owner).get(name), DeprecatedMember), f"{path}.{name}"
             else:
                 with pytest.deprecated_call():
