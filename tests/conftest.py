@@ -22,6 +22,7 @@ from hypothesis import HealthCheck, settings
 from jmsclient.events import logger_of
 from jmsclient.settings import CONFIG_VARIABLE, VARIABLES
 from jmsclient_embedded import registry
+from tests.support.rule_option import pytest_addoption, pytest_collection_modifyitems  # noqa: F401  hooks
 
 from .brokers.fixtures import *  # noqa: F403  fixtures for every room
 from .brokers.launching import mortal

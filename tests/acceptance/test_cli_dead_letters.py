@@ -191,7 +191,8 @@ def note(price: str) -> None:
 """
 
 
-def test_tr70_what_came_from_a_topic_goes_to_its_trigger_alone(jmsclient: CommandLine) -> None:
+@pytest.mark.rule("TR-70")
+def test_what_came_from_a_topic_goes_to_its_trigger_alone(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", TOPIC_APP.format(bug=True))
     worker = jmsclient.start("run", "app:worker")
     worker.wait_for("runs")

@@ -61,7 +61,8 @@ def test_stats_count_by_state_and_purge_says_how_many_it_removed(history: str, c
     assert capsys.readouterr().out == "namespace other is empty\n"
 
 
-def test_tr68_what_was_completed_runs_again_when_it_is_sent_again(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+@pytest.mark.rule("TR-68")
+def test_what_was_completed_runs_again_when_it_is_sent_again(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """TR-68: a completed entry that is forgotten makes the next delivery New."""
     url = f"sqlite:{tmp_path / 'history.db'}"
     ran: list[str] = []
@@ -108,6 +109,7 @@ def _released(to: State) -> Callable[[DocumentHistory], None]:
     return make
 
 
+@pytest.mark.rule("TR-68")
 @pytest.mark.parametrize(
     ("make", "says"),
     [
@@ -122,7 +124,7 @@ def _released(to: State) -> Callable[[DocumentHistory], None]:
     ],
     ids=["unknown", "running", "abandoned", "parked", "joined", "retrying", "failed", "twice"],
 )
-def test_tr68_what_is_not_completed_is_not_forgotten(
+def test_what_is_not_completed_is_not_forgotten(
     make: Callable[[DocumentHistory], object], says: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     url = f"sqlite:{tmp_path / 'history.db'}"
@@ -134,7 +136,8 @@ def test_tr68_what_is_not_completed_is_not_forgotten(
         assert store.statistics() == before
 
 
-def test_tr53_a_history_that_is_trusted_has_no_doubts(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+@pytest.mark.rule("TR-53")
+def test_a_history_that_is_trusted_has_no_doubts(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = tmp_path / "history.db"
     again = Claim(trigger="orders", id="1", token="a", delivery_count=2)
     with open_history(f"sqlite:{file}") as store:

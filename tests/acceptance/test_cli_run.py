@@ -99,7 +99,7 @@ def test_second_signal_ends_the_drain_with_130(jmsclient: CommandLine) -> None:
 
 
 @pytest.mark.parametrize("when", ["at once", "inside a long call"])
-def test_o01_what_a_handler_forks_ends_when_it_is_told_to(jmsclient: CommandLine, when: str) -> None:
+def test_what_a_handler_forks_ends_when_it_is_told_to(jmsclient: CommandLine, when: str) -> None:
     """A signal handler in Python would not do: it waits for the next bytecode, and a new child forgets what is pending."""
     jmsclient.write(
         "app.py",
@@ -154,7 +154,7 @@ def book(body: str) -> None:
 """
 
 
-def test_o01_what_was_read_ahead_is_told_at_the_first_signal_and_dropped_by_its_ids_at_the_second(jmsclient: CommandLine) -> None:
+def test_what_was_read_ahead_is_told_at_the_first_signal_and_dropped_by_its_ids_at_the_second(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", AHEAD)
     running = jmsclient.start("run", "app:worker")
     running.wait_for("runs queue:///orders")
@@ -238,7 +238,7 @@ def book(body: str, delivery: Delivery) -> None:
 """
 
 
-def test_o01_sigterm_lets_three_handlers_end_and_gives_seventeen_back(jmsclient: CommandLine) -> None:
+def test_sigterm_lets_three_handlers_end_and_gives_seventeen_back(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", DRAINED.format(grace=60.0, hangs=False, quick=False))
     with connect(f"embedded:?store={jmsclient.folder / 'shop.db'}") as connection:
         connection.create_session().create_producer("orders").send_many(map(str, range(20)))
@@ -262,7 +262,7 @@ def test_o01_sigterm_lets_three_handlers_end_and_gives_seventeen_back(jmsclient:
     assert sorted(written, key=int) == [str(number) for number in range(20)]
 
 
-def test_o01_a_handler_that_hangs_ends_the_grace_and_its_message_comes_again(jmsclient: CommandLine) -> None:
+def test_a_handler_that_hangs_ends_the_grace_and_its_message_comes_again(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", DRAINED.format(grace=1.0, hangs=True, quick=True))
     send(jmsclient, "0")
     running = jmsclient.start("run", "app:worker")
@@ -310,7 +310,7 @@ async def book(body: str, delivery: Delivery) -> None:
 """
 
 
-def test_o01_sigterm_lets_async_handlers_end_within_the_grace_and_cancels_the_others_gently(jmsclient: CommandLine) -> None:
+def test_sigterm_lets_async_handlers_end_within_the_grace_and_cancels_the_others_gently(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", ASYNC)
     for body in ("short", "long", "never begun"):
         send(jmsclient, body)
@@ -357,7 +357,8 @@ def book(body: str) -> None:
 """
 
 
-def test_tr69_after_a_kill_the_next_worker_waits_for_no_lease(jmsclient: CommandLine) -> None:
+@pytest.mark.rule("TR-69")
+def test_after_a_kill_the_next_worker_waits_for_no_lease(jmsclient: CommandLine) -> None:
     """With the settings that everybody begins with: it ran nothing for a minute."""
     jmsclient.write("app.py", KILLED)
     for body in ("long", "short"):

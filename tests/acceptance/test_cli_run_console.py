@@ -28,8 +28,9 @@ def book(order: str) -> None:
 """
 
 
+@pytest.mark.rule("OP-10")
 @pytest.mark.parametrize("history", ["", "sqlite:history.db"])
-def test_op10_the_parent_shows_and_steers_its_children_also_after_one_has_died(jmsclient: CommandLine, history: str) -> None:
+def test_the_parent_shows_and_steers_its_children_also_after_one_has_died(jmsclient: CommandLine, history: str) -> None:
     jmsclient.write("app.py", APP)
     running = jmsclient.start("run", "app:worker", "--workers=2", "--http=0", JMSCLIENT_HISTORY=history, **TOKENS)
     console = Visitor(address(running) + "/")
@@ -51,7 +52,8 @@ def test_op10_the_parent_shows_and_steers_its_children_also_after_one_has_died(j
     assert running.end() == 0
 
 
-def test_op9_top_is_live_on_a_terminal_and_says_when_its_figures_are_old(jmsclient: CommandLine) -> None:
+@pytest.mark.rule("OP-9")
+def test_top_is_live_on_a_terminal_and_says_when_its_figures_are_old(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", APP)
     running = jmsclient.start("run", "app:worker", "--http=0", **TOKENS)
     ours, theirs = pty.openpty()
@@ -67,7 +69,8 @@ def test_op9_top_is_live_on_a_terminal_and_says_when_its_figures_are_old(jmsclie
     assert running.end() == 0
 
 
-def test_op7_a_parent_remembers_what_the_console_of_another_process_asked_of_its_children(jmsclient: CommandLine) -> None:
+@pytest.mark.rule("OP-7")
+def test_a_parent_remembers_what_the_console_of_another_process_asked_of_its_children(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", APP)
     jmsclient.write("other.py", APP.replace("?store=shop.db", "").replace("orders", "bills"))
     running = jmsclient.start("run", "app:worker", "--workers=2", JMSCLIENT_HISTORY="sqlite:history.db")
@@ -91,7 +94,8 @@ def test_op7_a_parent_remembers_what_the_console_of_another_process_asked_of_its
     assert running.end() == 0
 
 
-def test_op3_a_token_for_metrics_opens_nothing_else(jmsclient: CommandLine) -> None:
+@pytest.mark.rule("OP-3")
+def test_a_token_for_metrics_opens_nothing_else(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", APP)
     running = jmsclient.start("run", "app:worker", "--http=0", JMSCLIENT_METRICS_TOKENS=f"prometheus:{'p' * 16}", **TOKENS)
     console, scraper = Visitor(address(running) + "/"), {"Authorization": f"Bearer {'p' * 16}"}

@@ -71,8 +71,9 @@ def until(url: str, status: int, word: str) -> None:
         time.sleep(0.02)
 
 
+@pytest.mark.rule("OP-1")
 @pytest.mark.slow
-def test_op1_a_worker_in_a_long_handler_lives_and_anybody_may_ask(jmsclient: CommandLine) -> None:
+def test_a_worker_in_a_long_handler_lives_and_anybody_may_ask(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", APP)
     assert jmsclient("send", "orders", "tea", "--url", "embedded:?store=shop.db").returncode == 0
     running = jmsclient.start("run", "app:worker", "--http", "0", **TOKENS)
@@ -120,8 +121,9 @@ def test_without_http_nothing_of_it_is_imported(jmsclient: CommandLine) -> None:
     assert running.end() == 0, running.text()
 
 
+@pytest.mark.rule("OP-2")
 @pytest.mark.slow
-def test_op2_ready_ends_and_comes_back_with_the_broker_and_with_the_history(jmsclient: CommandLine) -> None:
+def test_ready_ends_and_comes_back_with_the_broker_and_with_the_history(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", APP)
     with Peer() as broker, Proxy(broker.url) as between:
         between.swallow("from the broker")
@@ -150,9 +152,10 @@ def test_op2_ready_ends_and_comes_back_with_the_broker_and_with_the_history(jmsc
         assert running.end() == 0, running.text()
 
 
+@pytest.mark.rule("OP-3")
 @pytest.mark.slow
 @pytest.mark.parametrize("terminal", [True, False])
-def test_op3_a_token_that_nobody_gave_is_shown_on_a_terminal_only(jmsclient: CommandLine, terminal: bool) -> None:
+def test_a_token_that_nobody_gave_is_shown_on_a_terminal_only(jmsclient: CommandLine, terminal: bool) -> None:
     jmsclient.write("app.py", APP)
     ours, theirs = pty.openpty() if terminal else os.pipe()
     process = subprocess.Popen(

@@ -87,7 +87,8 @@ def has_ended(pid: int) -> bool:
         return True
 
 
-def test_op5_op7_the_parent_spreads_the_work_and_answers_for_all(jmsclient: CommandLine) -> None:
+@pytest.mark.rule("OP-5", "OP-7")
+def test_the_parent_spreads_the_work_and_answers_for_all(jmsclient: CommandLine) -> None:
     running = two_busy_workers(jmsclient, "--http", "0")
     url = address(running)
 
@@ -128,7 +129,8 @@ def test_op5_op7_the_parent_spreads_the_work_and_answers_for_all(jmsclient: Comm
     assert "Traceback" not in running.text()
 
 
-def test_op6_a_signal_that_reaches_all_processes_counts_once(jmsclient: CommandLine) -> None:
+@pytest.mark.rule("OP-6")
+def test_a_signal_that_reaches_all_processes_counts_once(jmsclient: CommandLine) -> None:
     running = two_busy_workers(jmsclient)
     for pid in (running.process.pid, *who(running, "begun")):
         os.kill(pid, signal.SIGINT)
@@ -140,7 +142,8 @@ def test_op6_a_signal_that_reaches_all_processes_counts_once(jmsclient: CommandL
     assert len(jmsclient("browse", "jobs", "--format", "json").stdout.splitlines()) == 4
 
 
-def test_op6_the_second_signal_ends_the_drain_and_the_third_a_child_that_stands(jmsclient: CommandLine) -> None:
+@pytest.mark.rule("OP-6")
+def test_the_second_signal_ends_the_drain_and_the_third_a_child_that_stands(jmsclient: CommandLine) -> None:
     running = two_busy_workers(jmsclient)
     running.signal(signal.SIGTERM)
     running.wait_for("<draining", 2)
@@ -154,7 +157,8 @@ def test_op6_the_second_signal_ends_the_drain_and_the_third_a_child_that_stands(
     assert "1 unfinished" in running.text()
 
 
-def test_op6_wrong_settings_end_the_whole_run(jmsclient: CommandLine) -> None:
+@pytest.mark.rule("OP-6")
+def test_wrong_settings_end_the_whole_run(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", APP.replace('name="steps"', 'name="steps", lease=-1'))
     running = jmsclient.start("run", "app:worker", "--workers", "2")
     assert running.end() == 2
@@ -162,7 +166,8 @@ def test_op6_wrong_settings_end_the_whole_run(jmsclient: CommandLine) -> None:
     assert [has_ended(int(pid)) for pid in re.findall(r"pid (\d+)", running.text())] == [True, True]
 
 
-def test_op6_children_stop_gently_when_their_parent_is_killed(jmsclient: CommandLine) -> None:
+@pytest.mark.rule("OP-6")
+def test_children_stop_gently_when_their_parent_is_killed(jmsclient: CommandLine) -> None:
     running = two_busy_workers(jmsclient, "--reload")  # so the store outlives the process that is killed
     running.signal(signal.SIGKILL)
     running.end()
@@ -172,7 +177,8 @@ def test_op6_children_stop_gently_when_their_parent_is_killed(jmsclient: Command
     assert running.text().count("<done") == 2
 
 
-def test_op8_reload_lets_the_handler_finish_and_outlasts_a_syntax_error(jmsclient: CommandLine) -> None:
+@pytest.mark.rule("OP-8")
+def test_reload_lets_the_handler_finish_and_outlasts_a_syntax_error(jmsclient: CommandLine) -> None:
     def save(name: str, text: str) -> None:
         jmsclient.write("saving", text).replace(name)
 
@@ -193,8 +199,9 @@ def test_op8_reload_lets_the_handler_finish_and_outlasts_a_syntax_error(jmsclien
     assert re.findall(r"<done (v\d)", running.text()) == ["v1", "v2"]
 
 
+@pytest.mark.rule("OP-6")
 @pytest.mark.parametrize("flag", ["--reload", "--workers=2"])
-def test_op6_a_child_that_stands_in_its_import_is_stopped(jmsclient: CommandLine, flag: str) -> None:
+def test_a_child_that_stands_in_its_import_is_stopped(jmsclient: CommandLine, flag: str) -> None:
     stands = f"say('imports')\nwhile os.getppid() != {os.getpid()} and not os.path.exists('go'): time.sleep(0.05)"
     jmsclient.write("app.py", APP + stands)
     running = jmsclient.start("run", "app:worker", flag)

@@ -86,7 +86,8 @@ def test_a_message_id_leads_to_its_uuid_and_to_its_copies(jmsclient: CommandLine
         assert told(steps, "history") == ["last claimed", "is completed"]
 
 
-def test_tr34_a_parked_message_is_found_by_its_history_alone_with_who_decided(jmsclient: CommandLine) -> None:
+@pytest.mark.rule("TR-34")
+def test_a_parked_message_is_found_by_its_history_alone_with_who_decided(jmsclient: CommandLine) -> None:
     content = PlainContent(kind=MessageKind.TEXT, body="tea", message_id="ID:1", destination=Q)
     with open_history(f"sqlite:{jmsclient.folder / 'history.db'}") as history:
         history.park("billing", "it's", source="uuid", token=new_token(), envelope=encode(content), reason="abandoned")

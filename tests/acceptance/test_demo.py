@@ -29,10 +29,11 @@ def balanced(done: subprocess.CompletedProcess[str]) -> None:
     assert f"{once:,} announced once, {parked:,} parked for review" in done.stdout
 
 
+@pytest.mark.rule("TR-37")
 @pytest.mark.slow
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize("history", ["sqlite", pytest.param("redis", marks=pytest.mark.real)])
-def test_tr37_every_departure_is_announced_exactly_once(history: str, request: pytest.FixtureRequest, tmp_path: Path) -> None:
+def test_every_departure_is_announced_exactly_once(history: str, request: pytest.FixtureRequest, tmp_path: Path) -> None:
     command = [*COMMAND, *DEMO, str(tmp_path / "demo")]
     if history == "redis":
         command += ["--history", str(request.getfixturevalue("redis_url"))]
@@ -40,10 +41,11 @@ def test_tr37_every_departure_is_announced_exactly_once(history: str, request: p
     assert (tmp_path / "demo" / "shop.db").is_file(), "without --broker the messages are in the embedded one"
 
 
+@pytest.mark.rule("TR-37")
 @pytest.mark.real
 @pytest.mark.slow
 @pytest.mark.timeout(240)
-def test_tr37_every_departure_is_announced_exactly_once_on_artemis(artemis_url: str, redis_url: str, tmp_path: Path) -> None:
+def test_every_departure_is_announced_exactly_once_on_artemis(artemis_url: str, redis_url: str, tmp_path: Path) -> None:
     command = [*COMMAND, *DEMO, str(tmp_path / "demo"), "--broker", artemis_url, "--history", redis_url]
     done = subprocess.run(command, capture_output=True, text=True, timeout=200, check=False)
     balanced(done)
@@ -52,7 +54,7 @@ def test_tr37_every_departure_is_announced_exactly_once_on_artemis(artemis_url: 
     assert password not in done.stdout + done.stderr + (tmp_path / "demo" / "worker.log").read_text(encoding="utf-8")
 
 
-def test_o09_a_broker_that_is_not_there_is_named_without_the_password(tmp_path: Path) -> None:
+def test_a_broker_that_is_not_there_is_named_without_the_password(tmp_path: Path) -> None:
     command = [*COMMAND, *DEMO, str(tmp_path / "demo"), "--broker", "amqp://user:secret@127.0.0.1:1"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 1

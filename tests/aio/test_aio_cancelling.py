@@ -59,10 +59,11 @@ class Storm:
                 self.cancellations += 1
 
 
+@pytest.mark.rule("IF-42")
 @everywhere
 @pytest.mark.parametrize(("runner", "prefetch"), [("asyncio", 0), ("asyncio", 100), ("uvloop", 1)], indirect=["runner"])
 @pytest.mark.parametrize("cancellations", [100, pytest.param(10_000, marks=pytest.mark.slow)])
-async def test_random_cancellations_lose_nothing_and_repeat_nothing_IF_42(
+async def test_random_cancellations_lose_nothing_and_repeat_nothing(
     connection: aio.Connection, session: aio.Session, producer: aio.MessageProducer, queue: str, prefetch: int, cancellations: int
 ) -> None:
     async with session.create_consumer(queue, prefetch=prefetch) as consumer:
@@ -77,9 +78,10 @@ async def test_random_cancellations_lose_nothing_and_repeat_nothing_IF_42(
     assert await left_on(connection, queue) == []
 
 
+@pytest.mark.rule("IF-42")
 @pytest.mark.parametrize("prefetch", [0, 100])
 @pytest.mark.parametrize("turns", [0, 1])
-async def test_a_task_cancelled_as_it_is_woken_leaves_its_message_to_the_next_IF_42(
+async def test_a_task_cancelled_as_it_is_woken_leaves_its_message_to_the_next(
     backend: ScriptedBackend, prefetch: int, turns: int
 ) -> None:
     async with aio.connect(backend.url) as connection:
@@ -97,8 +99,9 @@ async def test_a_task_cancelled_as_it_is_woken_leaves_its_message_to_the_next_IF
         assert (await second).body == "a"
 
 
+@pytest.mark.rule("IF-4")
 @pytest.mark.parametrize("prefetch", [0, 100])
-async def test_a_cancelled_receive_leaves_no_demand_IF_4(backend: ScriptedBackend, prefetch: int) -> None:
+async def test_a_cancelled_receive_leaves_no_demand(backend: ScriptedBackend, prefetch: int) -> None:
     async with aio.connect(backend.url) as connection:
         consumer = await (await connection.create_session()).create_consumer("q", prefetch=prefetch)
         task = asyncio.create_task(consumer.receive())
@@ -107,9 +110,10 @@ async def test_a_cancelled_receive_leaves_no_demand_IF_4(backend: ScriptedBacken
         await until(lambda: not backend.demand("q"))
 
 
+@pytest.mark.rule("IF-42")
 @everywhere
 @pytest.mark.parametrize("end", ["cancelled", "raises", "times out and lives on", "returns"])
-async def test_a_loop_that_is_gone_holds_nothing_back_IF_42(
+async def test_a_loop_that_is_gone_holds_nothing_back(
     connection: aio.Connection, session: aio.Session, producer: aio.MessageProducer, queue: str, end: str
 ) -> None:
     await producer.send_many("abc")
@@ -141,7 +145,8 @@ async def test_a_loop_that_is_gone_holds_nothing_back_IF_42(
     await asyncio.gather(task, return_exceptions=True)
 
 
-async def test_tasks_that_share_an_iterator_acknowledge_nothing_for_each_other_IF_42(
+@pytest.mark.rule("IF-42")
+async def test_tasks_that_share_an_iterator_acknowledge_nothing_for_each_other(
     connection: aio.Connection, session: aio.Session, producer: aio.MessageProducer, queue: str
 ) -> None:
     await producer.send_many("ab")
@@ -176,7 +181,8 @@ async def test_what_a_loop_raises_is_still_logged_by_asyncio(
     assert isinstance(logged[0], LookupError)
 
 
-async def test_where_a_release_counts_only_the_demand_of_a_task_that_is_gone_goes_back_IF_42() -> None:
+@pytest.mark.rule("IF-42")
+async def test_where_a_release_counts_only_the_demand_of_a_task_that_is_gone_goes_back() -> None:
     with ScriptedBackend(replace(DEFAULT_CAPABILITIES, release_without_count=False)) as backend:
         backend.deliver("q", ["a", "b"])
         async with aio.connect(backend.url) as connection:
@@ -187,10 +193,11 @@ async def test_where_a_release_counts_only_the_demand_of_a_task_that_is_gone_goe
             assert consumer.read_ahead.released == 0
 
 
+@pytest.mark.rule("IF-42")
 @everywhere
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK])
 @pytest.mark.parametrize(("then", "left"), [("finishes", []), ("is cancelled", [("a", 2)]), ("outlives its session", [("a", 2)])])
-async def test_a_close_acknowledges_nothing_that_another_task_still_works_on_IF_42(
+async def test_a_close_acknowledges_nothing_that_another_task_still_works_on(
     connection: aio.Connection, producer: aio.MessageProducer, queue: str, mode: AcknowledgeMode, then: str, left: list[object]
 ) -> None:
     await producer.send("a")
@@ -212,8 +219,9 @@ async def test_a_close_acknowledges_nothing_that_another_task_still_works_on_IF_
     assert await left_on(connection, queue, len(left)) == left
 
 
+@pytest.mark.rule("IF-44")
 @on_both_loops
-async def test_a_cancelled_close_runs_to_its_end_IF_44(
+async def test_a_cancelled_close_runs_to_its_end(
     connection: aio.Connection, session: aio.Session, producer: aio.MessageProducer, queue: str
 ) -> None:
     sending = producer.send("a")
@@ -225,8 +233,9 @@ async def test_a_cancelled_close_runs_to_its_end_IF_44(
     assert await left_on(connection, queue) == [("a", 1)]
 
 
+@pytest.mark.rule("IF-44")
 @pytest.mark.parametrize("turns", [1, 4, 8])
-async def test_what_is_opened_for_a_cancelled_task_is_closed_again_IF_44(
+async def test_what_is_opened_for_a_cancelled_task_is_closed_again(
     connection: aio.Connection, session: aio.Session, queue: str, turns: int
 ) -> None:
     async def use() -> None:
@@ -243,7 +252,8 @@ async def test_what_is_opened_for_a_cancelled_task_is_closed_again_IF_44(
     await until(lambda: connection.administration.statistics(queue).consumers_current == 0)
 
 
-async def test_a_subscription_can_be_opened_again_right_after_a_cancelled_opening_IF_44(session: aio.Session) -> None:
+@pytest.mark.rule("IF-44")
+async def test_a_subscription_can_be_opened_again_right_after_a_cancelled_opening(session: aio.Session) -> None:
     for turns in range(8):
         opening = asyncio.create_task(session.create_durable_consumer("topic:///prices", "mine"))
         for _ in range(turns):

@@ -19,8 +19,9 @@ from ..brokers.proxy import Proxy
 from .conftest import AGAIN, cancel, holding, left_on, on_both_loops, outage, until
 
 
+@pytest.mark.rule("IF-41")
 @pytest.mark.parametrize("prefetch", [0, 100])
-async def test_tasks_wait_for_the_end_of_an_outage_IF_41(backend: ScriptedBackend, heard: list[Event], prefetch: int) -> None:
+async def test_tasks_wait_for_the_end_of_an_outage(backend: ScriptedBackend, heard: list[Event], prefetch: int) -> None:
     async with aio.connect(backend.url + AGAIN) as connection, connection.create_session() as session:
         producer, consumer = await session.create_producer("q"), await session.create_consumer("q", prefetch=prefetch)
         receiving = asyncio.create_task(consumer.receive())
@@ -34,7 +35,8 @@ async def test_tasks_wait_for_the_end_of_an_outage_IF_41(backend: ScriptedBacken
         assert len(await opening) == 50
 
 
-async def test_a_transaction_is_lost_with_its_link_IF_28(backend: ScriptedBackend, heard: list[Event]) -> None:
+@pytest.mark.rule("IF-28")
+async def test_a_transaction_is_lost_with_its_link(backend: ScriptedBackend, heard: list[Event]) -> None:
     backend.deliver("q", "a")
     async with aio.connect(backend.url + AGAIN) as connection, connection.create_session(AcknowledgeMode.TRANSACTED) as session:
         consumer = await session.create_consumer("q")
@@ -46,7 +48,8 @@ async def test_a_transaction_is_lost_with_its_link_IF_28(backend: ScriptedBacken
         assert (await consumer.receive()).redelivered
 
 
-async def test_a_connection_that_fails_for_good_tells_every_task_and_its_listener_IF_27(backend: ScriptedBackend) -> None:
+@pytest.mark.rule("IF-27")
+async def test_a_connection_that_fails_for_good_tells_every_task_and_its_listener(backend: ScriptedBackend) -> None:
     told: list[threading.Thread] = []
     async with aio.connect(f"{backend.url}?reconnect=no") as connection:
         connection.exception_listener = lambda _: told.append(threading.current_thread())
@@ -58,8 +61,9 @@ async def test_a_connection_that_fails_for_good_tells_every_task_and_its_listene
         await until(lambda: told == [threading.current_thread()])
 
 
+@pytest.mark.rule("IF-11")
 @pytest.mark.slow
-async def test_a_holder_that_stands_still_does_not_hold_the_loop_IF_11(tmp_path: Path) -> None:
+async def test_a_holder_that_stands_still_does_not_hold_the_loop(tmp_path: Path) -> None:
     with holding(tmp_path / "store") as (url, holder):
         async with aio.connect(url) as connection, connection.create_session() as session:
             await (await session.create_producer("q")).send_many("ab")
@@ -75,9 +79,10 @@ async def test_a_holder_that_stands_still_does_not_hold_the_loop_IF_11(tmp_path:
             assert await left_on(connection, "q", 1) == [("b", 1)]
 
 
+@pytest.mark.rule("IF-43")
 @pytest.mark.real
 @on_both_loops
-async def test_links_are_cut_while_tasks_send_and_receive_IF_43(artemis_url: str, queue: str) -> None:
+async def test_links_are_cut_while_tasks_send_and_receive(artemis_url: str, queue: str) -> None:
     sends: list[aio.Sending] = []
     got: set[str] = set()
 

@@ -18,7 +18,8 @@ from .conftest import PATIENCE, everywhere, left_on, until
 OF_LISTENERS = ("listener", "immediate")
 
 
-def test_each_call_takes_what_its_synchronous_namesake_takes_IF_41() -> None:
+@pytest.mark.rule("IF-41")
+def test_each_call_takes_what_its_synchronous_namesake_takes() -> None:
     def arguments(function: object) -> list[object]:
         found = inspect.signature(function).parameters.values()
         return [(one.name, one.kind, one.default) for one in found if one.name not in OF_LISTENERS]
@@ -31,10 +32,11 @@ def test_each_call_takes_what_its_synchronous_namesake_takes_IF_41() -> None:
                 assert arguments(method) == arguments(getattr(getattr(jmsclient, kind), name)), f"{kind}.{name}"
 
 
+@pytest.mark.rule("IF-41")
 @everywhere
 @pytest.mark.parametrize("prefetch", [0, 100])
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.INDIVIDUAL])
-async def test_several_loops_share_a_consumer_until_it_is_closed_IF_41(
+async def test_several_loops_share_a_consumer_until_it_is_closed(
     connection: aio.Connection, producer: aio.MessageProducer, queue: str, prefetch: int, mode: AcknowledgeMode
 ) -> None:
     got: list[str] = []
@@ -59,8 +61,9 @@ async def test_several_loops_share_a_consumer_until_it_is_closed_IF_41(
     assert await left_on(connection, queue) == []
 
 
+@pytest.mark.rule("IF-18")
 @pytest.mark.parametrize("prefetch", [0, 100])
-async def test_each_receive_without_a_wait_asks_the_provider_IF_18(
+async def test_each_receive_without_a_wait_asks_the_provider(
     session: aio.Session, producer: aio.MessageProducer, queue: str, prefetch: int
 ) -> None:
     consumer = await session.create_consumer(queue, prefetch=prefetch)
@@ -73,7 +76,8 @@ async def test_each_receive_without_a_wait_asks_the_provider_IF_18(
     assert (await patient).body == "d"
 
 
-async def test_a_full_buffer_lets_other_tasks_run_IF_41(session: aio.Session, producer: aio.MessageProducer, queue: str) -> None:
+@pytest.mark.rule("IF-41")
+async def test_a_full_buffer_lets_other_tasks_run(session: aio.Session, producer: aio.MessageProducer, queue: str) -> None:
     await producer.send_many("x" * 1000)
     consumer = await session.create_consumer(queue, prefetch=1000, options=jmsclient.ConsumerOptions(buffer_bytes=1 << 30))
     await consumer.receive()
@@ -120,7 +124,8 @@ async def test_a_body_of_another_type_stays_at_the_head(session: aio.Session, pr
     assert await consumer.receive_body(bytes) == b"a"
 
 
-async def test_stop_start_and_quiesce_reach_a_task_that_waits_RA_12_RA_17(
+@pytest.mark.rule("RA-12", "RA-17")
+async def test_stop_start_and_quiesce_reach_a_task_that_waits(
     connection: aio.Connection, session: aio.Session, producer: aio.MessageProducer, queue: str
 ) -> None:
     consumer = await session.create_consumer(queue)
@@ -136,7 +141,8 @@ async def test_stop_start_and_quiesce_reach_a_task_that_waits_RA_12_RA_17(
     assert (await connection.read_ahead).total.delivered == 1
 
 
-async def test_a_forgotten_consumer_gives_back_what_it_has_RA_25(
+@pytest.mark.rule("RA-25")
+async def test_a_forgotten_consumer_gives_back_what_it_has(
     connection: aio.Connection, session: aio.Session, producer: aio.MessageProducer, queue: str
 ) -> None:
     await producer.send_many("ab")
@@ -145,7 +151,8 @@ async def test_a_forgotten_consumer_gives_back_what_it_has_RA_25(
     assert sorted(await left_on(connection, queue, 2)) == [("a", 2), ("b", 1)]
 
 
-async def test_another_loop_is_refused_IF_41(session: aio.Session, producer: aio.MessageProducer, queue: str) -> None:
+@pytest.mark.rule("IF-41")
+async def test_another_loop_is_refused(session: aio.Session, producer: aio.MessageProducer, queue: str) -> None:
     consumer = await session.create_consumer(queue)
 
     async def elsewhere() -> None:
@@ -157,8 +164,9 @@ async def test_another_loop_is_refused_IF_41(session: aio.Session, producer: aio
     assert await producer.send("b") == (await consumer.receive()).message_id
 
 
+@pytest.mark.rule("IF-42")
 @pytest.mark.parametrize("url", ["store"], indirect=True)
-def test_ctrl_c_in_a_loop_that_closes_nothing_loses_nothing_IF_42(url: str, tmp_path: Path) -> None:
+def test_ctrl_c_in_a_loop_that_closes_nothing_loses_nothing(url: str, tmp_path: Path) -> None:
     program = f"""
 import asyncio, signal
 from jmsclient import aio

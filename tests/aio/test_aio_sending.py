@@ -29,9 +29,10 @@ from ..seen import named
 from .conftest import PATIENCE, cancel, everywhere, left_on, on_both_loops, until
 
 
+@pytest.mark.rule("IF-43")
 @everywhere
 @on_both_loops
-async def test_sends_of_many_tasks_arrive_in_the_order_of_the_calls_IF_43(
+async def test_sends_of_many_tasks_arrive_in_the_order_of_the_calls(
     connection: aio.Connection, producer: aio.MessageProducer, queue: str
 ) -> None:
     async with asyncio.TaskGroup() as group:
@@ -42,8 +43,9 @@ async def test_sends_of_many_tasks_arrive_in_the_order_of_the_calls_IF_43(
     assert await left_on(connection, queue, 40) == [(str(number), 1) for number in range(40)]
 
 
+@pytest.mark.rule("IF-43")
 @everywhere
-async def test_a_cancelled_send_arrives_as_its_fate_says_IF_43(
+async def test_a_cancelled_send_arrives_as_its_fate_says(
     connection: aio.Connection, producer: aio.MessageProducer, queue: str
 ) -> None:
     sends: dict[str, aio.Sending] = {}
@@ -62,8 +64,9 @@ async def test_a_cancelled_send_arrives_as_its_fate_says_IF_43(
     assert await left_on(connection, queue, len(confirmed)) == confirmed
 
 
+@pytest.mark.rule("IF-43")
 @pytest.mark.parametrize(("then", "fate"), [("release_confirmations", SendFate.CONFIRMED), ("lose_link", SendFate.IN_DOUBT)])
-async def test_a_send_on_its_way_is_in_doubt_and_one_behind_it_is_never_sent_IF_43(
+async def test_a_send_on_its_way_is_in_doubt_and_one_behind_it_is_never_sent(
     backend: ScriptedBackend, then: str, fate: SendFate
 ) -> None:
     async with aio.connect(f"{backend.url}?reconnect=yes") as connection:
@@ -84,8 +87,9 @@ async def test_a_send_on_its_way_is_in_doubt_and_one_behind_it_is_never_sent_IF_
     assert backend.sent == 2
 
 
+@pytest.mark.rule("IF-43")
 @pytest.mark.parametrize(("quota", "arrive"), [({"bytes_maximum": 100}, "acd"), ({"messages_maximum": 1}, "a")])
-async def test_a_message_without_room_fails_no_other_IF_43(
+async def test_a_message_without_room_fails_no_other(
     connection: aio.Connection, producer: aio.MessageProducer, queue: str, quota: dict[str, int], arrive: str
 ) -> None:
     connection.administration.create_queue(queue, **quota)
@@ -100,8 +104,9 @@ async def test_a_message_without_room_fails_no_other_IF_43(
     assert await left_on(connection, queue) == [(body, 1) for body in arrive]
 
 
+@pytest.mark.rule("IF-43")
 @everywhere
-async def test_a_message_that_cannot_be_encoded_fails_no_other_IF_43(producer: aio.MessageProducer) -> None:
+async def test_a_message_that_cannot_be_encoded_fails_no_other(producer: aio.MessageProducer) -> None:
     async def send(body: object = "odd", **odd: Any) -> None:
         with suppress(MessageFormatError):
             await producer.send(body, **odd)
@@ -123,8 +128,9 @@ async def test_a_message_that_cannot_be_encoded_fails_no_other_IF_43(producer: a
         assert ends == [None] * 3, odd
 
 
+@pytest.mark.rule("IF-44")
 @pytest.mark.parametrize("what", ["producer", "session", "connection"])
-async def test_a_close_waits_for_sends_that_were_begun_IF_44(
+async def test_a_close_waits_for_sends_that_were_begun(
     connection: aio.Connection, session: aio.Session, producer: aio.MessageProducer, what: str
 ) -> None:
     sends = [producer.send("a"), producer.send("b")]
@@ -134,7 +140,8 @@ async def test_a_close_waits_for_sends_that_were_begun_IF_44(
         await producer.send("c")
 
 
-async def test_a_close_does_not_wait_long_for_a_cancelled_send_IF_44(
+@pytest.mark.rule("IF-44")
+async def test_a_close_does_not_wait_long_for_a_cancelled_send(
     connection: aio.Connection, session: aio.Session, queue: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(shutdown, "CLOSE_GRACE", 0.01)
@@ -148,8 +155,9 @@ async def test_a_close_does_not_wait_long_for_a_cancelled_send_IF_44(
     assert await sending.final_fate() is SendFate.UNSENT
 
 
+@pytest.mark.rule("IF-43")
 @everywhere
-async def test_a_transaction_belongs_to_the_task_that_began_it_IF_43(connection: aio.Connection, queue: str) -> None:
+async def test_a_transaction_belongs_to_the_task_that_began_it(connection: aio.Connection, queue: str) -> None:
     session = await connection.create_session(AcknowledgeMode.TRANSACTED)
     producer, consumer = await session.create_producer(queue), await session.create_consumer(queue)
 
@@ -167,7 +175,8 @@ async def test_a_transaction_belongs_to_the_task_that_began_it_IF_43(connection:
     assert await left_on(connection, queue, 3) == [("a", 1), ("b", 1), ("c", 1)]
 
 
-async def test_half_a_transaction_of_a_cancelled_task_can_only_be_rolled_back_IF_43(connection: aio.Connection, queue: str) -> None:
+@pytest.mark.rule("IF-43")
+async def test_half_a_transaction_of_a_cancelled_task_can_only_be_rolled_back(connection: aio.Connection, queue: str) -> None:
     session = await connection.create_session(AcknowledgeMode.TRANSACTED)
     producer = await session.create_producer(queue)
 
@@ -186,9 +195,10 @@ async def test_half_a_transaction_of_a_cancelled_task_can_only_be_rolled_back_IF
     assert await left_on(connection, queue) == [("whole", 1)]
 
 
+@pytest.mark.rule("IF-43")
 @pytest.mark.parametrize("begin", [asyncio.ensure_future, asyncio.create_task])
 @pytest.mark.parametrize("failed_before", [False, True])
-async def test_a_send_that_fails_unheard_fails_the_commit_IF_43(
+async def test_a_send_that_fails_unheard_fails_the_commit(
     connection: aio.Connection, queue: str, failed_before: bool, begin: Any
 ) -> None:
     connection.administration.create_queue(queue, bytes_maximum=100)
@@ -208,8 +218,9 @@ async def test_a_send_that_fails_unheard_fails_the_commit_IF_43(
     assert await left_on(connection, queue) == [("c", 1)]
 
 
+@pytest.mark.rule("IF-44")
 @pytest.mark.parametrize("refused", [False, True])
-async def test_a_cancelled_commit_goes_on_and_its_failure_is_logged_IF_44(
+async def test_a_cancelled_commit_goes_on_and_its_failure_is_logged(
     backend: ScriptedBackend, heard: list[Event], refused: bool
 ) -> None:
     async with aio.connect(backend.url) as connection, connection.create_session(AcknowledgeMode.TRANSACTED) as session:
@@ -243,8 +254,9 @@ async def test_the_callbacks_of_a_send_are_called_as_those_of_any_future(produce
     assert (called, faults) == (["cancelled", "first", "second", "late"], [ZeroDivisionError])
 
 
+@pytest.mark.rule("IF-44")
 @pytest.mark.parametrize("closed", ["connection", "session"])
-async def test_a_close_refuses_later_sends_rather_than_leave_them_in_doubt_IF_44(
+async def test_a_close_refuses_later_sends_rather_than_leave_them_in_doubt(
     connection: aio.Connection, session: aio.Session, producer: aio.MessageProducer, closed: str
 ) -> None:
     before = producer.send("before")
@@ -256,7 +268,8 @@ async def test_a_close_refuses_later_sends_rather_than_leave_them_in_doubt_IF_44
     assert before.fate is aio.SendFate.CONFIRMED
 
 
-async def test_a_framework_knows_that_it_has_to_await_a_send_IF_41(connection: aio.Connection, queue: str) -> None:
+@pytest.mark.rule("IF-41")
+async def test_a_framework_knows_that_it_has_to_await_a_send(connection: aio.Connection, queue: str) -> None:
     session = await connection.create_session(AcknowledgeMode.TRANSACTED)
     producer, tasks = await session.create_producer(queue), BackgroundTasks()
     tasks.add_task(producer.send, "undone")

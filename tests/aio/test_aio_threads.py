@@ -31,9 +31,10 @@ def no_thread_waits() -> Iterator[None]:
     assert pooled.call_args_list == []
 
 
+@pytest.mark.rule("IF-41")
 @everywhere
 @pytest.mark.parametrize("count", [2, pytest.param(500, marks=pytest.mark.slow)])
-async def test_sessions_send_receive_and_commit_at_once_without_a_thread_IF_41(
+async def test_sessions_send_receive_and_commit_at_once_without_a_thread(
     connection: aio.Connection, queue: str, count: int
 ) -> None:
     async def opened() -> tuple[aio.Session, aio.MessageProducer, aio.MessageConsumer]:
@@ -56,8 +57,9 @@ async def test_sessions_send_receive_and_commit_at_once_without_a_thread_IF_41(
         assert await sessions[0][2].receive(0.001) is None
 
 
+@pytest.mark.rule("IF-41")
 @everywhere
-async def test_an_acknowledge_takes_no_thread_IF_41(connection: aio.Connection, producer: aio.MessageProducer, queue: str) -> None:
+async def test_an_acknowledge_takes_no_thread(connection: aio.Connection, producer: aio.MessageProducer, queue: str) -> None:
     consumer = await (await connection.create_session(AcknowledgeMode.CLIENT)).create_consumer(queue)
     await producer.send("a")
     with no_thread_waits():
@@ -65,8 +67,9 @@ async def test_an_acknowledge_takes_no_thread_IF_41(connection: aio.Connection, 
         await (await consumer.receive()).acknowledge()
 
 
+@pytest.mark.rule("IF-43")
 @pytest.mark.parametrize(("url", "blocked"), [("memory", 100), ("attached", thread_pool.MAX_THREADS)], indirect=["url"])
-async def test_a_hundred_sends_that_wait_for_room_hold_up_no_acknowledge_and_no_close_IF_43(
+async def test_a_hundred_sends_that_wait_for_room_hold_up_no_acknowledge_and_no_close(
     connection: aio.Connection, queue: str, blocked: int
 ) -> None:
     connection.administration.create_queue(queue, messages_maximum=1)
@@ -83,7 +86,8 @@ async def test_a_hundred_sends_that_wait_for_room_hold_up_no_acknowledge_and_no_
     assert len(await sends) == 101
 
 
-async def test_a_hundred_sends_that_wait_for_the_link_take_no_thread_and_hold_up_no_close_IF_44(
+@pytest.mark.rule("IF-44")
+async def test_a_hundred_sends_that_wait_for_the_link_take_no_thread_and_hold_up_no_close(
     backend: ScriptedBackend, heard: list[Event]
 ) -> None:
     connection = await aio.connect(backend.url + AGAIN, request_timeout=3600)

@@ -125,7 +125,7 @@ def widths(values: Any) -> Any:
     return [type(value) for value in values] if isinstance(values, list) else None
 
 
-def test_c04_every_kind_there_and_back(connection: Connection, queue: str) -> None:
+def test_every_kind_there_and_back(connection: Connection, queue: str) -> None:
     session = connection.create_session()
     producer = session.create_producer(queue, priority=7)
     properties: dict[str, Any] = {
@@ -158,7 +158,7 @@ def test_c04_every_kind_there_and_back(connection: Connection, queue: str) -> No
     assert (serialized.kind, serialized.body) == (MessageKind.OBJECT, b"\xac\xed")
 
 
-def test_c04_json_there_and_on_and_back(connection: Connection, queue: str) -> None:
+def test_json_there_and_on_and_back(connection: Connection, queue: str) -> None:
     """A message that was received and is sent on is read as the first one was; and each is a text to whoever wants that."""
     session = connection.create_session()
     producer = session.create_producer(queue)
@@ -175,7 +175,7 @@ def test_c04_json_there_and_on_and_back(connection: Connection, queue: str) -> N
 
 
 @pytest.mark.parametrize("size", [5, 15], ids=["5 MiB", "15 MiB"])
-def test_c12_large_messages_with_small_ones_behind(url: str, queue: str, size: int) -> None:
+def test_large_messages_with_small_ones_behind(url: str, queue: str, size: int) -> None:
     large = secrets.token_bytes(size << 20)
     with jmsclient.connect(f"{url}{'&' if '?' in url else '?'}max_frame_bytes=16384", request_timeout=60.0) as connection:
         session = connection.create_session()
@@ -197,7 +197,7 @@ def test_many_messages_in_order(connection: Connection, queue: str) -> None:
     assert consumer.receive(0.0) is None or connection.capabilities.drain != "yes"
 
 
-def test_r02_a_message_that_expires_is_never_handed_over(connection: Connection, queue: str) -> None:
+def test_a_message_that_expires_is_never_handed_over(connection: Connection, queue: str) -> None:
     session = connection.create_session()
     producer = session.create_producer(queue)
     producer.send("dead", time_to_live=0.2)
@@ -213,7 +213,7 @@ def test_r02_a_message_that_expires_is_never_handed_over(connection: Connection,
 # -- counts and settlement ----------------------------------------------------------------------------------------------
 
 
-def test_r01_recover_is_seen_as_a_redelivery(connection: Connection, queue: str) -> None:
+def test_recover_is_seen_as_a_redelivery(connection: Connection, queue: str) -> None:
     session = connection.create_session(AcknowledgeMode.CLIENT)
     session.create_producer(queue).send("again")
     consumer = session.create_consumer(queue)
@@ -231,7 +231,7 @@ def test_r01_recover_is_seen_as_a_redelivery(connection: Connection, queue: str)
         assert (first.redelivered, second.redelivered) == (False, True)
 
 
-def test_s03_a_limit_of_the_broker_is_reached_by_failed_attempts(url: str) -> None:
+def test_a_limit_of_the_broker_is_reached_by_failed_attempts(url: str) -> None:
     queue = f"queue:///max3.{secrets.token_hex(6)}"
     with jmsclient.connect(url) as connection:
         if connection.metadata.provider_name not in ("apache-activemq-artemis", "Apache Qpid Broker-J Core"):
@@ -264,7 +264,7 @@ def test_unread_messages_go_back_when_a_consumer_closes(connection: Connection, 
         assert [one.delivery_count for one in found if one is not None] == [1] * 47
 
 
-def test_s01_at_most_once(connection: Connection, queue: str) -> None:
+def test_at_most_once(connection: Connection, queue: str) -> None:
     session = connection.create_session()
     session.create_producer(queue, persistent=False).send_many(str(number) for number in range(20))
     consumer = session.create_consumer(queue, prefetch=5, at_most_once=True)
@@ -538,7 +538,7 @@ def test_no_such_queue_or_exchange_on_broker_j(broker_j_url: str) -> None:
         assert session.create_consumer("queue:///live.still").receive(0.0) is None
 
 
-def test_o07_a_full_address_withholds_credit(artemis_url: str) -> None:
+def test_a_full_address_withholds_credit(artemis_url: str) -> None:
     queue = f"queue:///full.{secrets.token_hex(4)}"
     with jmsclient.connect(artemis_url) as connection:
         session = connection.create_session()
@@ -555,7 +555,7 @@ def test_o07_a_full_address_withholds_credit(artemis_url: str) -> None:
         assert 0.4 < time.monotonic() - start < 10.0
 
 
-def test_o06_a_broker_that_is_killed_and_started_again(artemis: Any, connect_to: Callable[..., Client]) -> None:
+def test_a_broker_that_is_killed_and_started_again(artemis: Any, connect_to: Callable[..., Client]) -> None:
     queue = Queue(f"live.{secrets.token_hex(6)}")
     client = connect_to(artemis.url)
     client.send(*map(str, range(10)), to=queue, persistent=True)
@@ -576,7 +576,7 @@ def test_o06_a_broker_that_is_killed_and_started_again(artemis: Any, connect_to:
     assert sink.bodies[-7:] == ["3", "4", "5", "6", "7", "8", "9"]
 
 
-def test_o04_a_broker_that_is_frozen_is_noticed(artemis: Any, connect_to: Callable[..., Client]) -> None:
+def test_a_broker_that_is_frozen_is_noticed(artemis: Any, connect_to: Callable[..., Client]) -> None:
     client = connect_to(f"{artemis.url}?idle_timeout=2")
     client.receive(destination=Queue("live.frozen"))
     artemis.send_signal(signal.SIGSTOP)
@@ -588,7 +588,7 @@ def test_o04_a_broker_that_is_frozen_is_noticed(artemis: Any, connect_to: Callab
         artemis.send_signal(signal.SIGCONT)
 
 
-def test_s08_a_connection_lost_before_the_commit(artemis: Any, connect_to: Callable[..., Client]) -> None:
+def test_a_connection_lost_before_the_commit(artemis: Any, connect_to: Callable[..., Client]) -> None:
     queue = Queue(f"live.{secrets.token_hex(6)}")
     client = connect_to(artemis.url, transacted=True)
     client.send("never", to=queue)

@@ -72,7 +72,7 @@ GOLDEN: list[tuple[str, str, Any]] = [
 
 
 @pytest.mark.parametrize(("name", "data", "value"), GOLDEN, ids=[row[0] for row in GOLDEN])
-def test_c04_every_type_is_read_and_skipped(name: str, data: str, value: Any) -> None:
+def test_every_type_is_read_and_skipped(name: str, data: str, value: Any) -> None:
     raw = bytes.fromhex(data)
     assert read(raw) == (value, len(raw))
     assert skip(raw, 0) == len(raw)
@@ -111,13 +111,13 @@ def test_both_widths_of_text_bytes_and_symbols(length: int) -> None:
         (Float(1.5), "723fc00000"), (1.5, "823ff8000000000000"),
     ],
 )  # fmt: skip
-def test_c06_a_number_keeps_its_width(value: Any, data: str) -> None:
+def test_a_number_keeps_its_width(value: Any, data: str) -> None:
     raw = simple(value)
     assert raw == bytes.fromhex(data)
     assert repr(read(raw)[0]) == repr(value)
 
 
-def test_c06_a_small_int_is_an_int() -> None:
+def test_a_small_int_is_an_int() -> None:
     assert repr(read(b"\x54\xff")[0]) == "Int(-1)"
 
 

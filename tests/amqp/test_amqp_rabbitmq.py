@@ -36,7 +36,7 @@ def queue(request: pytest.FixtureRequest, rabbitmq: Any) -> str:
     return name
 
 
-def test_r01_a_recover_is_seen_on_either_kind_of_queue(connection: Connection, queue: str) -> None:
+def test_a_recover_is_seen_on_either_kind_of_queue(connection: Connection, queue: str) -> None:
     """A quorum queue counts, but over AMQP 1.0 this version tells only "again"; a classic queue has no more to tell."""
     session = connection.create_session(AcknowledgeMode.CLIENT)
     session.create_producer(queue).send("again")
@@ -54,7 +54,7 @@ def test_r01_a_recover_is_seen_on_either_kind_of_queue(connection: Connection, q
     message.acknowledge()
 
 
-def test_r01_what_nobody_saw_comes_again_with_the_flag(connection: Connection, queue: str) -> None:
+def test_what_nobody_saw_comes_again_with_the_flag(connection: Connection, queue: str) -> None:
     session = connection.create_session()
     session.create_producer(queue).send_many(["a", "b"])
     with connection.create_session() as first:
@@ -71,7 +71,7 @@ def test_r01_what_nobody_saw_comes_again_with_the_flag(connection: Connection, q
     assert (message.text, message.delivery_count, message.redelivered) == ("b", 2, True)
 
 
-def test_s03_the_limit_of_a_quorum_queue_is_reached_by_failed_attempts(connection: Connection, rabbitmq: Any) -> None:
+def test_the_limit_of_a_quorum_queue_is_reached_by_failed_attempts(connection: Connection, rabbitmq: Any) -> None:
     """(b): the broker counts by itself, what the client shows is 1, then 2 each time; (d): rejected goes there at once."""
     queue, dead = f"max3.{secrets.token_hex(6)}", f"dead.{secrets.token_hex(6)}"
     session = connection.create_session(AcknowledgeMode.CLIENT)

@@ -115,7 +115,8 @@ def test_a_queue_that_exists_is_used_as_it_is_and_one_that_drops_is_named_once(c
     assert "dead letter exchange" in heard[0]
 
 
-def test_op9_a_look_is_refused_where_it_could_delete_messages(connection: Connection, name: str) -> None:
+@pytest.mark.rule("OP-9")
+def test_a_look_is_refused_where_it_could_delete_messages(connection: Connection, name: str) -> None:
     queue, arguments = jmsclient.Queue(name), {"x-queue-type": "quorum", "x-delivery-limit": 0}
     ask(pair_of(connection), "PUT", path(name), {"durable": True, "arguments": arguments})
     assert list(look_at(connection, queue, 10)) == []
@@ -126,8 +127,9 @@ def test_op9_a_look_is_refused_where_it_could_delete_messages(connection: Connec
     assert receive(connection, name).text == "a"
 
 
+@pytest.mark.rule("TR-70")
 @pytest.mark.parametrize("act", [["retry", "--to", "elsewhere"], ["drop", "--yes"]], ids=["retry", "drop"])
-def test_tr70_an_act_on_one_dead_letter_never_costs_the_others(
+def test_an_act_on_one_dead_letter_never_costs_the_others(
     connection: Connection, rabbitmq4_url: str, capsys: pytest.CaptureFixture[str], act: list[str]
 ) -> None:
     """What was passed over went back counted, and the broker deleted it. The way out that the refusal names keeps both."""
@@ -143,7 +145,8 @@ def test_tr70_an_act_on_one_dead_letter_never_costs_the_others(
     assert {receive(connection, safe).text for _ in "ab"} == {"a", "b"}
 
 
-def test_op9_a_look_uses_up_one_delivery_and_no_more(connection: Connection, name: str) -> None:
+@pytest.mark.rule("OP-9")
+def test_a_look_uses_up_one_delivery_and_no_more(connection: Connection, name: str) -> None:
     queue = jmsclient.Queue(name)
     connection.administration.create_queue(name, redelivery_limit=5)
     connection.create_session().create_producer(queue).send("a")
@@ -152,7 +155,7 @@ def test_op9_a_look_uses_up_one_delivery_and_no_more(connection: Connection, nam
     assert receive(connection, name).text == "a"
 
 
-def test_r01_only_a_quorum_queue_counts(rabbitmq4_url: str, name: str) -> None:
+def test_only_a_quorum_queue_counts(rabbitmq4_url: str, name: str) -> None:
     seen = {}
     for kind in ("quorum", "classic"):
         with jmsclient.connect(f"{rabbitmq4_url}?declare={kind}") as one:
@@ -249,7 +252,8 @@ def test_a_message_beyond_the_brokers_limit_is_refused_here(connection: Connecti
     assert receive(connection, name).text == "small"
 
 
-def test_tr45_what_fails_goes_to_the_dead_letters_of_its_queue(rabbitmq4_url: str, name: str) -> None:
+@pytest.mark.rule("TR-45")
+def test_what_fails_goes_to_the_dead_letters_of_its_queue(rabbitmq4_url: str, name: str) -> None:
     """With nothing configured but the URL."""
     worker = Worker(rabbitmq4_url)
 

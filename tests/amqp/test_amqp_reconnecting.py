@@ -61,7 +61,7 @@ def left_over(url: str, *queues: str) -> list[str | None]:
 
 @pytest.mark.parametrize("restarts", [1, 3])
 @pytest.mark.timeout(150)
-def test_o06_a_listener_of_a_client_session(artemis: Any, queue: str, restarts: int, heard: list[events.Event]) -> None:
+def test_a_listener_of_a_client_session(artemis: Any, queue: str, restarts: int, heard: list[events.Event]) -> None:
     sent = fill(artemis.url, queue)
     seen: list[str | None] = []
     acknowledged: list[str | None] = []
@@ -96,7 +96,7 @@ def test_o06_a_listener_of_a_client_session(artemis: Any, queue: str, restarts: 
 
 @pytest.mark.parametrize("restarts", [1, 3])
 @pytest.mark.timeout(150)
-def test_o06_a_trigger_with_a_history(artemis: Any, queue: str, restarts: int, tmp_path: Path, heard: list[events.Event]) -> None:
+def test_a_trigger_with_a_history(artemis: Any, queue: str, restarts: int, tmp_path: Path, heard: list[events.Event]) -> None:
     sent = fill(artemis.url, queue)
     ran: list[str | None] = []
     worker = jmsclient.Worker(artemis.url, history=f"sqlite:{tmp_path / 'history.db'}")
@@ -121,7 +121,7 @@ def test_o06_a_trigger_with_a_history(artemis: Any, queue: str, restarts: int, t
 
 
 @pytest.mark.timeout(90)
-def test_o04_a_frozen_broker_is_noticed_and_consumption_goes_on(artemis: Any, queue: str, heard: list[events.Event]) -> None:
+def test_a_frozen_broker_is_noticed_and_consumption_goes_on(artemis: Any, queue: str, heard: list[events.Event]) -> None:
     sent = fill(artemis.url, queue)
     with jmsclient.connect(f"{artemis.url}?idle_timeout=2", request_timeout=5.0) as connection:
         consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer(queue, prefetch=1)
@@ -145,7 +145,7 @@ def test_o04_a_frozen_broker_is_noticed_and_consumption_goes_on(artemis: Any, qu
 
 
 @pytest.mark.timeout(90)
-def test_s08_b_and_c_over_a_restart(artemis: Any, queue: str) -> None:
+def test_b_and_c_over_a_restart(artemis: Any, queue: str) -> None:
     with jmsclient.connect(artemis.url) as connection:
         session = connection.create_session(AcknowledgeMode.TRANSACTED)
         producer = session.create_producer(f"{queue}.r")
@@ -177,7 +177,7 @@ def test_s08_b_and_c_over_a_restart(artemis: Any, queue: str) -> None:
 @pytest.mark.parametrize("how", ["stop", "kill"])
 @pytest.mark.parametrize("broker", ["artemis", "broker_j", "classic", "rabbitmq"])
 @pytest.mark.timeout(300)
-def test_o06_each_broker_is_stopped_and_started_again(
+def test_each_broker_is_stopped_and_started_again(
     broker: str, how: str, request: pytest.FixtureRequest, queue: str, heard: list[events.Event]
 ) -> None:
     """A gentle stop detaches links first with some brokers: the consumer goes on all the same. What was confirmed is there after a

@@ -49,7 +49,7 @@ def test_if_11_what_a_broken_connection_makes_of_the_count(
     receiver.settle(sink.arrivals, ACCEPT)
 
 
-def test_s03_d_what_a_dead_letter_becomes(url: str, connect_to: Callable[..., Client], connection: Connection) -> None:
+def test_d_what_a_dead_letter_becomes(url: str, connect_to: Callable[..., Client], connection: Connection) -> None:
     """At once to the dead letter address, or counted and offered again until the queue's limit, or dropped."""
     queue, name = Queue(f"max3.{secrets.token_hex(6)}"), f"dead-{secrets.token_hex(4)}"
     client = connect_to(url)

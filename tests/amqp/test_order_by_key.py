@@ -15,6 +15,7 @@ pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a
 KEYS, EACH = "abcde", 30
 
 
+@pytest.mark.rule("TR-71")
 @pytest.mark.parametrize("settings", [{"concurrency": 4, "order_by": "customer"}, {}], ids=["a key", "all"])
 @pytest.mark.parametrize(
     ("broker", "failing"),
@@ -24,7 +25,7 @@ KEYS, EACH = "abcde", 30
     ],
     ids=str,
 )
-def test_tr71_each_key_stays_in_order_though_handlers_fail(
+def test_each_key_stays_in_order_though_handlers_fail(
     broker: str, request: pytest.FixtureRequest, settings: dict[str, Any], failing: dict[str, Any]
 ) -> None:
     url: str = request.getfixturevalue(broker)
@@ -54,8 +55,9 @@ def test_tr71_each_key_stays_in_order_though_handlers_fail(
         assert [text for text in done if text[0] == key] == [f"{key}{number}" for number in range(EACH)]
 
 
+@pytest.mark.rule("TR-71")
 @pytest.mark.parametrize("broker", ["artemis_url", "classic_url"])
-def test_tr71_a_message_group_has_one_worker(broker: str, request: pytest.FixtureRequest) -> None:
+def test_a_message_group_has_one_worker(broker: str, request: pytest.FixtureRequest) -> None:
     """So here the order of `order_by=True` holds across workers too."""
     url: str = request.getfixturevalue(broker)
     queue = f"queue:///live.groups.{secrets.token_hex(6)}"

@@ -31,7 +31,8 @@ def test_called_it_waits_here_and_later_it_gives_its_steps() -> None:
     assert (door.rung(0), door.rung(0)) == (True, False)
 
 
-def test_what_strikes_a_wait_is_raised_in_the_steps_IF_40(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.rule("IF-40")
+def test_what_strikes_a_wait_is_raised_in_the_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     def strike(_: Rung) -> bool:
         raise KeyboardInterrupt
 

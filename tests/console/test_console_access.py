@@ -23,7 +23,8 @@ def cookie_of(shop: Shop) -> dict[str, str]:
     return {"Cookie": shop.http("api/session", BEARER, "").headers["Set-Cookie"].partition(";")[0]}
 
 
-def test_op12_reading_takes_a_token_or_its_cookie_and_acting_the_token_from_the_own_origin(
+@pytest.mark.rule("OP-12")
+def test_reading_takes_a_token_or_its_cookie_and_acting_the_token_from_the_own_origin(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cookie = cookie_of(shop)
@@ -58,7 +59,8 @@ def test_op12_reading_takes_a_token_or_its_cookie_and_acting_the_token_from_the_
     assert shop.http("api/now", cookie_of(shop)).status == 401
 
 
-def test_op12_nonsense_is_refused_and_every_answer_has_the_policy(shop: Shop) -> None:
+@pytest.mark.rule("OP-12")
+def test_nonsense_is_refused_and_every_answer_has_the_policy(shop: Shop) -> None:
     acts = ["", "[]", "[" * 100_000, '{"act": "drain", "on": ["orders"]}', '{"act": "drop", "on": "x"}', '{"act": {}}']
     acts += ['{"act": "pause_consumption", "on": [null]}', '{"act": "suspend", "on": ["book"], "by": "eve"}']
     assert [shop.http("api/act", BEARER, one).status for one in acts] == [400] * len(acts)
@@ -75,7 +77,8 @@ def test_op12_nonsense_is_refused_and_every_answer_has_the_policy(shop: Shop) ->
         assert answer.headers["Content-Security-Policy"].startswith("default-src 'self';")
 
 
-def test_op12_hidden_bodies_are_in_no_answer_and_cannot_be_searched(
+@pytest.mark.rule("OP-12")
+def test_hidden_bodies_are_in_no_answer_and_cannot_be_searched(
     open_shop: Callable[..., Shop], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("JMSCLIENT_CONSOLE_BODIES", "hide")
@@ -90,7 +93,8 @@ def test_op12_hidden_bodies_are_in_no_answer_and_cannot_be_searched(
     assert shop.get("find", q="card=s3cret")["total"] == 0
 
 
-def test_op12_whatever_a_sender_wrote_is_shown_as_bounded_text_and_can_be_dropped(shop: Shop) -> None:
+@pytest.mark.rule("OP-12")
+def test_whatever_a_sender_wrote_is_shown_as_bounded_text_and_can_be_dropped(shop: Shop) -> None:
     odd = [
         Message(b"\xff" * 100_000, properties={names.FAILED_AT: float("nan"), names.ERROR_TYPE: 7}),
         Message("x" * 100_000, properties={names.FAILED_AT: 1e300, names.ORIGINAL_DESTINATION: "fly://", "uuid": "i" * 50_000}),
@@ -106,8 +110,9 @@ def test_op12_whatever_a_sender_wrote_is_shown_as_bounded_text_and_can_be_droppe
     assert shop.act("drop", *keys)["text"] == "3 messages: dropped."
 
 
+@pytest.mark.rule("OP-12")
 @pytest.mark.parametrize("terminal", [True, False])
-def test_op12_a_token_that_nobody_gave_is_shown_on_a_terminal_and_never_logged(
+def test_a_token_that_nobody_gave_is_shown_on_a_terminal_and_never_logged(
     terminal: bool, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys.stderr, "isatty", lambda: terminal)

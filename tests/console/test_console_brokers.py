@@ -16,9 +16,10 @@ from .shop import BEARER, Shop, until
 pytestmark = [pytest.mark.real, pytest.mark.timeout(400)]
 
 
+@pytest.mark.rule("OP-11")
 @pytest.mark.usefixtures("every_run_is_long")
 @pytest.mark.parametrize("broker", ["artemis_url", "broker_j_url", "classic_url", "rabbitmq_url", "rabbitmq4_url"])
-def test_op11_a_dead_letter_is_retried_and_a_hanging_run_freed(
+def test_a_dead_letter_is_retried_and_a_hanging_run_freed(
     broker: str, request: pytest.FixtureRequest, open_shop: Callable[..., Shop]
 ) -> None:
     queue = f"live.{uuid4().hex}"
@@ -46,8 +47,9 @@ def test_op11_a_dead_letter_is_retried_and_a_hanging_run_freed(
     until(lambda: shop.booked == ["dead-2", "behind"])
 
 
+@pytest.mark.rule("OP-9")
 @pytest.mark.parametrize("broker", ["broker_j_url", "rabbitmq4_url"])
-def test_op9_an_open_page_takes_no_dead_letter(broker: str, request: pytest.FixtureRequest, open_shop: Callable[..., Shop]) -> None:
+def test_an_open_page_takes_no_dead_letter(broker: str, request: pytest.FixtureRequest, open_shop: Callable[..., Shop]) -> None:
     queue, errors = (f"live.{uuid4().hex}" for _ in range(2))
     shop = open_shop(request.getfixturevalue(broker), queue=queue, error_destination=errors)
     shop.connection.administration.create_queue(errors, redelivery_limit=0)  # a single return takes a message away
@@ -58,7 +60,8 @@ def test_op9_an_open_page_takes_no_dead_letter(broker: str, request: pytest.Fixt
     assert shop.session.create_consumer(errors).receive(30).delivery_count == 1
 
 
-def test_op9_a_broker_that_is_away_is_named_and_top_needs_no_console(
+@pytest.mark.rule("OP-9")
+def test_a_broker_that_is_away_is_named_and_top_needs_no_console(
     artemis_url: str,
     redis_url: str,
     open_shop: Callable[..., Shop],

@@ -15,7 +15,8 @@ def events(message: Any) -> list[str]:
     return [step["event"] for step in message["steps"]]
 
 
-def test_op11_a_decision_is_recorded_under_the_name_of_the_token_and_carried_out(shop: Shop) -> None:
+@pytest.mark.rule("OP-11")
+def test_a_decision_is_recorded_under_the_name_of_the_token_and_carried_out(shop: Shop) -> None:
     shop.doubt("order-1", "order-2")
     assert shop.problem("2 messages are In Doubt")["go"] == ["in-doubt"]
     first, second = sorted(one["key"] for one in shop.get("in-doubt")["items"])
@@ -44,8 +45,9 @@ def test_send_again_sends_the_stored_messages_without_running_the_handler(shop: 
     until(lambda: shop.booked == [onward])
 
 
+@pytest.mark.rule("OP-9")
 @pytest.mark.parametrize("journal", [True, False])
-def test_op9_a_dead_letter_is_followed_from_its_send_to_its_second_run(open_shop: Callable[..., Shop], journal: bool) -> None:
+def test_a_dead_letter_is_followed_from_its_send_to_its_second_run(open_shop: Callable[..., Shop], journal: bool) -> None:
     shop = open_shop(journal=journal)
     shop.send("order-1", fails="key")
     (group,) = shop.reasons(1)
@@ -68,7 +70,8 @@ def test_op9_a_dead_letter_is_followed_from_its_send_to_its_second_run(open_shop
     assert shop.booked == ["order-1"]
 
 
-def test_op11_an_act_on_a_reason_touches_neither_other_reasons_nor_what_failed_since(
+@pytest.mark.rule("OP-11")
+def test_an_act_on_a_reason_touches_neither_other_reasons_nor_what_failed_since(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jmsclient.operations.console.dead_letter_index.KEPT_BYTES", 0)
@@ -83,7 +86,8 @@ def test_op11_an_act_on_a_reason_touches_neither_other_reasons_nor_what_failed_s
     assert ["fails", "key"] in shop.get("message", key=row["key"])["content"]["body"]
 
 
-def test_tr70_a_dead_letter_from_a_topic_goes_to_its_trigger_alone(open_shop: Callable[..., Shop]) -> None:
+@pytest.mark.rule("TR-70")
+def test_a_dead_letter_from_a_topic_goes_to_its_trigger_alone(open_shop: Callable[..., Shop]) -> None:
     shop = open_shop(queue="topic://news")
     shop.send("news-1", fails="key")
     (group,) = shop.reasons(1)
@@ -96,7 +100,8 @@ def test_tr70_a_dead_letter_from_a_topic_goes_to_its_trigger_alone(open_shop: Ca
     assert other.receive(0) is None
 
 
-def test_op9_a_message_that_waits_is_found_on_the_broker(shop: Shop) -> None:
+@pytest.mark.rule("OP-9")
+def test_a_message_that_waits_is_found_on_the_broker(shop: Shop) -> None:
     shop.act("pause_consumption", "queue:///orders")
     shop.send("it's")
     (row,) = shop.once("find", lambda found: found["total"], q="it's")["items"]
@@ -109,7 +114,8 @@ def test_op9_a_message_that_waits_is_found_on_the_broker(shop: Shop) -> None:
     assert "the whole broker is paused" in shop.act("resume_consumption", "orders")["text"]
 
 
-def test_op11_a_dead_letter_is_not_called_gone_because_the_broker_cannot_be_read(shop: Shop) -> None:
+@pytest.mark.rule("OP-11")
+def test_a_dead_letter_is_not_called_gone_because_the_broker_cannot_be_read(shop: Shop) -> None:
     shop.send("order-1", fails="key")
     (group,) = shop.reasons(1)
     (row,) = shop.get("dead-letters", reason=group["reason"])["items"]

@@ -26,7 +26,8 @@ from jmsclient.worker.worker import current_run
 from .shop import TOKEN, Shop, until
 
 
-def test_op10_all_workers_of_a_history_are_shown_and_steered_and_one_that_stops_leaves(shop: Shop) -> None:
+@pytest.mark.rule("OP-10")
+def test_all_workers_of_a_history_are_shown_and_steered_and_one_that_stops_leaves(shop: Shop) -> None:
     other = shop.another_worker(concurrency=3)
     shop.send("order-1")
     now = shop.once("now", lambda now: len(now["workers"]) == 2 and now["triggers"][0]["median"] and not now["problems"])
@@ -42,9 +43,8 @@ def test_op10_all_workers_of_a_history_are_shown_and_steered_and_one_that_stops_
     assert shop.act("suspend", "fly")["refused"] == [["fly", "no worker runs this trigger"]]
 
 
-def test_op10_a_silent_worker_is_named_and_so_is_an_act_that_has_not_reached_it(
-    shop: Shop, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.rule("OP-10")
+def test_a_silent_worker_is_named_and_so_is_an_act_that_has_not_reached_it(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("jmsclient.operations.console.seen_process.LEAST_SILENCE", 0.0)
     status = status_of(current_run(shop.worker)) | {"run": "far", "owner": "far:7"}
     shop.history.notices.post(HEARTBEATS, "far", json.dumps({"status": status, "interval": 0.0, "answers": {}}), 600)
@@ -53,8 +53,9 @@ def test_op10_a_silent_worker_is_named_and_so_is_an_act_that_has_not_reached_it(
     assert shop.act("suspend", "book")["text"] == "book: suspended. Not applied everywhere: far:7: no response."
 
 
+@pytest.mark.rule("OP-11")
 @pytest.mark.usefixtures("every_run_is_long")
-def test_op11_a_freed_message_is_in_doubt_and_those_behind_it_go_on(open_shop: Callable[..., Shop]) -> None:
+def test_a_freed_message_is_in_doubt_and_those_behind_it_go_on(open_shop: Callable[..., Shop]) -> None:
     shop = open_shop(lease=1.0)
     shop.send("hanging", hangs=True)
     shop.send("behind")
@@ -70,8 +71,9 @@ def test_op11_a_freed_message_is_in_doubt_and_those_behind_it_go_on(open_shop: C
     assert shop.booked == ["behind", "hanging"]
 
 
+@pytest.mark.rule("OP-11")
 @pytest.mark.usefixtures("every_run_is_long")
-def test_op11_freeing_a_run_leaves_a_trigger_suspended_whose_retries_are_used_up(open_shop: Callable[..., Shop]) -> None:
+def test_freeing_a_run_leaves_a_trigger_suspended_whose_retries_are_used_up(open_shop: Callable[..., Shop]) -> None:
     shop = open_shop(concurrency=2, retry=Retry(0, on=(KeyError,)), on_retry_failure="suspend")
     trigger = shop.worker.triggers["book"]
     shop.send("hanging", hangs=True)
@@ -86,7 +88,8 @@ def test_op11_freeing_a_run_leaves_a_trigger_suspended_whose_retries_are_used_up
     until(lambda: shop.booked == ["failing"])
 
 
-def test_op11_an_act_that_meets_a_stop_does_not_undo_it(shop: Shop) -> None:
+@pytest.mark.rule("OP-11")
+def test_an_act_that_meets_a_stop_does_not_undo_it(shop: Shop) -> None:
     trigger = shop.worker.triggers["book"]
     trigger.disable()
     shop.worker.request_stop()
@@ -94,9 +97,10 @@ def test_op11_an_act_that_meets_a_stop_does_not_undo_it(shop: Shop) -> None:
     until(lambda: not trigger.pipelines)
 
 
+@pytest.mark.rule("OP-9")
 @pytest.mark.usefixtures("every_run_is_long")
 @pytest.mark.parametrize("kind", ["async", "batch"])
-def test_op9_the_place_of_any_kind_of_handler_is_found(shop: Shop, kind: str) -> None:
+def test_the_place_of_any_kind_of_handler_is_found(shop: Shop, kind: str) -> None:
     waits = threading.Event()
 
     async def charge() -> None:
@@ -120,7 +124,8 @@ def test_op9_the_place_of_any_kind_of_handler_is_found(shop: Shop, kind: str) ->
         shop.go_on.set()
 
 
-def test_op9_a_silent_history_is_named_and_hides_nothing_else(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.rule("OP-9")
+def test_a_silent_history_is_named_and_hides_nothing_else(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     asked = []
 
     def silent(*_: object) -> None:
@@ -137,7 +142,8 @@ def test_op9_a_silent_history_is_named_and_hides_nothing_else(shop: Shop, monkey
     shop.once("now", lambda now: "connection refused" in now["history"]["error"])
 
 
-def test_op9_a_console_listens_to_no_events_and_lets_go_of_the_store_when_its_worker_stops(tmp_path: Path) -> None:
+@pytest.mark.rule("OP-9")
+def test_a_console_listens_to_no_events_and_lets_go_of_the_store_when_its_worker_stops(tmp_path: Path) -> None:
     worker = Worker(f"embedded:?store={tmp_path / 'shop.db'}")
 
     @worker.trigger("orders")
@@ -153,7 +159,8 @@ def test_op9_a_console_listens_to_no_events_and_lets_go_of_the_store_when_its_wo
         until(lambda: not (tmp_path / "shop.db.sock").exists())
 
 
-def test_op9_charts_are_kept_while_nobody_looks(open_shop: Callable[..., Shop], monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.rule("OP-9")
+def test_charts_are_kept_while_nobody_looks(open_shop: Callable[..., Shop], monkeypatch: pytest.MonkeyPatch) -> None:
     added = []
     monkeypatch.setattr("jmsclient.operations.console.service.TICK", 0.02)
     monkeypatch.setattr("jmsclient.operations.console.service.STEP", 0.02)
@@ -162,7 +169,8 @@ def test_op9_charts_are_kept_while_nobody_looks(open_shop: Callable[..., Shop], 
     until(lambda: len(added) > 4)
 
 
-def test_op9_a_chart_has_gaps_for_what_is_unknown_and_tells_that_a_queue_grows(shop: Shop) -> None:
+@pytest.mark.rule("OP-9")
+def test_a_chart_has_gaps_for_what_is_unknown_and_tells_that_a_queue_grows(shop: Shop) -> None:
     now, chart = shop.once("now", lambda now: len(now["destinations"]["items"]) == 2 and not now["problems"]), Chart()
 
     def titles(point: int, waiting: int, received: int) -> list[str]:
@@ -178,7 +186,8 @@ def test_op9_a_chart_has_gaps_for_what_is_unknown_and_tells_that_a_queue_grows(s
     assert titles(7, 0, 0) == ["orders is full"]
 
 
-def test_op9_top_says_the_sentences_of_the_page(
+@pytest.mark.rule("OP-9")
+def test_top_says_the_sentences_of_the_page(
     shop: Shop, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shop.doubt("order-1")
@@ -200,10 +209,11 @@ def test_op9_top_says_the_sentences_of_the_page(
         assert said in capsys.readouterr().err
 
 
+@pytest.mark.rule("OP-9")
 @pytest.mark.parametrize(
     ("meanwhile", "turns"), [("nothing", [1, 2, 3]), ("an act", [3, 3, 3]), ("a long time", [3, 3, 3])], ids=str
 )
-def test_op9_the_queues_of_others_are_asked_about_in_turns_and_ours_each_time(
+def test_the_queues_of_others_are_asked_about_in_turns_and_ours_each_time(
     monkeypatch: pytest.MonkeyPatch, meanwhile: str, turns: list[int]
 ) -> None:
     monkeypatch.setattr("jmsclient.operations.console.destinations.LISTED_FOR", 0.0 if meanwhile == "a long time" else 600.0)

@@ -33,7 +33,8 @@ def leave_one_in_doubt(folder: Path, namespace: str) -> None:
         connection.create_session().create_producer("departures").send(row, properties={"uuid": departure_id(row)})
 
 
-def test_op10_the_page_stays_while_workers_are_killed_and_each_view_has_its_picture(
+@pytest.mark.rule("OP-10")
+def test_the_page_stays_while_workers_are_killed_and_each_view_has_its_picture(
     jmsclient: CommandLine,  # noqa: F811
     visit: Visit,
     request: pytest.FixtureRequest,

@@ -49,7 +49,8 @@ def updates(page: Any, count: int) -> None:
         page.locator("#live span", has_not_text=page.locator("#live span").inner_text()).wait_for()
 
 
-def test_op11_each_act_on_messages_from_its_button_to_the_row_that_says_so(shop: Shop, visit: Visit) -> None:
+@pytest.mark.rule("OP-11")
+def test_each_act_on_messages_from_its_button_to_the_row_that_says_so(shop: Shop, visit: Visit) -> None:
     shop.doubt("doubt-1", "doubt-2", "doubt-3")
     shop.send("dead-1", "dead-2", "dead-3", "dead-4", fails="key")
     shop.send("bad-1", fails="value")
@@ -96,8 +97,9 @@ def test_op11_each_act_on_messages_from_its_button_to_the_row_that_says_so(shop:
     sees(page, "No dead letters")
 
 
+@pytest.mark.rule("OP-11")
 @pytest.mark.usefixtures("every_run_is_long")
-def test_op11_each_act_on_destinations_and_triggers(open_shop: Callable[..., Shop], visit: Visit) -> None:
+def test_each_act_on_destinations_and_triggers(open_shop: Callable[..., Shop], visit: Visit) -> None:
     shop = open_shop(lease=1.0)
     shop.send("hanging", hangs=True)
     shop.session.create_producer("held").send("x")
@@ -124,7 +126,8 @@ def test_op11_each_act_on_destinations_and_triggers(open_shop: Callable[..., Sho
         sees(page, f"Pause {kind}")
 
 
-def test_op12_the_token_opens_the_page_a_second_tab_only_reads_and_other_sites_get_nothing(shop: Shop, visit: Visit) -> None:
+@pytest.mark.rule("OP-12")
+def test_the_token_opens_the_page_a_second_tab_only_reads_and_other_sites_get_nothing(shop: Shop, visit: Visit) -> None:
     page = visit(shop.address.rstrip("/"), signed_in=False)
     for token, then in (("wrong", "This token is not valid for this console."), (TOKEN, "All is well")):
         page.locator("#token").fill(token)
@@ -156,7 +159,8 @@ def test_op12_the_token_opens_the_page_a_second_tab_only_reads_and_other_sites_g
     sees(other.locator(".log"), "orders: consumption paused. (ada)")
 
 
-def test_op12_the_link_opens_a_locked_tab_and_a_lost_request_does_not_cost_the_token(shop: Shop, visit: Visit) -> None:
+@pytest.mark.rule("OP-12")
+def test_the_link_opens_a_locked_tab_and_a_lost_request_does_not_cost_the_token(shop: Shop, visit: Visit) -> None:
     page = visit(shop.address, signed_in=False)
     sees(page, "Token needed")
     page.route("**/api/session", lambda route: route.abort(), times=1)
@@ -166,7 +170,8 @@ def test_op12_the_link_opens_a_locked_tab_and_a_lost_request_does_not_cost_the_t
     sees(page, "All is well")
 
 
-def test_op9_nothing_moves_through_thirty_updates_nor_when_a_problem_ends(shop: Shop, visit: Visit) -> None:
+@pytest.mark.rule("OP-9")
+def test_nothing_moves_through_thirty_updates_nor_when_a_problem_ends(shop: Shop, visit: Visit) -> None:
     administration = shop.connection.administration
     for name in ("first", "second"):
         administration.create_queue(name)
@@ -195,7 +200,8 @@ def test_op9_nothing_moves_through_thirty_updates_nor_when_a_problem_ends(shop: 
     assert page.evaluate("shift") < 0.001
 
 
-def test_op9_old_figures_are_shown_as_old_and_the_page_comes_back_without_a_reload(shop: Shop, visit: Visit) -> None:
+@pytest.mark.rule("OP-9")
+def test_old_figures_are_shown_as_old_and_the_page_comes_back_without_a_reload(shop: Shop, visit: Visit) -> None:
     page = visit(shop.address)
     assert TOKEN not in page.url
     page.evaluate("() => { window.same = true; sessionStorage.clear(); }")
@@ -208,7 +214,8 @@ def test_op9_old_figures_are_shown_as_old_and_the_page_comes_back_without_a_relo
     assert page.evaluate("same")
 
 
-def test_op12_every_view_of_hostile_messages_is_text_legible_named_and_fits_any_screen(
+@pytest.mark.rule("OP-12")
+def test_every_view_of_hostile_messages_is_text_legible_named_and_fits_any_screen(
     open_shop: Callable[..., Shop], visit: Visit
 ) -> None:
     shop = open_shop(queue="<img src=x onerror=alert(3)>" + "w" * 60)
@@ -243,7 +250,8 @@ def test_op12_every_view_of_hostile_messages_is_text_legible_named_and_fits_any_
     audit(f"ValueError: {HOSTILE}")
 
 
-def test_op11_keys_alone_find_pick_and_decide(shop: Shop, visit: Visit) -> None:
+@pytest.mark.rule("OP-11")
+def test_keys_alone_find_pick_and_decide(shop: Shop, visit: Visit) -> None:
     shop.doubt("doubt-1")
     shop.doubt("doubt-2")
     page = visit(shop.address)
@@ -266,7 +274,8 @@ def test_op11_keys_alone_find_pick_and_decide(shop: Shop, visit: Visit) -> None:
         page.locator(then).first.wait_for()
 
 
-def test_op9_a_hundred_thousand_dead_letters_and_a_thousand_destinations(
+@pytest.mark.rule("OP-9")
+def test_a_hundred_thousand_dead_letters_and_a_thousand_destinations(
     shop: Shop, visit: Visit, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for number in range(1000):

@@ -6,6 +6,7 @@ import importlib
 import re
 
 import click
+import pytest
 
 from jmsclient.cli.main import COMMANDS
 from jmsclient.cli.setting_options import SettingOption
@@ -48,11 +49,13 @@ def test_the_environment_variables_are_those_of_the_page() -> None:
     assert documented == of_run | {option.envvar for option in options() if option.envvar}
 
 
-def test_op4_an_option_that_reads_the_variable_of_a_setting_reads_its_file_too() -> None:
+@pytest.mark.rule("OP-4")
+def test_an_option_that_reads_the_variable_of_a_setting_reads_its_file_too() -> None:
     assert [one.name for one in options() if one.envvar in VARIABLES.values() and not isinstance(one, SettingOption)] == []
 
 
-def test_op4_the_settings_are_those_of_their_page() -> None:
+@pytest.mark.rule("OP-4")
+def test_the_settings_are_those_of_their_page() -> None:
     page = (ROOT / "docs" / "reference" / "settings.md").read_text(encoding="utf-8")
     assert set(re.findall(r"^\| `([a-z_]+)`", page, re.MULTILINE)) == set(SETTINGS)
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
 GIVEN = re.compile(
     r"""(?:InDoubt|AskResolver)\("(\w+)"                # decided so, or asked because of it and parked for want of an answer
@@ -20,7 +22,8 @@ COUNTED_ONLY = {"parked"}
 """A further copy of one that is parked."""
 
 
-def test_tr34_every_reason_is_explained() -> None:
+@pytest.mark.rule("TR-34")
+def test_every_reason_is_explained() -> None:
     given: set[str] = set()
     for file in (ROOT / "jmsclient" / "trigger").rglob("*.py"):
         for found in GIVEN.findall(file.read_text(encoding="utf-8")):

@@ -143,7 +143,7 @@ def test_j_4_however_they_came_and_are_held_nobody_can_tell(data: st.DataObject)
     ],
     ids=["expires", "unborn", "priority-12", "no-priority"],
 )
-def test_t7_what_is_special_goes_the_long_way_and_so_does_what_follows_it(special: PlainContent) -> None:
+def test_what_is_special_goes_the_long_way_and_so_does_what_follows_it(special: PlainContent) -> None:
     side = Side("bare")
     number = itertools.count(1).__next__
     assert side.queue.put([content(), special, content()], number) == 1
@@ -159,13 +159,13 @@ def test_j_4_the_same_content_is_never_on_a_queue_twice_under_one_number() -> No
 
 
 @pytest.mark.parametrize("how", [{"unit_of_order": "u"}, {"bytes_threshold_high": 10, "bytes_threshold_low": 5}])
-def test_t7_a_queue_that_has_to_look_at_each_takes_none_the_short_way(how: dict[str, Any]) -> None:
+def test_a_queue_that_has_to_look_at_each_takes_none_the_short_way(how: dict[str, Any]) -> None:
     queue = MessageQueue("q", QueueSettings(**how))
     assert queue.put([content()], itertools.count(1).__next__) == 0
     assert not queue.put_texts(texts("a"), lambda count: 1)
 
 
-def test_t7_texts_that_somebody_has_looked_at_go_the_long_way() -> None:
+def test_texts_that_somebody_has_looked_at_go_the_long_way() -> None:
     """They are made, so whoever made them may hold them: the queue has to have those, not others like them."""
     queue = MessageQueue("q", QueueSettings())
     seen = texts("a", "b")
@@ -177,11 +177,11 @@ def test_t7_texts_that_somebody_has_looked_at_go_the_long_way() -> None:
 
 
 @pytest.mark.parametrize("special", [texts(), texts("a", priority=12)], ids=["none", "priority-12"])
-def test_t7_texts_without_a_place_go_the_long_way(special: Texts) -> None:
+def test_texts_without_a_place_go_the_long_way(special: Texts) -> None:
     assert not MessageQueue("q", QueueSettings()).put_texts(special, lambda count: 1)
 
 
-def test_t7_a_taken_text_is_what_was_sent() -> None:
+def test_a_taken_text_is_what_was_sent() -> None:
     queue = MessageQueue("q", QueueSettings())
     owner = Holder(queue, 1, "consumer-1")
     assert queue.put_texts(texts("a", "\u00e4", "c", persistent=True, priority=7, timestamp=5.0), lambda count: 11)
@@ -239,6 +239,7 @@ def test_what_others_have_to_know_of_is_not_taken_bare(how: str) -> None:
     assert queue.stats.visible == len(list(queue.browse()))
 
 
+@pytest.mark.rule("IF-11")
 @pytest.mark.parametrize("how", ["entries", "bare", "texts", "deliveries"])
 @pytest.mark.parametrize(
     ("meanwhile", "rest"),
@@ -251,7 +252,7 @@ def test_what_others_have_to_know_of_is_not_taken_bare(how: str) -> None:
     ],
     ids=["sent", "taken", "deleted", "held-before", "taken-and-back"],
 )
-def test_if11_a_browser_shows_what_waited_when_it_began_and_still_does(how: str, meanwhile: Any, rest: list[int]) -> None:
+def test_a_browser_shows_what_waited_when_it_began_and_still_does(how: str, meanwhile: Any, rest: list[int]) -> None:
     side = Side(how)
     side.send(4, 6, False)
     side.take(0, 2)
@@ -263,8 +264,9 @@ def test_if11_a_browser_shows_what_waited_when_it_began_and_still_does(how: str,
     check_queue(side.queue, side.owners)
 
 
+@pytest.mark.rule("IF-11")
 @pytest.mark.parametrize("how", ["bare", "texts"])
-def test_if11_a_browser_leaves_bare_what_waits_bare(how: str) -> None:
+def test_a_browser_leaves_bare_what_waits_bare(how: str) -> None:
     side = Side(how)
     side.send(4, 3, False)
     assert [one.sequence for one in side.queue.snapshot()] == [1, 2, 3]

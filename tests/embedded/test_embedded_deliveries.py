@@ -21,7 +21,7 @@ def bare(arrivals: list[Arrival]) -> list[bool]:
     return [isinstance(one, BareDelivery) and one.entry is None for one in arrivals]
 
 
-def test_t12_what_is_accepted_at_once_never_has_an_entry(client: Client) -> None:
+def test_what_is_accepted_at_once_never_has_an_entry(client: Client) -> None:
     client.send("a", "b", "c")
     receiver, arrivals = client.take(3, hand_over=True)
     for arrival in arrivals:
@@ -44,9 +44,7 @@ def test_if_8_whoever_looks_sees_its_owner_and_it_is_accepted_all_the_same(clien
 
 
 @pytest.mark.parametrize(("outcome", "count"), [(RELEASE, 0), (RETRY, 1)], ids=["release", "retry"])
-def test_t13_t14_it_goes_back_to_its_place_and_is_settled_by_its_next_delivery(
-    client: Client, outcome: Outcome, count: int
-) -> None:
+def test_it_goes_back_to_its_place_and_is_settled_by_its_next_delivery(client: Client, outcome: Outcome, count: int) -> None:
     client.send("a", "b", "c")
     receiver, arrivals = client.take(2, hand_over=True)
     assert bare(arrivals) == [True, True]
@@ -75,7 +73,7 @@ def test_if_9_if_11_at_the_end_of_its_session_only_what_was_seen_is_counted(conn
     assert other.bodies() == ["b", "c"]
 
 
-def test_t12_an_accept_joins_the_transaction(connect: Connect) -> None:
+def test_an_accept_joins_the_transaction(connect: Connect) -> None:
     client, other = connect(transacted=True), connect()
     other.send("a", "b")
     receiver, arrivals = client.take(2, hand_over=True)

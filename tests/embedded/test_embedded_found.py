@@ -19,7 +19,7 @@ from .shutdown import close_broker
 
 
 @pytest.mark.parametrize("verb", Verb)
-def test_t12_to_t16_what_is_named_twice_in_one_settlement_is_settled_once(client: Client, verb: Verb) -> None:
+def test_to_what_is_named_twice_in_one_settlement_is_settled_once(client: Client, verb: Verb) -> None:
     client.send("a", "b")
     receiver, arrivals = client.take(2, hand_over=True)
     receiver.settle([arrivals[0], arrivals[0]], Outcome(verb=verb))
@@ -135,7 +135,7 @@ def subscribe(client: Client, kind: str, name: str | None, selector: str | None 
     return client.session.open_receiver(spec, sink, None), sink
 
 
-def test_t5_what_is_committed_for_a_subscription_that_is_gone_is_not_stored(connect: Connect, stored_url: str) -> None:
+def test_what_is_committed_for_a_subscription_that_is_gone_is_not_stored(connect: Connect, stored_url: str) -> None:
     client = connect(stored_url)
     keep = connect(stored_url)
     receiver, _ = subscribe(client, "durable", "d")

@@ -92,7 +92,7 @@ def test_if_11_a_stored_message_is_never_gathered(connect: Connect, tmp_path: Pa
     assert client.shown() == []
 
 
-def test_o02_sends_of_the_main_thread_are_carried_out_in_order_before_whatever_follows(client: Client) -> None:
+def test_sends_of_the_main_thread_are_carried_out_in_order_before_whatever_follows(client: Client) -> None:
     """Nobody waits for them one by one (decision 3), and nobody can tell."""
     assert threading.current_thread() is threading.main_thread()
     client.send("made")  # the queue is made by a send that is waited for
@@ -128,7 +128,7 @@ def test_if_34_a_commit_lets_the_next_of_its_unit_come_at_once(connect: Connect)
     assert sink.bodies == ["a", "b"]
 
 
-def test_o02_a_main_thread_that_is_far_ahead_of_the_broker_waits_for_it(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_main_thread_that_is_far_ahead_of_the_broker_waits_for_it(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     client.send("made")
     monkeypatch.setattr("jmsclient_embedded.broker.core.MOST_PUTS_AHEAD", 0)
     for number in range(20):

@@ -60,9 +60,7 @@ def kill(holder: subprocess.Popen[str]) -> None:
 
 
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.CLIENT, AcknowledgeMode.DUPS_OK])
-def test_o06_a_consumer_goes_on_when_the_holder_is_killed(
-    mode: AcknowledgeMode, store: Path, holder: subprocess.Popen[str]
-) -> None:
+def test_a_consumer_goes_on_when_the_holder_is_killed(mode: AcknowledgeMode, store: Path, holder: subprocess.Popen[str]) -> None:
     with attached(store) as connection:
         assert not connection._core.transport.in_process
         session = connection.create_session(mode)
@@ -90,7 +88,7 @@ def test_o06_a_consumer_goes_on_when_the_holder_is_killed(
             assert other.create_consumer("q").receive(0) is None
 
 
-def test_o06_a_listener_goes_on_when_the_holder_is_killed(store: Path, holder: subprocess.Popen[str]) -> None:
+def test_a_listener_goes_on_when_the_holder_is_killed(store: Path, holder: subprocess.Popen[str]) -> None:
     with attached(store) as one, attached(store) as two:
         seen: list[str | None] = []
         other = two.create_session().create_consumer("q", prefetch=3)
@@ -102,7 +100,7 @@ def test_o06_a_listener_goes_on_when_the_holder_is_killed(store: Path, holder: s
         wait_until(lambda: "last" in seen or other.read_ahead.buffered_messages)
 
 
-def test_s08_b_a_transaction_of_a_killed_holder(store: Path, holder: subprocess.Popen[str]) -> None:
+def test_b_a_transaction_of_a_killed_holder(store: Path, holder: subprocess.Popen[str]) -> None:
     with attached(store) as connection:
         session = connection.create_session(AcknowledgeMode.TRANSACTED)
         consumer, producer = session.create_consumer("q"), session.create_producer("r", send_timeout=10.0)
@@ -127,7 +125,7 @@ def test_s08_b_a_transaction_of_a_killed_holder(store: Path, holder: subprocess.
         session.commit()
 
 
-def test_o06_a_trigger_goes_on_when_the_holder_is_killed(store: Path, holder: subprocess.Popen[str], tmp_path: Path) -> None:
+def test_a_trigger_goes_on_when_the_holder_is_killed(store: Path, holder: subprocess.Popen[str], tmp_path: Path) -> None:
     ran: list[str] = []
     url = f"embedded:{fresh_name()}?store={store}&attach=yes&reconnect=yes&initial_reconnect_delay=0.01"
     worker = Worker(url, history=f"sqlite:{tmp_path / 'history.db'}")

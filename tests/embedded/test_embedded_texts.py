@@ -55,7 +55,7 @@ def together(client: Client) -> int:
     return sum(isinstance(one, Texts) for new in client.broker.dispatcher.lines["q"].queue._ready._new for one in new)
 
 
-def test_t10_they_are_taken_one_by_one_in_order(client: Client, connection: Connection) -> None:
+def test_they_are_taken_one_by_one_in_order(client: Client, connection: Connection) -> None:
     ids = send_many(connection, BODIES)
     assert together(client) == 2
     consumer = connection.create_session().create_consumer("q", prefetch=7)
@@ -101,7 +101,7 @@ def test_what_comes_between_and_behind_them_keeps_its_place(client: Client, conn
     assert client.numbers() == (0, 0)
 
 
-def test_t14_those_that_come_back_take_their_place_before_those_that_wait(client: Client, connection: Connection) -> None:
+def test_those_that_come_back_take_their_place_before_those_that_wait(client: Client, connection: Connection) -> None:
     send_many(connection, BODIES)
     with connection.create_session(AcknowledgeMode.CLIENT) as session:
         assert bodies(session.create_consumer("q", prefetch=4), 6) == BODIES[:6]
@@ -126,7 +126,7 @@ def test_if_30_overrides_reach_each_of_them(client: Client, connection: Connecti
     assert [(one.body, one.priority, one.expiration is None) for one in messages if one] == [("a", 7, False), ("b", 7, False)]
 
 
-def test_t7_a_queue_that_is_being_paused_holds_them_back(client: Client, connection: Connection) -> None:
+def test_a_queue_that_is_being_paused_holds_them_back(client: Client, connection: Connection) -> None:
     line, producer = client.broker.dispatcher.lines["q"], opened(connection)
     with client.broker.executor.lock:
         in_thread(lambda: producer.send_many(["a", "b"]))
@@ -153,7 +153,7 @@ def test_topics_give_them_to_each_subscriber(connection: Connection) -> None:
     assert [bodies(one, 20) for one in consumers] == [BODIES[:20]] * 2
 
 
-def test_t4_they_join_a_transaction(client: Client, connection: Connection) -> None:
+def test_they_join_a_transaction(client: Client, connection: Connection) -> None:
     session = connection.create_session(AcknowledgeMode.TRANSACTED)
     producer = session.create_producer("q", persistent=False)
     producer.send_many(["gone", "gone"])

@@ -44,9 +44,10 @@ def test_the_files_name_what_exists_and_leave_time_for_a_gentle_stop() -> None:
     assert float(SERVICE["stop_grace_period"].removesuffix("s")) > float(settings["JMSCLIENT_GRACE"])
 
 
+@pytest.mark.rule("OP-5")
 @pytest.mark.real
 @pytest.mark.timeout(300)  # the first test of a broker may have to fetch it
-def test_op5_the_containers_command_runs_a_message_once_that_comes_to_both_processes(
+def test_the_containers_command_runs_a_message_once_that_comes_to_both_processes(
     jmsclient: CommandLine,  # noqa: F811
     artemis_url: str,
     redis_url: str,

@@ -37,8 +37,9 @@ def test_the_test_of_the_how_to_page_passes(tmp_path: Path) -> None:
     assert "1 passed" in run_pytest(tmp_path)
 
 
+@pytest.mark.rule("TR-72")
 @pytest.mark.real
-def test_tr72_the_service_answers_before_its_broker_is_there_and_stops_gently(artemis_url: str, tmp_path: Path) -> None:
+def test_the_service_answers_before_its_broker_is_there_and_stops_gently(artemis_url: str, tmp_path: Path) -> None:
     import httpx2
 
     order = {"id": 17, "article": "tea"}

@@ -106,7 +106,8 @@ def busy_worker(look: Callable[[Worker], None]) -> None:
             look(worker)
 
 
-def test_tr65_ra26_prometheus_has_every_counter_of_a_trigger_whatever_is_reset() -> None:
+@pytest.mark.rule("TR-65", "RA-26")
+def test_prometheus_has_every_counter_of_a_trigger_whatever_is_reset() -> None:
     registry = CollectorRegistry()
 
     def look(worker: Worker) -> None:
@@ -136,7 +137,8 @@ def test_tr65_ra26_prometheus_has_every_counter_of_a_trigger_whatever_is_reset()
     busy_worker(look)
 
 
-def test_tr65_ra26_opentelemetry_has_every_counter_of_a_trigger_whatever_is_reset() -> None:
+@pytest.mark.rule("TR-65", "RA-26")
+def test_opentelemetry_has_every_counter_of_a_trigger_whatever_is_reset() -> None:
     def look(worker: Worker) -> None:
         reader = InMemoryMetricReader()
         provider = MeterProvider(metric_readers=[reader])

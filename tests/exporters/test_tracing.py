@@ -61,9 +61,10 @@ def linked(span: ReadableSpan) -> list[int]:
     return [link.context.span_id for link in span.links]
 
 
+@pytest.mark.rule("TR-74")
 @pytest.mark.parametrize("settings", [{}, {"concurrency": 3}, {"transacted": True}], ids=str)
 @pytest.mark.parametrize("is_async", [False, True])
-def test_tr74_one_trace_leads_from_the_sender_through_the_handler_to_what_that_sends(
+def test_one_trace_leads_from_the_sender_through_the_handler_to_what_that_sends(
     jms: Jms, session: Session, spans: Spans, settings: dict[str, Any], is_async: bool
 ) -> None:
     def book(delivery: Delivery) -> None:
@@ -102,7 +103,8 @@ def test_tr74_one_trace_leads_from_the_sender_through_the_handler_to_what_that_s
     }
 
 
-def test_tr74_send_many_is_one_span_and_a_batch_links_to_each_sender(jms: Jms, session: Session, spans: Spans) -> None:
+@pytest.mark.rule("TR-74")
+def test_send_many_is_one_span_and_a_batch_links_to_each_sender(jms: Jms, session: Session, spans: Spans) -> None:
     worker = Worker()
 
     @worker.trigger("orders", batch=50)
@@ -118,7 +120,8 @@ def test_tr74_send_many_is_one_span_and_a_batch_links_to_each_sender(jms: Jms, s
     assert (largest.parent, largest.attributes["messaging.batch.message_count"]) == (None, len(largest.links))
 
 
-def test_tr74_each_attempt_is_a_span_and_the_dead_letter_stays_in_its_trace(jms: Jms, session: Session, spans: Spans) -> None:
+@pytest.mark.rule("TR-74")
+def test_each_attempt_is_a_span_and_the_dead_letter_stays_in_its_trace(jms: Jms, session: Session, spans: Spans) -> None:
     worker = Worker()
 
     @worker.trigger("orders", retry=Retry(1, first=0.001))
@@ -153,7 +156,8 @@ def test_a_message_without_a_sound_context_begins_a_trace_whatever_span_the_work
     assert [(one.parent, linked(one), one.status.is_ok) for one in spans["process orders"]] == [(None, [], True)] * 4
 
 
-def test_tr74_only_the_copy_that_is_sent_gets_a_context_and_only_while_tracing(jms: Jms, session: Session, spans: Spans) -> None:
+@pytest.mark.rule("TR-74")
+def test_only_the_copy_that_is_sent_gets_a_context_and_only_while_tracing(jms: Jms, session: Session, spans: Spans) -> None:
     producer, message = session.create_producer("orders"), Message("tea", properties={"baggage": "two suitcases"})
     token = context.attach(baggage.set_baggage("tenant", "acme"))
     producer.send(message)
@@ -187,8 +191,9 @@ def test_a_propagator_may_have_hyphens_in_its_names(
     assert linked(spans["process orders"][0]) == [spans["send orders"][0].context.span_id]
 
 
+@pytest.mark.rule("TR-74")
 @pytest.mark.parametrize("broken", ["sdk.trace.Tracer.start_span", "sdk.trace.Span.end", "propagate.get_global_textmap"])
-def test_tr74_a_fault_of_tracing_is_told_once_and_touches_no_message(
+def test_a_fault_of_tracing_is_told_once_and_touches_no_message(
     jms: Jms, session: Session, spans: Spans, broken: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(f"opentelemetry.{broken}", None)
@@ -204,7 +209,8 @@ def test_tr74_a_fault_of_tracing_is_told_once_and_touches_no_message(
     assert caplog.text.count("tracing failed") == 1
 
 
-def test_tr74_sends_of_many_tasks_go_out_together_and_each_has_its_own_span_until_it_is_answered(spans: Spans) -> None:
+@pytest.mark.rule("TR-74")
+def test_sends_of_many_tasks_go_out_together_and_each_has_its_own_span_until_it_is_answered(spans: Spans) -> None:
     async def request(producer: aio.MessageProducer, body: str) -> None:
         with spans.own(body):
             await (producer.send_many([body]) if body == "many" else producer.send(body))
@@ -226,9 +232,10 @@ def test_tr74_sends_of_many_tasks_go_out_together_and_each_has_its_own_span_unti
     assert errors == ["", "", "", "CancelledError", "DestinationPausedError"]
 
 
+@pytest.mark.rule("TR-74")
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.CLIENT, AcknowledgeMode.INDIVIDUAL])
 @pytest.mark.parametrize("is_async", [False, True])
-def test_tr74_each_message_received_and_each_acknowledge_is_a_span(
+def test_each_message_received_and_each_acknowledge_is_a_span(
     jms: Jms, spans: Spans, mode: AcknowledgeMode, is_async: bool
 ) -> None:
     def receive() -> None:
@@ -254,7 +261,8 @@ def test_tr74_each_message_received_and_each_acknowledge_is_a_span(
     assert [linked(one) for one in spans["ack orders"]] == {"AUTO": [], "CLIENT": [[9] * 4], "INDIVIDUAL": [[9]]}[mode.name]
 
 
-def test_ra22_an_interrupt_in_the_span_of_a_receive_loses_no_message(jms: Jms, session: Session, spans: Spans) -> None:
+@pytest.mark.rule("RA-22")
+def test_an_interrupt_in_the_span_of_a_receive_loses_no_message(jms: Jms, session: Session, spans: Spans) -> None:
     jms.send("orders", "tea")
     consumer = session.create_consumer("orders")
     with patch.object(spans, "on_end", side_effect=KeyboardInterrupt), pytest.raises(KeyboardInterrupt):
@@ -262,7 +270,8 @@ def test_ra22_an_interrupt_in_the_span_of_a_receive_loses_no_message(jms: Jms, s
     assert consumer.receive_body(str, 30) == "tea"
 
 
-def test_tr74_a_listener_runs_in_its_senders_trace(jms: Jms, session: Session, spans: Spans) -> None:
+@pytest.mark.rule("TR-74")
+def test_a_listener_runs_in_its_senders_trace(jms: Jms, session: Session, spans: Spans) -> None:
     done = threading.Event()
 
     def listener(message: Message) -> None:
@@ -281,7 +290,8 @@ def test_tr74_a_listener_runs_in_its_senders_trace(jms: Jms, session: Session, s
     assert (len(spans["release orders"]), spans["receive orders"]) == (1, [])
 
 
-def test_tr74_what_a_trigger_settles_is_a_span(jms: Jms, spans: Spans) -> None:
+@pytest.mark.rule("TR-74")
+def test_what_a_trigger_settles_is_a_span(jms: Jms, spans: Spans) -> None:
     worker = Worker()
 
     @worker.trigger("orders", on_error="redeliver")
@@ -296,7 +306,8 @@ def test_tr74_what_a_trigger_settles_is_a_span(jms: Jms, spans: Spans) -> None:
     assert [(one.name, one.parent.span_id) for one in settlements] == [("release orders", 9), ("ack orders", 9)]
 
 
-def test_tr74_a_system_that_is_given_wins_over_the_brokers_own_name(session: Session, request: pytest.FixtureRequest) -> None:
+@pytest.mark.rule("TR-74")
+def test_a_system_that_is_given_wins_over_the_brokers_own_name(session: Session, request: pytest.FixtureRequest) -> None:
     spans = Spans("servicebus")
     spans.tracing.start()
     request.addfinalizer(spans.tracing.stop)
@@ -304,13 +315,15 @@ def test_tr74_a_system_that_is_given_wins_over_the_brokers_own_name(session: Ses
     assert [one.attributes["messaging.system"] for one in spans["send orders"]] == ["servicebus"]
 
 
+@pytest.mark.rule("TR-74")
 @pytest.mark.parametrize("verb", Verb)
-def test_tr74_every_outcome_has_a_name_of_the_conventions(verb: Verb) -> None:
+def test_every_outcome_has_a_name_of_the_conventions(verb: Verb) -> None:
     assert SETTLEMENTS[verb] in ("ack", "release", "reject")
 
 
+@pytest.mark.rule("TR-74")
 @pytest.mark.real
-def test_tr74_the_context_travels_through_artemis(artemis_url: str, spans: Spans) -> None:
+def test_the_context_travels_through_artemis(artemis_url: str, spans: Spans) -> None:
     worker, name = Worker(artemis_url), f"traced-{secrets.token_hex(4)}"
     handled: queue.SimpleQueue[None] = queue.SimpleQueue()
     worker.trigger(name, concurrency=4)(lambda: handled.put(None))

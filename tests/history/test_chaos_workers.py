@@ -27,7 +27,8 @@ WORKERS, MESSAGES, REPEATED, KILLS = 3, 900, 200, 6
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(180)]
 
 
-def test_tr37_on_redis_each_id_runs_once_or_is_in_doubt(redis_url: str, tmp_path: Path) -> None:
+@pytest.mark.rule("TR-37")
+def test_on_redis_each_id_runs_once_or_is_in_doubt(redis_url: str, tmp_path: Path) -> None:
     trigger, store = f"orders-{uuid4().hex}", tmp_path / "broker.db"
     journal, effects = tmp_path / "journal.jsonl", tmp_path / "effects"
     names = [str(number) for number in range(MESSAGES)]
@@ -59,7 +60,8 @@ def test_tr37_on_redis_each_id_runs_once_or_is_in_doubt(redis_url: str, tmp_path
     assert report.runs == WORKERS + KILLS
 
 
-def test_tr36_on_postgresql_in_the_handlers_transaction_each_id_runs_once(postgresql_url: str, tmp_path: Path) -> None:
+@pytest.mark.rule("TR-36")
+def test_on_postgresql_in_the_handlers_transaction_each_id_runs_once(postgresql_url: str, tmp_path: Path) -> None:
     trigger, store, journal = f"orders-{uuid4().hex}", tmp_path / "broker.db", tmp_path / "journal.jsonl"
     names = [str(number) for number in range(MESSAGES)]
     with closing(psycopg.connect(postgresql_url, autocommit=True)) as database:

@@ -34,7 +34,8 @@ def ids(parked: list[ParkedMessage]) -> list[str]:
     return [one.id for one in parked]
 
 
-def test_tr34_a_decision_is_kept_with_who_and_when_until_it_is_carried_out(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-34")
+def test_a_decision_is_kept_with_who_and_when_until_it_is_carried_out(history: DocumentHistory) -> None:
     park(history)
     history.decide(T, "1", Status.NEW, "ada")
     assert history.in_doubt(T) == []
@@ -49,7 +50,8 @@ def test_tr34_a_decision_is_kept_with_who_and_when_until_it_is_carried_out(histo
     assert (entry.state, entry.decision, entry.decided_by) == (State.IN_DOUBT, "new", "ada")
 
 
-def test_tr34_new_is_claimed_by_one_and_its_copy_stays_until_completed(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-34")
+def test_new_is_claimed_by_one_and_its_copy_stays_until_completed(history: DocumentHistory) -> None:
     park(history)
     assert not carry_out(history, "w").done  # nobody has decided
     history.decide(T, "1", Status.NEW, "ada")
@@ -66,7 +68,8 @@ def test_tr34_new_is_claimed_by_one_and_its_copy_stays_until_completed(history: 
     assert (history.in_doubt(T), history.decided(T)) == ([], [])
 
 
-def test_tr34_of_fifty_that_carry_it_out_one_claims_it(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-34")
+def test_of_fifty_that_carry_it_out_one_claims_it(history: DocumentHistory) -> None:
     park(history)
     history.decide(T, "1", Status.NEW, "ada")
     won: list[str] = []
@@ -85,7 +88,8 @@ def test_tr34_of_fifty_that_carry_it_out_one_claims_it(history: DocumentHistory)
     assert len(won) == 1
 
 
-def test_tr34_a_worker_that_dies_with_it_leaves_it_in_doubt_and_decidable(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-34")
+def test_a_worker_that_dies_with_it_leaves_it_in_doubt_and_decidable(history: DocumentHistory) -> None:
     park(history)
     history.decide(T, "1", Status.NEW, "ada")
     assert carry_out(history, "dead", lease=0.05, history_ttl=0.1).done
@@ -97,7 +101,8 @@ def test_tr34_a_worker_that_dies_with_it_leaves_it_in_doubt_and_decidable(histor
     assert (one.decision, one.decided_by, one.envelope) == ("duplicate", "bob", b"\x00whole")
 
 
-def test_tr34_parked_again_it_is_undecided(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-34")
+def test_parked_again_it_is_undecided(history: DocumentHistory) -> None:
     park(history)
     history.decide(T, "1", Status.NEW, "ada")
     assert carry_out(history, "w").done
@@ -107,7 +112,8 @@ def test_tr34_parked_again_it_is_undecided(history: DocumentHistory) -> None:
     assert history.decided(T) == []
 
 
-def test_tr34_given_up_before_it_ran_it_is_decided_as_before(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-34")
+def test_given_up_before_it_ran_it_is_decided_as_before(history: DocumentHistory) -> None:
     park(history)
     history.decide(T, "1", Status.NEW, "ada")
     assert carry_out(history, "w").done
@@ -116,8 +122,9 @@ def test_tr34_given_up_before_it_ran_it_is_decided_as_before(history: DocumentHi
     assert carry_out(history, "other").done
 
 
+@pytest.mark.rule("TR-34")
 @pytest.mark.parametrize("state", [State.RETRYING, State.FAILED])
-def test_tr34_planned_again_or_being_dead_lettered_it_is_left_to_a_worker(history: DocumentHistory, state: State) -> None:
+def test_planned_again_or_being_dead_lettered_it_is_left_to_a_worker(history: DocumentHistory, state: State) -> None:
     park(history)
     history.decide(T, "1", Status.NEW, "ada")
     assert carry_out(history, "w").done
@@ -129,7 +136,8 @@ def test_tr34_planned_again_or_being_dead_lettered_it_is_left_to_a_worker(histor
     assert carry_out(history, "next").done is (state is State.RETRYING)
 
 
-def test_tr34_a_late_complete_of_the_old_owner_settles_it(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-34")
+def test_a_late_complete_of_the_old_owner_settles_it(history: DocumentHistory) -> None:
     park(history)
     history.complete(T, "1", token="owner")
     assert (history.in_doubt(T), history.get(T, "1")) == ([], None)
@@ -139,7 +147,8 @@ def test_tr34_a_late_complete_of_the_old_owner_settles_it(history: DocumentHisto
     assert history.decided(T) == []
 
 
-def test_tr34_once_it_runs_a_late_complete_is_refused(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-34")
+def test_once_it_runs_a_late_complete_is_refused(history: DocumentHistory) -> None:
     park(history)
     history.decide(T, "1", Status.NEW, "ada")
     assert carry_out(history, "w").done
@@ -147,7 +156,8 @@ def test_tr34_once_it_runs_a_late_complete_is_refused(history: DocumentHistory) 
         history.complete(T, "1", token="owner")
 
 
-def test_tr34_a_duplicate_is_completed_under_the_token_it_has(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-34")
+def test_a_duplicate_is_completed_under_the_token_it_has(history: DocumentHistory) -> None:
     park(history)
     history.decide(T, "1", Status.DUPLICATE, "ada")
     assert not carry_out(history, "w").done
@@ -160,7 +170,8 @@ def test_tr34_a_duplicate_is_completed_under_the_token_it_has(history: DocumentH
     assert (entry.state, entry.outcome, entry.decided_by) == (State.COMPLETED, "decided: duplicate", "ada")
 
 
-def test_tr34_the_last_decision_holds(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-34")
+def test_the_last_decision_holds(history: DocumentHistory) -> None:
     park(history)
     history.decide(T, "1", Status.DUPLICATE, "ada")
     history.decide(T, "1", "new", "bob")
@@ -180,7 +191,8 @@ def test_a_decision_about_nothing_is_refused(history: DocumentHistory) -> None:
         history.decide(T, "1", Status.NEW, "")
 
 
-def test_tr32_one_id_from_two_sources_is_two_messages(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-32")
+def test_one_id_from_two_sources_is_two_messages(history: DocumentHistory) -> None:
     park(history, source="uuid")
     park(history)
     with pytest.raises(ConfigurationError, match="source="):
@@ -189,16 +201,18 @@ def test_tr32_one_id_from_two_sources_is_two_messages(history: DocumentHistory) 
     assert [one.source for one in history.in_doubt(T)] == ["JMSMessageID"]
 
 
-def test_tr32_a_long_id_is_decided_by_the_id_that_the_message_has(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-32")
+def test_a_long_id_is_decided_by_the_id_that_the_message_has(history: DocumentHistory) -> None:
     long = "x" * 500
     history.park(T, long, token="parker", envelope=b"", reason="abandoned")
     history.decide(T, long, Status.NEW, "ada")
     assert history.get(T, long) is not None
 
 
+@pytest.mark.rule("TR-32")
 @pytest.mark.parametrize("source", [None, "uuid"])
 @pytest.mark.parametrize("id_", ["x" * 5000, "\ud800", "sha256:" + "0" * 64, "sha256:"])
-def test_tr32_an_id_that_is_hashed_is_decided_by_either_form(history: DocumentHistory, id_: str, source: str | None) -> None:
+def test_an_id_that_is_hashed_is_decided_by_either_form(history: DocumentHistory, id_: str, source: str | None) -> None:
     for form in (id_, stored_id(id_)):
         history.park(T, id_, token=new_token(), envelope=b"x", reason="abandoned", source="uuid")
         history.decide(T, form, Status.DUPLICATE, "ada", source=source)

@@ -24,7 +24,7 @@ def work(history: MemoryHistory, first: int, number: int, *, lease: float, histo
         history.exchange([Complete(trigger=T, id=one, token="a", history_ttl=history_ttl) for one in ids])
 
 
-def test_d09_ten_thousand_ids_in_memory_never_take_more_than_three_seconds_worth() -> None:
+def test_ten_thousand_ids_in_memory_never_take_more_than_three_seconds_worth() -> None:
     clock = ManualClock()
     with MemoryHistory(clock=clock) as history:
         for second in range(10):
@@ -39,7 +39,7 @@ def test_d09_ten_thousand_ids_in_memory_never_take_more_than_three_seconds_worth
 
 
 @pytest.mark.real
-def test_d09_on_redis_nothing_is_left_but_the_mark(start_redis: Callable[..., RedisProgram]) -> None:
+def test_on_redis_nothing_is_left_but_the_mark(start_redis: Callable[..., RedisProgram]) -> None:
     server = start_redis()
     ttl, rate = 0.5, 2000
     with open_history(server.url) as history:
@@ -54,7 +54,8 @@ def test_d09_on_redis_nothing_is_left_but_the_mark(start_redis: Callable[..., Re
         assert history.claim(T, "0").claimed
 
 
-def test_tr44_what_is_over_is_absent_although_nothing_swept_it() -> None:
+@pytest.mark.rule("TR-44")
+def test_what_is_over_is_absent_although_nothing_swept_it() -> None:
     clock = ManualClock()
     with MemoryHistory(clock=clock) as history:
         history._sweeper.close()

@@ -37,7 +37,8 @@ def done(replies: list[Reply]) -> list[bool]:
     return [reply.done for reply in replies]
 
 
-def test_tr38_commands_that_are_alike_are_answered_in_their_order_whatever_is_there(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-38")
+def test_commands_that_are_alike_are_answered_in_their_order_whatever_is_there(history: DocumentHistory) -> None:
     history.claim(T, "done", token="earlier")
     history.complete(T, "done", token="earlier")
     history.claim(T, "runs", token="other")
@@ -57,7 +58,8 @@ def test_tr38_commands_that_are_alike_are_answered_in_their_order_whatever_is_th
     assert [entry and entry.token for entry in [history.lookup(T, "new"), history.lookup(T, "runs")]] == ["t0", "other"]
 
 
-def test_tr38_several_kinds_of_commands_go_in_one_group_in_the_order_given(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-38")
+def test_several_kinds_of_commands_go_in_one_group_in_the_order_given(history: DocumentHistory) -> None:
     claim, complete = Claim(trigger=T, id="", token="", brief=True), Complete(trigger=T, id="", token="")
     asked = [
         Alike(claim, ["1", "2", "3"], ["a", "b", "c"], lasting=True),
@@ -79,7 +81,8 @@ def test_tr38_several_kinds_of_commands_go_in_one_group_in_the_order_given(histo
 # -- claim (TR-38, TR-39) ---------------------------------------------------------------------------------------------------
 
 
-def test_tr38_the_first_claim_wins_and_the_second_is_shown_the_first(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-38")
+def test_the_first_claim_wins_and_the_second_is_shown_the_first(history: DocumentHistory) -> None:
     first = history.claim(T, "1", token="a")
     assert (first.claimed, first.entry, first.attempt) == (True, None, 1)
     second = history.claim(T, "1", token="b")
@@ -89,12 +92,14 @@ def test_tr38_the_first_claim_wins_and_the_second_is_shown_the_first(history: Do
     assert second.entry.fencing_token == first.fencing_token > 0
 
 
-def test_tr39_a_repeated_claim_answers_as_the_first_time(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-39")
+def test_a_repeated_claim_answers_as_the_first_time(history: DocumentHistory) -> None:
     first = history.claim(T, "1", token="a")
     assert history.claim(T, "1", token="a") == first
 
 
-def test_tr39_a_repeated_take_over_shows_the_abandoned_run_again(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-39")
+def test_a_repeated_take_over_shows_the_abandoned_run_again(history: DocumentHistory) -> None:
     abandon(history, "1")
     first = history.claim(T, "1", token="b", take_over=True)
     again = history.claim(T, "1", token="b", take_over=True)
@@ -105,7 +110,8 @@ def test_tr39_a_repeated_take_over_shows_the_abandoned_run_again(history: Docume
     assert again.fencing_token == first.fencing_token
 
 
-def test_tr39_the_fencing_number_rises_with_each_owner(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-39")
+def test_the_fencing_number_rises_with_each_owner(history: DocumentHistory) -> None:
     numbers = [history.claim(T, "1", token="0", lease=0.0).fencing_token]
     numbers += [history.claim(T, "1", token=token, lease=0.0, take_over=True).fencing_token for token in "123"]
     history.release(T, "1", token="3")
@@ -113,8 +119,9 @@ def test_tr39_the_fencing_number_rises_with_each_owner(history: DocumentHistory)
     assert numbers == sorted(set(numbers))
 
 
+@pytest.mark.rule("TR-36", "TR-41")
 @pytest.mark.parametrize("lease", [0.0, -5.0], ids=["zero", "past"])
-def test_tr36_tr41_a_lease_that_is_over_leaves_an_abandoned_entry(history: DocumentHistory, lease: float) -> None:
+def test_a_lease_that_is_over_leaves_an_abandoned_entry(history: DocumentHistory, lease: float) -> None:
     history.claim(T, "1", token="a", lease=lease)
     refused = history.claim(T, "1", token="b")
     assert not refused.claimed
@@ -123,7 +130,8 @@ def test_tr36_tr41_a_lease_that_is_over_leaves_an_abandoned_entry(history: Docum
     assert history.claim(T, "1", token="c", take_over=True).claimed
 
 
-def test_tr41_a_lease_not_given_locks_until_history_ttl(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-41")
+def test_a_lease_not_given_locks_until_history_ttl(history: DocumentHistory) -> None:
     history.claim(T, "1", token="a", lease=None, history_ttl=500.0)
     refused = history.claim(T, "1", token="b", take_over=True)
     assert not refused.claimed
@@ -131,7 +139,8 @@ def test_tr41_a_lease_not_given_locks_until_history_ttl(history: DocumentHistory
     assert 490.0 < refused.entry.lease_left <= 500.0
 
 
-def test_tr41_a_lease_missing_in_the_store_locks_until_history_ttl(history: DocumentHistory, forge: Forge) -> None:
+@pytest.mark.rule("TR-41")
+def test_a_lease_missing_in_the_store_locks_until_history_ttl(history: DocumentHistory, forge: Forge) -> None:
     history.claim(T, "1", token="a", lease=0.0, history_ttl=500.0)
     forge(history, T, "1", lease=None)
     refused = history.claim(T, "1", token="b", take_over=True)
@@ -141,14 +150,16 @@ def test_tr41_a_lease_missing_in_the_store_locks_until_history_ttl(history: Docu
         assert 490.0 < entry.lease_left <= 500.0
 
 
-def test_tr41_a_lease_in_the_future_is_alive_and_told(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-41")
+def test_a_lease_in_the_future_is_alive_and_told(history: DocumentHistory) -> None:
     history.claim(T, "1", token="a", lease=60.0)
     entry = history.lookup(T, "1")
     assert entry is not None
     assert 55.0 < entry.lease_left <= 60.0
 
 
-def test_tr46_a_planned_retry_is_claimed_with_the_next_attempt(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-46")
+def test_a_planned_retry_is_claimed_with_the_next_attempt(history: DocumentHistory) -> None:
     history.claim(T, "1", token="a")
     history.release(T, "1", token="a", to=State.RETRYING, reason="handler")
     second = history.claim(T, "1", token="b")
@@ -158,7 +169,8 @@ def test_tr46_a_planned_retry_is_claimed_with_the_next_attempt(history: Document
     assert (second.entry.state, second.entry.reason) == (State.RETRYING, "handler")
 
 
-def test_tr57_a_retry_in_place_keeps_its_lease_against_others_only(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-57")
+def test_a_retry_in_place_keeps_its_lease_against_others_only(history: DocumentHistory) -> None:
     history.claim(T, "1", token="a")
     history.release(T, "1", token="a", to=State.RETRYING, lease=60.0)
     other = history.claim(T, "1", token="b")
@@ -169,7 +181,8 @@ def test_tr57_a_retry_in_place_keeps_its_lease_against_others_only(history: Docu
     assert (mine.claimed, mine.attempt) == (True, 2)
 
 
-def test_tr47_another_body_hash_is_never_claimed(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-47")
+def test_another_body_hash_is_never_claimed(history: DocumentHistory) -> None:
     def claim(token: str, body_hash: bytes | None) -> bool:
         command = Claim(trigger=T, id="1", token=token, lease=0.0, take_over=True, body_hash=body_hash)
         return history.exchange([command])[0].done
@@ -192,7 +205,8 @@ def test_a_claim_names_its_owner(history: DocumentHistory) -> None:
 # -- complete -------------------------------------------------------------------------------------------------------------
 
 
-def test_tr39_complete_is_done_by_its_owner_even_past_the_lease(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-39")
+def test_complete_is_done_by_its_owner_even_past_the_lease(history: DocumentHistory) -> None:
     abandon(history, "1", token="a")
     history.complete(T, "1", token="a", outcome="done")
     history.complete(T, "1", token="a", outcome="ignored: a repeat")
@@ -201,19 +215,22 @@ def test_tr39_complete_is_done_by_its_owner_even_past_the_lease(history: Documen
     assert (entry.state, entry.outcome, entry.lease_left) == (State.COMPLETED, "done", 0.0)
 
 
-def test_tr39_complete_by_another_token_is_lease_lost(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-39")
+def test_complete_by_another_token_is_lease_lost(history: DocumentHistory) -> None:
     history.claim(T, "1", token="a")
     with pytest.raises(LeaseLostError, match="another owner"):
         history.complete(T, "1", token="b")
     assert state(history, "1") is State.PROCESSING
 
 
-def test_tr39_complete_of_an_absent_entry_writes_it_anew(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-39")
+def test_complete_of_an_absent_entry_writes_it_anew(history: DocumentHistory) -> None:
     history.complete(T, "1", token="a")
     assert state(history, "1") is State.COMPLETED
 
 
-def test_tr37_what_is_completed_is_never_claimed_released_renewed_or_parked(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-37")
+def test_what_is_completed_is_never_claimed_released_renewed_or_parked(history: DocumentHistory) -> None:
     history.claim(T, "1", token="a")
     history.complete(T, "1", token="a")
     key = {"trigger": T, "id": "1"}
@@ -236,7 +253,8 @@ def test_tr37_what_is_completed_is_never_claimed_released_renewed_or_parked(hist
 # -- release and renew ----------------------------------------------------------------------------------------------------
 
 
-def test_tr45_a_release_without_a_run_leaves_nothing_and_may_be_repeated(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-45")
+def test_a_release_without_a_run_leaves_nothing_and_may_be_repeated(history: DocumentHistory) -> None:
     history.claim(T, "1", token="a")
     history.release(T, "1", token="a")
     history.release(T, "1", token="a")
@@ -244,7 +262,8 @@ def test_tr45_a_release_without_a_run_leaves_nothing_and_may_be_repeated(history
     assert history.statistics() == {}
 
 
-def test_tr46_a_release_without_a_run_leaves_the_planned_retry(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-46")
+def test_a_release_without_a_run_leaves_the_planned_retry(history: DocumentHistory) -> None:
     history.claim(T, "1", token="a")
     history.release(T, "1", token="a", to=State.RETRYING)
     history.claim(T, "1", token="b")
@@ -256,7 +275,8 @@ def test_tr46_a_release_without_a_run_leaves_the_planned_retry(history: Document
     assert history.claim(T, "1", token="c").attempt == 2
 
 
-def test_tr37_a_release_of_a_take_over_leaves_the_abandoned_run_and_its_owner(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-37")
+def test_a_release_of_a_take_over_leaves_the_abandoned_run_and_its_owner(history: DocumentHistory) -> None:
     abandon(history, "1", token="a")
     assert history.claim(T, "1", token="b", take_over=True).claimed
     history.release(T, "1", token="b")
@@ -267,13 +287,15 @@ def test_tr37_a_release_of_a_take_over_leaves_the_abandoned_run_and_its_owner(hi
     assert state(history, "1") is State.COMPLETED
 
 
-def test_tr39_release_by_another_token_is_lease_lost(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-39")
+def test_release_by_another_token_is_lease_lost(history: DocumentHistory) -> None:
     history.claim(T, "1", token="a")
     with pytest.raises(LeaseLostError):
         history.release(T, "1", token="b")
 
 
-def test_tr45_failed_is_remembered_until_it_is_completed(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-45")
+def test_failed_is_remembered_until_it_is_completed(history: DocumentHistory) -> None:
     history.claim(T, "1", token="a")
     history.release(T, "1", token="a", to=State.FAILED, reason="handler")
     found = history.claim(T, "1", token="b", take_over=True)
@@ -297,7 +319,8 @@ def test_a_release_to_another_state_is_refused_before_anything_is_sent(history: 
         history.release(T, "1", token="a", to=State.COMPLETED)
 
 
-def test_tr39_tr40_renew_prolongs_the_lease_and_writes_a_lost_entry_anew(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-39", "TR-40")
+def test_renew_prolongs_the_lease_and_writes_a_lost_entry_anew(history: DocumentHistory) -> None:
     abandon(history, "1", token="a")
     history.renew(T, "1", token="a", lease=60.0)
     history.renew(T, "2", token="a", lease=60.0)
@@ -311,7 +334,8 @@ def test_tr39_tr40_renew_prolongs_the_lease_and_writes_a_lost_entry_anew(history
 # -- park (TR-34) -----------------------------------------------------------------------------------------------------------
 
 
-def test_tr34_parking_keeps_the_full_copy_once_and_counts_further_ones(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-34")
+def test_parking_keeps_the_full_copy_once_and_counts_further_ones(history: DocumentHistory) -> None:
     abandon(history, "1", token="a")
     assert park(history, "1", "b")
     assert park(history, "1", "b")  # a repeat, the answer was lost
@@ -326,7 +350,8 @@ def test_tr34_parking_keeps_the_full_copy_once_and_counts_further_ones(history: 
     assert history.get(T, "2") is None
 
 
-def test_tr34_a_late_complete_of_the_old_owner_settles_the_parked_copy(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-34")
+def test_a_late_complete_of_the_old_owner_settles_the_parked_copy(history: DocumentHistory) -> None:
     abandon(history, "1", token="a")
     park(history, "1", "b")
     with pytest.raises(LeaseLostError):
@@ -337,7 +362,8 @@ def test_tr34_a_late_complete_of_the_old_owner_settles_the_parked_copy(history: 
     assert not park(history, "1", "c")  # a further copy is a Duplicate
 
 
-def test_tr34_what_is_parked_is_not_claimed_released_or_renewed(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-34")
+def test_what_is_parked_is_not_claimed_released_or_renewed(history: DocumentHistory) -> None:
     park(history, "1", "a")
     key = {"trigger": T, "id": "1", "token": "a"}
     replies = history.exchange([Claim(**key, take_over=True), Release(**key, to=State.RETRYING), Renew(**key)])
@@ -346,11 +372,12 @@ def test_tr34_what_is_parked_is_not_claimed_released_or_renewed(history: Documen
     assert len(history.in_doubt()) == 1
 
 
+@pytest.mark.rule("TR-34")
 @pytest.mark.parametrize(
     ("before", "parks"),
     [("nothing", True), ("own", True), ("alive", False), ("failed", True), ("retrying", True), ("waiting", False)],
 )
-def test_tr34_parks_only_what_nobody_else_runs(history: DocumentHistory, before: str, parks: bool) -> None:
+def test_parks_only_what_nobody_else_runs(history: DocumentHistory, before: str, parks: bool) -> None:
     if before != "nothing":
         history.claim(T, "1", token="parker" if before == "own" else "a")
     if before in ("retrying", "waiting"):
@@ -362,7 +389,8 @@ def test_tr34_parks_only_what_nobody_else_runs(history: DocumentHistory, before:
     assert len(history.in_doubt()) == parks
 
 
-def test_tr34_parked_copies_have_no_time_to_live(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-34")
+def test_parked_copies_have_no_time_to_live(history: DocumentHistory) -> None:
     history.claim(T, "1", token="a", history_ttl=0.05)
     history.park(T, "1", token="a", envelope=b"x", reason="resolver")
     history.claim(T, "2", token="a", history_ttl=0.05)
@@ -372,7 +400,8 @@ def test_tr34_parked_copies_have_no_time_to_live(history: DocumentHistory) -> No
     assert (state(history, "1"), state(history, "2")) == (State.IN_DOUBT, None)
 
 
-def test_tr42_a_settled_copy_lives_history_ttl_again(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-42")
+def test_a_settled_copy_lives_history_ttl_again(history: DocumentHistory) -> None:
     history.park(T, "1", token="a", envelope=b"x", reason="resolver")
     history.complete(T, "1", token="a", history_ttl=0.05)
     time.sleep(0.15)
@@ -393,14 +422,16 @@ def test_parked_messages_of_all_triggers_are_listed_oldest_first(history: Docume
 # -- keys (TR-32, TR-33) ----------------------------------------------------------------------------------------------------
 
 
-def test_tr32_tr33_trigger_source_and_id_are_one_key(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-32", "TR-33")
+def test_trigger_source_and_id_are_one_key(history: DocumentHistory) -> None:
     places = [("a", "JMSMessageID", "x"), ("b", "JMSMessageID", "x"), ("a", "uuid", "x"), ("a", "uuid", "X"), ("a:uuid", "", "x")]
     assert all(history.claim(trigger, id_, source=source).claimed for trigger, source, id_ in places)
     assert not any(history.claim(trigger, id_, source=source).claimed for trigger, source, id_ in places)
 
 
+@pytest.mark.rule("TR-32")
 @pytest.mark.parametrize("odd", ["é" * 150, "sha256:0", "a\x00b", "\ud800", "{}:*?[x]", "'; --", " "])
-def test_tr32_odd_ids_are_ids(history: DocumentHistory, odd: str) -> None:
+def test_odd_ids_are_ids(history: DocumentHistory, odd: str) -> None:
     assert history.claim(T, odd, token="a").claimed
     assert not history.claim(T, odd, token="b").claimed
     history.complete(T, odd, token="a")
@@ -412,7 +443,8 @@ def test_tr32_odd_ids_are_ids(history: DocumentHistory, odd: str) -> None:
 # -- time (TR-42 to TR-44) --------------------------------------------------------------------------------------------------
 
 
-def test_tr44_past_history_ttl_is_absent_and_the_id_is_new(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-44")
+def test_past_history_ttl_is_absent_and_the_id_is_new(history: DocumentHistory) -> None:
     history.claim(T, "1", token="a", lease=0.01, history_ttl=0.05)
     history.complete(T, "2", token="a", history_ttl=0.05)
     time.sleep(0.15)
@@ -421,7 +453,8 @@ def test_tr44_past_history_ttl_is_absent_and_the_id_is_new(history: DocumentHist
     assert history.claim(T, "1", token="b").entry is None
 
 
-def test_tr42_each_write_begins_history_ttl_anew(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-42")
+def test_each_write_begins_history_ttl_anew(history: DocumentHistory) -> None:
     for attempt in range(20):
         one, two = f"{attempt}-1", f"{attempt}-2"
         started = time.monotonic()

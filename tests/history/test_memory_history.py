@@ -24,7 +24,8 @@ def until(condition: object) -> None:
         time.sleep(0.005)
 
 
-def test_tr43_leases_and_lives_are_measured_on_the_clock_given() -> None:
+@pytest.mark.rule("TR-43")
+def test_leases_and_lives_are_measured_on_the_clock_given() -> None:
     clock = ManualClock()
     with MemoryHistory(clock=clock) as history:
         history.claim(T, "1", token="a", lease=60.0, history_ttl=86_400.0)
@@ -41,7 +42,8 @@ def test_tr43_leases_and_lives_are_measured_on_the_clock_given() -> None:
         assert history.lookup(T, "1") is None
 
 
-def test_tr44_purge_expired_returns_what_it_removed_and_spares_the_rest() -> None:
+@pytest.mark.rule("TR-44")
+def test_purge_expired_returns_what_it_removed_and_spares_the_rest() -> None:
     clock = ManualClock()
     with MemoryHistory(clock=clock) as history:
         for number in range(1500):
@@ -55,7 +57,7 @@ def test_tr44_purge_expired_returns_what_it_removed_and_spares_the_rest() -> Non
         assert history.statistics() == {"processing": 750, "in_doubt": 1}
 
 
-def test_d09_memory_shrinks_without_being_read() -> None:
+def test_memory_shrinks_without_being_read() -> None:
     clock = ManualClock()
     with MemoryHistory(clock=clock) as history:
         history.claim(T, "1", lease=1.0, history_ttl=2.0)
@@ -69,7 +71,8 @@ def test_d09_memory_shrinks_without_being_read() -> None:
         assert history.claim(T, "1").entry is None
 
 
-def test_tr44_a_shorter_history_ttl_shortens_the_interval_to_half_of_it() -> None:
+@pytest.mark.rule("TR-44")
+def test_a_shorter_history_ttl_shortens_the_interval_to_half_of_it() -> None:
     clock = ManualClock()
     with MemoryHistory(clock=clock) as history:
         history.claim(T, "1", history_ttl=86_400.0)

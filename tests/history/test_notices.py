@@ -20,8 +20,9 @@ from .conftest import KINDS
 from .redis_program import until
 
 
+@pytest.mark.rule("OP-10")
 @pytest.mark.parametrize("history", KINDS[1:], indirect=True)
-def test_op10_a_notice_is_replaced_taken_down_and_ends_with_its_time(history: DocumentHistory) -> None:
+def test_a_notice_is_replaced_taken_down_and_ends_with_its_time(history: DocumentHistory) -> None:
     board = history.notices
     for name, text, ttl in (("a", "old", 600), ("a", "1 2 ?%\né", 600), ("b", "x", 600), ("b", "", 0), ("c", "brief", 0.01)):
         board.post("beats", name, text, ttl)
@@ -33,7 +34,8 @@ def test_op10_a_notice_is_replaced_taken_down_and_ends_with_its_time(history: Do
         board.read("beats")
 
 
-def test_op10_notices_are_shared_within_a_namespace_only(shared_url: str) -> None:
+@pytest.mark.rule("OP-10")
+def test_notices_are_shared_within_a_namespace_only(shared_url: str) -> None:
     with open_history(shared_url, namespace="noticed") as one:
         one.notices.post("beats", "a", "x", 600)
     for namespace, count in (("noticed", 1), ("unrelated", 0)):
@@ -41,7 +43,8 @@ def test_op10_notices_are_shared_within_a_namespace_only(shared_url: str) -> Non
             assert len(other.notices.read("beats")) == count
 
 
-def test_op10_a_database_of_an_earlier_version_works_without_the_table_and_gets_it_where_it_may(tmp_path: Path) -> None:
+@pytest.mark.rule("OP-10")
+def test_a_database_of_an_earlier_version_works_without_the_table_and_gets_it_where_it_may(tmp_path: Path) -> None:
     with closing(sqlite3.connect(tmp_path / "shop.db")) as connection:
         connection.executescript(";".join(one for one in schema("sqlite") if "notices" not in one))
     with SqlHistory(lambda: sqlite3.connect(tmp_path / "shop.db"), create=False) as history:
@@ -52,7 +55,8 @@ def test_op10_a_database_of_an_earlier_version_works_without_the_table_and_gets_
         assert history.notices.read("beats") == []
 
 
-def test_op10_a_file_of_an_earlier_version_gets_the_table(tmp_path: Path) -> None:
+@pytest.mark.rule("OP-10")
+def test_a_file_of_an_earlier_version_gets_the_table(tmp_path: Path) -> None:
     with open_history(f"sqlite:{tmp_path / 'old.db'}") as history:
         history.claim("book", "1")
     with closing(sqlite3.connect(tmp_path / "old.db")) as connection:
@@ -82,9 +86,10 @@ def postgresql_without_create(postgresql: Any) -> str:
     return str(postgresql.url).replace("test@", f"{user}@")
 
 
+@pytest.mark.rule("OP-10")
 @pytest.mark.real
 @pytest.mark.parametrize("store", ["redis_without_hgetall", "postgresql_without_create"])
-def test_op10_a_worker_with_the_rights_of_an_earlier_version_loses_only_its_heartbeat(
+def test_a_worker_with_the_rights_of_an_earlier_version_loses_only_its_heartbeat(
     store: str, request: pytest.FixtureRequest, events: list[Event]
 ) -> None:
     url = f"embedded:{uuid4().hex}?private=yes"

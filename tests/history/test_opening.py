@@ -51,7 +51,8 @@ def test_an_unknown_kind_names_what_was_given_and_what_is_allowed() -> None:
         open_history("etcd://u:p@host/0?token=x")
 
 
-def test_tr33_an_empty_namespace_is_refused() -> None:
+@pytest.mark.rule("TR-33")
+def test_an_empty_namespace_is_refused() -> None:
     with pytest.raises(ConfigurationError, match="namespace=''"):
         open_history("memory:", namespace="")
 

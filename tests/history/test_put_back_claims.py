@@ -28,6 +28,7 @@ def put_back(token: str, failed_run: str, **more: Any) -> Claim:
     return Claim(trigger=T, id="1", token=token, failed_run=failed_run, **more)
 
 
+@pytest.mark.rule("TR-70")
 @pytest.mark.parametrize(
     ("outcome", "failed_run", "is_new"),
     [
@@ -42,7 +43,7 @@ def put_back(token: str, failed_run: str, **more: Any) -> Claim:
         ("done", "", False),
     ],
 )
-def test_tr70_a_dead_letter_is_new_over_the_run_that_it_names(
+def test_a_dead_letter_is_new_over_the_run_that_it_names(
     history: DocumentHistory, outcome: str | None, failed_run: str, is_new: bool
 ) -> None:
     failed(history, outcome, body_hash=b"as it was")
@@ -57,7 +58,8 @@ def test_tr70_a_dead_letter_is_new_over_the_run_that_it_names(
     assert (after.token, after.attempt, after.body_hash) == (("again", 1, b"mended") if is_new else ("first", 1, b"as it was"))
 
 
-def test_tr70_of_many_copies_of_a_dead_letter_one_is_new(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-70")
+def test_of_many_copies_of_a_dead_letter_one_is_new(history: DocumentHistory) -> None:
     failed(history)
     claims = [put_back(f"t{number}", "first") for number in range(5)]
     assert done(history.exchange(claims)) == [True, False, False, False, False]
@@ -66,14 +68,16 @@ def test_tr70_of_many_copies_of_a_dead_letter_one_is_new(history: DocumentHistor
     assert done(history.exchange([put_back("later", "first")])) == [False]
 
 
-def test_tr70_a_claim_that_is_undone_leaves_the_dead_letter_as_it_was(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-70")
+def test_a_claim_that_is_undone_leaves_the_dead_letter_as_it_was(history: DocumentHistory) -> None:
     failed(history)
     assert done(history.exchange([put_back("never started", "first")])) == [True]
     history.release(T, "1", token="never started")
     assert done(history.exchange([put_back("again", "first")])) == [True]
 
 
-def test_tr70_a_dead_letter_of_an_abandoned_run_is_new_when_that_is_over(history: DocumentHistory) -> None:
+@pytest.mark.rule("TR-70")
+def test_a_dead_letter_of_an_abandoned_run_is_new_when_that_is_over(history: DocumentHistory) -> None:
     history.claim(T, "1", token="first", lease=1000.0)
     assert done(history.exchange([put_back("again", "first")])) == [False]
     history.renew(T, "1", token="first", lease=0.0)

@@ -22,8 +22,9 @@ PROCESSES = 10
 ROUNDS = 10
 
 
+@pytest.mark.rule("TR-38")
 @pytest.mark.parametrize("take_over", [False, True], ids=["claim", "take_over"])
-def test_tr38_of_fifty_threads_one_wins_each_time(shared_url: str, take_over: bool) -> None:
+def test_of_fifty_threads_one_wins_each_time(shared_url: str, take_over: bool) -> None:
     trigger = uuid4().hex
     start = threading.Barrier(THREADS)
     with open_history(shared_url) as history, ThreadPoolExecutor(THREADS) as threads:
@@ -43,9 +44,10 @@ def test_tr38_of_fifty_threads_one_wins_each_time(shared_url: str, take_over: bo
     assert sorted(wins) == [(number, 2 if take_over else 1) for number in range(ROUNDS)]
 
 
+@pytest.mark.rule("TR-38")
 @pytest.mark.slow
 @pytest.mark.parametrize("take_over", [False, True], ids=["claim", "take_over"])
-def test_tr38_of_ten_processes_one_wins_each_time(shared_url: str, take_over: bool) -> None:
+def test_of_ten_processes_one_wins_each_time(shared_url: str, take_over: bool) -> None:
     trigger = uuid4().hex
     if take_over:
         abandon(shared_url, trigger)
@@ -77,8 +79,9 @@ def abandon(url: str, trigger: str) -> None:
             history.claim(trigger, str(number), lease=0.0)
 
 
+@pytest.mark.rule("TR-43")
 @pytest.mark.parametrize("minutes", [-20, 20])
-def test_tr43_a_clients_wrong_clock_changes_nothing(shared_url: str, minutes: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_clients_wrong_clock_changes_nothing(shared_url: str, minutes: int, monkeypatch: pytest.MonkeyPatch) -> None:
     trigger = uuid4().hex
     real = time.time
     with open_history(shared_url) as right:

@@ -24,12 +24,14 @@ NUMBERS: dict[str, Any] = {
 }
 
 
-def test_tr54_the_sum() -> None:
+@pytest.mark.rule("TR-54")
+def test_the_sum() -> None:
     assert needed_history_ttl(**NUMBERS) == 60.0 + 100 * (5.0 + 30.0) + 3600.0
 
 
+@pytest.mark.rule("TR-54")
 @pytest.mark.parametrize(("history_ttl", "warns"), [(7160.0, False), (7159.0, True), (86400.0, False)])
-def test_tr54_the_warning_names_the_numbers(history_ttl: float, warns: bool, events: list[Event]) -> None:
+def test_the_warning_names_the_numbers(history_ttl: float, warns: bool, events: list[Event]) -> None:
     warn_of_short_history_ttl("t", history_ttl, **NUMBERS)
     assert [event.name for event in events] == ["history_ttl_short"] * warns
     if warns:
@@ -49,8 +51,9 @@ CASES: dict[str, tuple[dict[str, Any], int]] = {
 }
 
 
+@pytest.mark.rule("TR-54")
 @pytest.mark.parametrize("name", CASES)
-def test_tr54_a_trigger_is_checked_when_it_starts(name: str, events: list[Event]) -> None:
+def test_a_trigger_is_checked_when_it_starts(name: str, events: list[Event]) -> None:
     settings, warnings = CASES[name]
     with ScriptedBackend() as backend:
         worker = Worker(backend.url, history="memory:")
@@ -60,7 +63,8 @@ def test_tr54_a_trigger_is_checked_when_it_starts(name: str, events: list[Event]
     assert [event.name for event in events].count("history_ttl_short") == warnings
 
 
-def test_tr54_an_embedded_queue_says_how_long_a_message_waits_before_it_comes_again(events: list[Event]) -> None:
+@pytest.mark.rule("TR-54")
+def test_an_embedded_queue_says_how_long_a_message_waits_before_it_comes_again(events: list[Event]) -> None:
     with connect("embedded:tr54") as connection:
         connection.administration.create_queue("orders", redelivery_delay=600.0)
         worker = Worker("embedded:tr54", history="memory:")

@@ -32,13 +32,13 @@ DUPS_OK, INDIVIDUAL = AcknowledgeMode.DUPS_OK, AcknowledgeMode.INDIVIDUAL
         (INDIVIDUAL, False, True, "ignore"),
     ],
 )
-def test_s04_when_asked(mode: AcknowledgeMode, closed: bool, settled: bool, answer: str) -> None:
+def test_when_asked(mode: AcknowledgeMode, closed: bool, settled: bool, answer: str) -> None:
     assert when_asked(mode, closed=closed, settled=settled) == answer
 
 
 @pytest.mark.parametrize("mode", [CLIENT, INDIVIDUAL])
 @pytest.mark.parametrize("settled", [True, False])
-def test_s04_on_a_closed_session_it_raises(mode: AcknowledgeMode, settled: bool) -> None:
+def test_on_a_closed_session_it_raises(mode: AcknowledgeMode, settled: bool) -> None:
     with pytest.raises(IllegalStateError):
         when_asked(mode, closed=True, settled=settled)
 
@@ -74,7 +74,8 @@ def test_unacknowledged_keeps_order_and_forgets_by_identity() -> None:
     assert (kept.any_of(receivers[0]), kept.any_of(receivers[1]), len(kept)) == (True, False, 2)
 
 
-def test_if39_what_any_thread_acknowledged_is_forgotten_in_time() -> None:
+@pytest.mark.rule("IF-39")
+def test_what_any_thread_acknowledged_is_forgotten_in_time() -> None:
     """IF-39: in INDIVIDUAL the list stays small though nobody but the session's thread changes it."""
     receiver: Any = object()
     content = PlainContent(kind=MessageKind.TEXT, body="x")
@@ -102,7 +103,8 @@ class SlowReceiver:
             arrival.settled = True
 
 
-def test_if39_what_is_gathered_is_settled_once_though_two_threads_flush() -> None:
+@pytest.mark.rule("IF-39")
+def test_what_is_gathered_is_settled_once_though_two_threads_flush() -> None:
     """The background executor, whose time has come, and the consumer, before it waits: a provider takes a second settlement for
     one too late."""
     receiver = SlowReceiver()
@@ -124,7 +126,8 @@ def test_if39_what_is_gathered_is_settled_once_though_two_threads_flush() -> Non
     assert len(gathered) == 0
 
 
-def test_if39_an_acknowledgement_added_during_a_flush_goes_out_with_the_next() -> None:
+@pytest.mark.rule("IF-39")
+def test_an_acknowledgement_added_during_a_flush_goes_out_with_the_next() -> None:
     """Without the GIL, a whole flush can run between the lookup of the list and the append."""
     receiver = SlowReceiver()
     receiver.may_end.set()

@@ -90,8 +90,9 @@ WAITS = (0.0, 0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 6.4, 10.0, 10.0)
 """Seconds after the first failure, the second …"""
 
 
+@pytest.mark.rule("IF-12")
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK, AcknowledgeMode.CLIENT])
-def test_if12_from_the_second_failure_on_a_message_waits_twice_as_long_each_time(
+def test_from_the_second_failure_on_a_message_waits_twice_as_long_each_time(
     timed: Connection, clock: ManualClock, put: Put, calls: Calls, mode: AcknowledgeMode
 ) -> None:
     unlimited(timed)
@@ -106,8 +107,9 @@ def test_if12_from_the_second_failure_on_a_message_waits_twice_as_long_each_time
     assert calls.next() == ("!", len(WAITS) + 1)
 
 
+@pytest.mark.rule("IF-12")
 @pytest.mark.parametrize("counts", ["derived", "none"])
-def test_if12_where_the_provider_does_not_count_the_client_does(
+def test_where_the_provider_does_not_count_the_client_does(
     clock: ManualClock, calls: Calls, scripted: Callable[..., tuple[ScriptedBackend, Connection]], counts: str
 ) -> None:
     backend, connection = scripted(delivery_count=counts)
@@ -122,8 +124,9 @@ def test_if12_where_the_provider_does_not_count_the_client_does(
     assert calls.next()[0] == "!"
 
 
+@pytest.mark.rule("IF-16")
 @pytest.mark.parametrize("prefetch", [0, 1])
-def test_if16_with_a_window_of_one_the_messages_behind_it_wait_too(
+def test_with_a_window_of_one_the_messages_behind_it_wait_too(
     timed: Connection, clock: ManualClock, put: Put, calls: Calls, prefetch: int
 ) -> None:
     """IF-16: the order is that of the queue, at the first failure as well."""
@@ -139,7 +142,8 @@ def test_if16_with_a_window_of_one_the_messages_behind_it_wait_too(
     assert calls.several(4) == [("!a", 4), ("b", 1), ("!c", 1), ("d", 1)]
 
 
-def test_tr67_with_a_wider_window_others_go_on(timed: Connection, put: Put, calls: Calls) -> None:
+@pytest.mark.rule("TR-67")
+def test_with_a_wider_window_others_go_on(timed: Connection, put: Put, calls: Calls) -> None:
     unlimited(timed)
     put("!a", "b", "c")
     timed.create_session().create_consumer("Q", listener=calls)
@@ -148,7 +152,8 @@ def test_tr67_with_a_wider_window_others_go_on(timed: Connection, put: Put, call
     assert calls.next() == ("d", 1)
 
 
-def test_tr67_at_most_half_the_window_is_held(
+@pytest.mark.rule("TR-67")
+def test_at_most_half_the_window_is_held(
     clock: ManualClock, calls: Calls, scripted: Callable[..., tuple[ScriptedBackend, Connection]]
 ) -> None:
     """Beyond that the listener is not called before one has gone back."""
@@ -165,9 +170,10 @@ def test_tr67_at_most_half_the_window_is_held(
     assert backend.violations == []
 
 
+@pytest.mark.rule("IF-14")
 @pytest.mark.parametrize("prefetch", [1, 100])
 @pytest.mark.parametrize("what", ["consumer", "session"])
-def test_if14_a_close_ends_the_wait_that_the_client_keeps(
+def test_a_close_ends_the_wait_that_the_client_keeps(
     calls: Calls, scripted: Callable[..., tuple[ScriptedBackend, Connection]], prefetch: int, what: str
 ) -> None:
     backend, connection = scripted()
@@ -182,10 +188,9 @@ def test_if14_a_close_ends_the_wait_that_the_client_keeps(
     assert backend.stale_settlements == 0
 
 
+@pytest.mark.rule("RA-21")
 @pytest.mark.parametrize("prefetch", [1, 100])
-def test_ra21_a_wait_outlasts_a_stop_and_a_start(
-    timed: Connection, clock: ManualClock, put: Put, calls: Calls, prefetch: int
-) -> None:
+def test_a_wait_outlasts_a_stop_and_a_start(timed: Connection, clock: ManualClock, put: Put, calls: Calls, prefetch: int) -> None:
     unlimited(timed)
     put("!a", "b")
     timed.create_session().create_consumer("Q", prefetch=prefetch, listener=calls)
@@ -204,7 +209,8 @@ def test_ra21_a_wait_outlasts_a_stop_and_a_start(
     assert calls.next() == ("!a", 3)
 
 
-def test_tr67_a_lost_link_ends_the_wait_and_the_consumer_goes_on(clock: ManualClock, calls: Calls) -> None:
+@pytest.mark.rule("TR-67")
+def test_a_lost_link_ends_the_wait_and_the_consumer_goes_on(clock: ManualClock, calls: Calls) -> None:
     """With a window of one, which asks for nothing while it waits."""
     with ScriptedBackend() as backend:
         places = parse_places(f"failover:({backend.url})?initial_reconnect_delay=0", clock=clock)
@@ -221,7 +227,8 @@ def test_tr67_a_lost_link_ends_the_wait_and_the_consumer_goes_on(clock: ManualCl
         assert backend.violations == []
 
 
-def test_ra18_a_close_delivers_what_was_taken_though_a_kept_message_waits(
+@pytest.mark.rule("RA-18")
+def test_a_close_delivers_what_was_taken_though_a_kept_message_waits(
     calls: Calls, scripted: Callable[..., tuple[ScriptedBackend, Connection]]
 ) -> None:
     """DELIVER_ALL: the message that waits goes back, and holds up no other."""
@@ -239,7 +246,8 @@ def test_ra18_a_close_delivers_what_was_taken_though_a_kept_message_waits(
     assert [content.body() for content in backend.waiting("Q")] == ["!kept"]
 
 
-def test_if34_a_unit_of_order_waits_behind_its_head(timed: Connection, clock: ManualClock, calls: Calls) -> None:
+@pytest.mark.rule("IF-34")
+def test_a_unit_of_order_waits_behind_its_head(timed: Connection, clock: ManualClock, calls: Calls) -> None:
     if not timed.capabilities.administration:
         return  # a unit of order is the embedded broker's
     unlimited(timed, unit_of_order="unit")
@@ -254,8 +262,9 @@ def test_if34_a_unit_of_order_waits_behind_its_head(timed: Connection, clock: Ma
     assert calls.several(2) == [("!a", 3), ("b", 1)]
 
 
+@pytest.mark.rule("IF-14")
 @pytest.mark.parametrize(("own", "waits"), [(0.0, (0.0, 0.1)), (5.0, (5.0, 5.0))])
-def test_if14_the_delay_of_the_destination_holds_where_it_is_longer(
+def test_the_delay_of_the_destination_holds_where_it_is_longer(
     timed: Connection, clock: ManualClock, put: Put, calls: Calls, own: float, waits: tuple[float, float]
 ) -> None:
     if not timed.capabilities.administration:

@@ -35,8 +35,9 @@ def session(connection: Connection) -> Session:
     return connection.create_session()
 
 
+@pytest.mark.rule("RA-7")
 @pytest.mark.parametrize("number", [0, 1, FIRST_PAGE, FIRST_PAGE + 1, 3 * PAGE])
-def test_ra7_it_shows_all_in_order_and_changes_no_count(session: Session, put: Put, rest: Rest, number: int) -> None:
+def test_it_shows_all_in_order_and_changes_no_count(session: Session, put: Put, rest: Rest, number: int) -> None:
     """RA-7: persistent messages are read ahead too, and nothing is lost at close."""
     texts = [str(one) for one in range(number)]
     put(*texts)
@@ -70,7 +71,8 @@ def test_two_loops_at_once(session: Session, put: Put) -> None:
     assert [(one.text, two.text) for one, two in zip(browser, browser, strict=True)] == [("a", "a"), ("b", "b")]
 
 
-def test_ra11_it_does_not_show_what_expired_while_it_looked(timed: Connection, clock: ManualClock) -> None:
+@pytest.mark.rule("RA-11")
+def test_it_does_not_show_what_expired_while_it_looked(timed: Connection, clock: ManualClock) -> None:
     """RA-11: although it was in the page that the browser has read ahead."""
     session = timed.create_session()
     producer = session.create_producer("Q")
@@ -111,7 +113,8 @@ def test_browsed_messages_are_read_only_and_have_nothing_to_acknowledge(connecti
     assert rest() == [("a", 1)]
 
 
-def test_ra12_a_stopped_connection_shows_nothing(session: Session, connection: Connection, put: Put) -> None:
+@pytest.mark.rule("RA-12")
+def test_a_stopped_connection_shows_nothing(session: Session, connection: Connection, put: Put) -> None:
     put("a")
     browser = session.create_browser("Q")
     connection.stop()
@@ -206,9 +209,10 @@ def lose_on(moment: str, backend: ScriptedBackend, monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(ScriptedReceiver, "drain", drained)
 
 
+@pytest.mark.rule("RA-7")
 @pytest.mark.parametrize("moment", ["before it asks", "before it drains", "after it drained"])
 @pytest.mark.parametrize("parameters", ["initial_reconnect_delay=0.001", "reconnect=no"])
-def test_ra7_a_loop_whose_link_is_lost_never_ends_as_if_the_queue_were_empty(
+def test_a_loop_whose_link_is_lost_never_ends_as_if_the_queue_were_empty(
     moment: str, parameters: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     texts = [str(number) for number in range(FIRST_PAGE + 5)]
@@ -224,7 +228,8 @@ def test_ra7_a_loop_whose_link_is_lost_never_ends_as_if_the_queue_were_empty(
             assert [message.text for message in browser] == texts, "a new loop looks over the new link"
 
 
-def test_ra7_a_loop_that_the_provider_ends_says_so() -> None:
+@pytest.mark.rule("RA-7")
+def test_a_loop_that_the_provider_ends_says_so() -> None:
     with ScriptedBackend() as backend, connect(backend.url, request_timeout=5.0) as connection:
         session = connection.create_session()
         session.create_producer("Q").send_many(str(number) for number in range(FIRST_PAGE + 5))
@@ -235,9 +240,8 @@ def test_ra7_a_loop_that_the_provider_ends_says_so() -> None:
             list(loop)
 
 
-def test_ra7_a_loop_that_asks_before_it_is_told_of_the_loss(
-    monkeypatch: pytest.MonkeyPatch, wait_until: Callable[..., None]
-) -> None:
+@pytest.mark.rule("RA-7")
+def test_a_loop_that_asks_before_it_is_told_of_the_loss(monkeypatch: pytest.MonkeyPatch, wait_until: Callable[..., None]) -> None:
     """In that moment there is nothing to ask, and a drain that has nothing to do is no answer."""
     told, tell = threading.Event(), ReconnectingReceiver.tell
 

@@ -21,7 +21,7 @@ def got(consumer: MessageConsumer) -> Message:
     return message
 
 
-def test_s05_one_acknowledge_covers_all_that_the_session_delivered(url: str, put: Put, rest: Rest) -> None:
+def test_one_acknowledge_covers_all_that_the_session_delivered(url: str, put: Put, rest: Rest) -> None:
     put("a1", "a2", "a3", "a4", "a5", queue="Q1")
     put("b1", "b2", queue="Q2")
     with connect(url) as own:
@@ -34,7 +34,7 @@ def test_s05_one_acknowledge_covers_all_that_the_session_delivered(url: str, put
     assert rest("Q2") == [("b2", 1)]
 
 
-def test_s04_wrong_state_calls(url: str, put: Put, rest: Rest) -> None:
+def test_wrong_state_calls(url: str, put: Put, rest: Rest) -> None:
     put("m1", "m2", "m3")
     with connect(url) as own:
         session = own.create_session(CLIENT)
@@ -57,7 +57,7 @@ def test_s04_wrong_state_calls(url: str, put: Put, rest: Rest) -> None:
     assert rest() == [("m3", 2)]
 
 
-def test_s04_acknowledge_is_ignored_in_auto(connection: Connection, put: Put) -> None:
+def test_acknowledge_is_ignored_in_auto(connection: Connection, put: Put) -> None:
     put("m")
     session = connection.create_session()
     message = got(session.create_consumer("Q"))
@@ -66,9 +66,7 @@ def test_s04_acknowledge_is_ignored_in_auto(connection: Connection, put: Put) ->
     message.acknowledge()
 
 
-def test_s04_after_recover_the_old_message_does_not_acknowledge_the_redelivery(
-    connection: Connection, put: Put, rest: Rest
-) -> None:
+def test_after_recover_the_old_message_does_not_acknowledge_the_redelivery(connection: Connection, put: Put, rest: Rest) -> None:
     put("m")
     session = connection.create_session(CLIENT)
     consumer = session.create_consumer("Q")
@@ -92,7 +90,8 @@ def test_recover_delivers_again_in_order(connection: Connection, put: Put) -> No
     session.acknowledge()
 
 
-def test_if9_a_closed_consumers_messages_pass_to_the_session(connection: Connection, put: Put, rest: Rest) -> None:
+@pytest.mark.rule("IF-9")
+def test_a_closed_consumers_messages_pass_to_the_session(connection: Connection, put: Put, rest: Rest) -> None:
     put("a", "b", "c")
     session = connection.create_session(CLIENT)
     consumer = session.create_consumer("Q")
@@ -105,7 +104,8 @@ def test_if9_a_closed_consumers_messages_pass_to_the_session(connection: Connect
     assert rest() == [("b", 1), ("c", 1)]
 
 
-def test_if27_session_close_gives_delivered_ones_back_counted(connection: Connection, put: Put, rest: Rest) -> None:
+@pytest.mark.rule("IF-27")
+def test_session_close_gives_delivered_ones_back_counted(connection: Connection, put: Put, rest: Rest) -> None:
     put("a", "b")
     session = connection.create_session(CLIENT)
     consumer = session.create_consumer("Q")
@@ -115,7 +115,8 @@ def test_if27_session_close_gives_delivered_ones_back_counted(connection: Connec
     assert rest() == [("a", 2), ("b", 1)]
 
 
-def test_ra14_open_and_close_leave_counts_as_they_were(url: str, put: Put, rest: Rest, wait_until: Callable[..., None]) -> None:
+@pytest.mark.rule("RA-14")
+def test_open_and_close_leave_counts_as_they_were(url: str, put: Put, rest: Rest, wait_until: Callable[..., None]) -> None:
     """RA-14: 20 cycles with prefetch 10."""
     put(*[str(number) for number in range(10)])
     with connect(url) as own:
@@ -128,7 +129,8 @@ def test_ra14_open_and_close_leave_counts_as_they_were(url: str, put: Put, rest:
     assert rest() == [(str(number), 1) for number in range(10)]
 
 
-def test_ra3_client_sessions_never_take(connection: Connection, put: Put, rest: Rest) -> None:
+@pytest.mark.rule("RA-3")
+def test_client_sessions_never_take(connection: Connection, put: Put, rest: Rest) -> None:
     put("a", "b", persistent=False)
     session = connection.create_session(CLIENT)
     consumer = session.create_consumer("queue:///Q?readAheadAllowed=YES")

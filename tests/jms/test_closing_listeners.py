@@ -84,8 +84,9 @@ WAYS: dict[str, Callable[[Connection, Session, MessageConsumer], Callable[[], ob
 }
 
 
+@pytest.mark.rule("RA-19")
 @pytest.mark.parametrize("way", WAYS)
-def test_ra19_a_close_waits_while_the_listener_gets_on(
+def test_a_close_waits_while_the_listener_gets_on(
     timed: Connection, clock: ManualClock, busy: Any, way: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It ended after 30 s, and what a program had taken and not yet handled was gone when that ended."""
@@ -107,10 +108,9 @@ def test_ra19_a_close_waits_while_the_listener_gets_on(
     assert consumer.closed
 
 
+@pytest.mark.rule("RA-19")
 @pytest.mark.parametrize("way", WAYS)
-def test_ra19_a_call_that_lasts_30_s_ends_the_wait_and_loses_nothing(
-    timed: Connection, clock: ManualClock, busy: Any, way: str
-) -> None:
+def test_a_call_that_lasts_30_s_ends_the_wait_and_loses_nothing(timed: Connection, clock: ManualClock, busy: Any, way: str) -> None:
     listener, consumer = busy(0.0)
     close = WAYS[way](timed, Session(consumer._core.owner, timed), consumer)
     passing = threading.Event()
@@ -133,8 +133,9 @@ def test_ra19_a_call_that_lasts_30_s_ends_the_wait_and_loses_nothing(
     assert listener.heard == TEXTS
 
 
+@pytest.mark.rule("RA-19")
 @pytest.mark.parametrize("way", ["consumer", "session", "connection"])
-def test_ra19_a_timeout_that_was_given_bounds_all_of_it(timed: Connection, busy: Any, way: str, wait_until: Until) -> None:
+def test_a_timeout_that_was_given_bounds_all_of_it(timed: Connection, busy: Any, way: str, wait_until: Until) -> None:
     """Two calls of 20 s each are too many, although the listener gets on."""
     listener, consumer = busy(20.0)
     listener.halts_after = 2
@@ -145,8 +146,9 @@ def test_ra19_a_timeout_that_was_given_bounds_all_of_it(timed: Connection, busy:
     wait_until(lambda: listener.heard == TEXTS)  # it goes on all the same
 
 
+@pytest.mark.rule("RA-18")
 @pytest.mark.parametrize("way", ["consumer", "session", "connection"])
-def test_ra18_what_was_taken_is_handed_over_although_the_connection_is_lost_for_good(
+def test_what_was_taken_is_handed_over_although_the_connection_is_lost_for_good(
     timed: Connection, busy: Any, way: str, wait_until: Until
 ) -> None:
     """The provider has it no more, so the loss changes nothing."""
@@ -158,8 +160,9 @@ def test_ra18_what_was_taken_is_handed_over_although_the_connection_is_lost_for_
     assert listener.heard == TEXTS
 
 
+@pytest.mark.rule("IF-1")
 @pytest.mark.parametrize("timeout", [-1, float("nan"), "1"])
-def test_if1_what_is_no_timeout_closes_nothing(connection: Connection, timeout: Any) -> None:
+def test_what_is_no_timeout_closes_nothing(connection: Connection, timeout: Any) -> None:
     session = connection.create_session()
     consumer = session.create_consumer("Q")
     for one in (consumer, session, connection):
@@ -168,7 +171,8 @@ def test_if1_what_is_no_timeout_closes_nothing(connection: Connection, timeout: 
         assert not one.closed
 
 
-def test_ra16_what_a_close_drops_is_named(connection: Connection, put: Put, wait_until: Until, events: list[Event]) -> None:
+@pytest.mark.rule("RA-16")
+def test_what_a_close_drops_is_named(connection: Connection, put: Put, wait_until: Until, events: list[Event]) -> None:
     """Each by its id, fifty in a line."""
     ids = put(*map(str, range(120)), persistent=False)
     consumer = connection.create_session().create_consumer(ALL)
@@ -181,7 +185,8 @@ def test_ra16_what_a_close_drops_is_named(connection: Connection, put: Put, wait
     assert all(one in event.text for event in told for one in event.fields["message_ids"])
 
 
-def test_if39_taken_messages_whose_listener_raises_are_named_together(
+@pytest.mark.rule("IF-39")
+def test_taken_messages_whose_listener_raises_are_named_together(
     connection: Connection, put: Put, wait_until: Until, events: list[Event]
 ) -> None:
     """The first by the line that tells the fault, the others fifty in a line."""
@@ -207,7 +212,8 @@ def test_if39_taken_messages_whose_listener_raises_are_named_together(
     assert "the listener raised" in told[1].text
 
 
-def test_ra11_messages_that_expire_in_the_buffer_are_named_together(
+@pytest.mark.rule("RA-11")
+def test_messages_that_expire_in_the_buffer_are_named_together(
     timed: Connection, clock: ManualClock, wait_until: Until, events: list[Event]
 ) -> None:
     session = timed.create_session()
@@ -221,7 +227,8 @@ def test_ra11_messages_that_expire_in_the_buffer_are_named_together(
     assert told.fields["message_ids"] == ids
 
 
-def test_ra25_what_is_left_when_the_process_ends_is_named(
+@pytest.mark.rule("RA-25")
+def test_what_is_left_when_the_process_ends_is_named(
     busy: Any, events: list[Event], monkeypatch: pytest.MonkeyPatch, timed: Connection
 ) -> None:
     listener, _ = busy(0.0)

@@ -59,7 +59,7 @@ def test_a_bad_request_timeout_is_refused(timeout: float) -> None:
         connect("embedded:", request_timeout=timeout)
 
 
-def test_o09_no_secret_in_repr_or_errors() -> None:
+def test_no_secret_in_repr_or_errors() -> None:
     with ScriptedBackend() as backend:
         backend.refuse_connect(ConnectionLostError("refused"))
         with pytest.raises(ConnectionLostError) as caught:
@@ -80,7 +80,8 @@ def test_start_false_delivers_nothing_before_start(url: str) -> None:
         assert consumer.receive(10) is not None
 
 
-def test_if37_start_during_creation_leaves_none_stopped(url: str) -> None:
+@pytest.mark.rule("IF-37")
+def test_start_during_creation_leaves_none_stopped(url: str) -> None:
     """IF-37: 1000 starts on each backend; none of them leaves a session or consumer that delivers nothing."""
     with connect(url, start=False) as own:
         producer = own.create_session().create_producer("Q")
@@ -153,7 +154,8 @@ def test_a_refused_attach_raises_and_leaves_the_session_usable() -> None:
         assert session.create_consumer("Q").receive(0) is None
 
 
-def test_ra1_the_clients_default_read_ahead_counts_where_the_provider_has_none() -> None:
+@pytest.mark.rule("RA-1")
+def test_the_clients_default_read_ahead_counts_where_the_provider_has_none() -> None:
     options = ConnectionOptions(default_read_ahead=DefaultReadAhead.YES)
     with ScriptedBackend() as backend, connect(backend.url, options=options) as own:
         session = own.create_session()
@@ -212,7 +214,8 @@ def test_a_listener_takes_turns_between_consumers(connection: Connection, wait_u
     assert [text for text in seen if text and text[0] == "b"] == ["b0", "b1", "b2"]
 
 
-def test_ra19_a_provider_that_does_not_answer_does_not_keep_a_session_from_closing() -> None:
+@pytest.mark.rule("RA-19")
+def test_a_provider_that_does_not_answer_does_not_keep_a_session_from_closing() -> None:
     """RA-19: bounded by the close's own timeout; a failed flush does not keep the close from being sent."""
     with ScriptedBackend() as backend, connect(backend.url, request_timeout=20.0) as own:
         session = own.create_session()

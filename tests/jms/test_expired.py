@@ -20,8 +20,9 @@ PATIENCE = 20.0
 Until = Callable[..., None]
 
 
+@pytest.mark.rule("IF-19")
 @pytest.mark.parametrize("timeout", [0.0, 0.2])
-def test_if19_expired_ones_without_an_end_do_not_keep_a_receive(monkeypatch: pytest.MonkeyPatch, timeout: float) -> None:
+def test_expired_ones_without_an_end_do_not_keep_a_receive(monkeypatch: pytest.MonkeyPatch, timeout: float) -> None:
     """A provider that offers them again and again, whatever is said of them."""
     settle = ScriptedReceiver.settle
 
@@ -42,9 +43,8 @@ def test_if19_expired_ones_without_an_end_do_not_keep_a_receive(monkeypatch: pyt
         assert consumer.read_ahead.expired >= 10
 
 
-def test_if19_a_receive_that_does_not_wait_passes_over_expired_ones(
-    timed: Connection, clock: ManualClock, wait_until: Until
-) -> None:
+@pytest.mark.rule("IF-19")
+def test_a_receive_that_does_not_wait_passes_over_expired_ones(timed: Connection, clock: ManualClock, wait_until: Until) -> None:
     session = timed.create_session()
     session.create_producer("Q", time_to_live=5).send_many([str(number) for number in range(50)])
     session.create_producer("Q").send("new")
@@ -57,7 +57,8 @@ def test_if19_a_receive_that_does_not_wait_passes_over_expired_ones(
     assert (consumer.receive_no_wait(), consumer.read_ahead.expired) == (None, 50)
 
 
-def test_if19_a_listener_is_called_with_what_lasts(timed: Connection, clock: ManualClock, wait_until: Until) -> None:
+@pytest.mark.rule("IF-19")
+def test_a_listener_is_called_with_what_lasts(timed: Connection, clock: ManualClock, wait_until: Until) -> None:
     session = timed.create_session()
     session.create_producer("Q", time_to_live=5).send_many([str(number) for number in range(50)])
     session.create_producer("Q").send("new")
@@ -71,7 +72,8 @@ def test_if19_a_listener_is_called_with_what_lasts(timed: Connection, clock: Man
     assert consumer.read_ahead.expired == 50
 
 
-def test_ra11_a_browser_leaves_out_what_expired_while_it_was_looked_at(timed: Connection, clock: ManualClock) -> None:
+@pytest.mark.rule("RA-11")
+def test_a_browser_leaves_out_what_expired_while_it_was_looked_at(timed: Connection, clock: ManualClock) -> None:
     session = timed.create_session()
     session.create_producer("Q").send("first")
     session.create_producer("Q", time_to_live=5).send_many([str(number) for number in range(50)])

@@ -48,7 +48,7 @@ def texts(consumer: MessageConsumer, number: int) -> list[tuple[str | None, int]
 # -- wrong states --------------------------------------------------------------------------------------------------------
 
 
-def test_s04_recover_is_refused_and_the_session_stays_usable(session: Session, put: Put) -> None:
+def test_recover_is_refused_and_the_session_stays_usable(session: Session, put: Put) -> None:
     put("a")
     with pytest.raises(IllegalStateError, match="rollback"):
         session.recover()
@@ -81,8 +81,9 @@ def test_without_the_capability_it_is_refused() -> None:
         own.create_session(TRANSACTED)
 
 
+@pytest.mark.rule("IF-25")
 @pytest.mark.parametrize("mode", [TRANSACTED, AcknowledgeMode.CLIENT, AcknowledgeMode.INDIVIDUAL])
-def test_if25_at_most_once_is_for_sessions_that_cannot_give_back(connection: Connection, mode: AcknowledgeMode) -> None:
+def test_at_most_once_is_for_sessions_that_cannot_give_back(connection: Connection, mode: AcknowledgeMode) -> None:
     with connection.create_session(mode) as session, pytest.raises(ConfigurationError, match="at_most_once"):
         session.create_consumer("Q", at_most_once=True)
 
@@ -115,7 +116,7 @@ def backend() -> Iterator[ScriptedBackend]:
         (ConnectionLostError("gone"), TransactionRolledBackError, False),
     ],
 )
-def test_s08_a_failed_commit_says_which_kind_and_the_next_starts_empty(
+def test_a_failed_commit_says_which_kind_and_the_next_starts_empty(
     backend: ScriptedBackend, given: Exception, raised: type[Exception], applied: bool
 ) -> None:
     """IF-28: in doubt is no subclass of rolled back; nothing is sent again."""
@@ -135,7 +136,7 @@ def test_s08_a_failed_commit_says_which_kind_and_the_next_starts_empty(
     assert not issubclass(TransactionInDoubtError, TransactionRolledBackError)
 
 
-def test_s08_on_a_lost_connection_commit_says_rolled_back_and_rollback_succeeds(
+def test_on_a_lost_connection_commit_says_rolled_back_and_rollback_succeeds(
     backend: ScriptedBackend, wait_until: Callable[..., None]
 ) -> None:
     backend.deliver("Q", ["a", "b"])

@@ -38,7 +38,7 @@ def slow() -> Any:
     slow.go.set()
 
 
-def test_p08_a_busy_consumer_holds_no_second_message(connection: Connection, put: Put, slow: Slow, wait_until: Until) -> None:
+def test_a_busy_consumer_holds_no_second_message(connection: Connection, put: Put, slow: Slow, wait_until: Until) -> None:
     """No prefetch; two listeners, then a third."""
     consumers = [connection.create_session().create_consumer("Q", listener=slow, prefetch=0) for _ in range(2)]
     put("m1")
@@ -55,9 +55,7 @@ def test_p08_a_busy_consumer_holds_no_second_message(connection: Connection, put
     wait_until(lambda: "m1" in slow.done)
 
 
-def test_p08_with_a_window_of_one_at_most_one_waits_behind_it(
-    connection: Connection, put: Put, slow: Slow, wait_until: Until
-) -> None:
+def test_with_a_window_of_one_at_most_one_waits_behind_it(connection: Connection, put: Put, slow: Slow, wait_until: Until) -> None:
     """Non-persistent, read ahead of one."""
     options = ConsumerOptions(read_ahead_messages=1)
     consumer = connection.create_session().create_consumer("queue:///Q?readAheadAllowed=YES", listener=slow, options=options)
@@ -72,7 +70,8 @@ def test_p08_with_a_window_of_one_at_most_one_waits_behind_it(
     wait_until(lambda: slow.done == ["m1", "m2"])
 
 
-def test_ra13_a_receiver_that_takes_nothing_gives_its_window_back(connection: Connection, put: Put, wait_until: Until) -> None:
+@pytest.mark.rule("RA-13")
+def test_a_receiver_that_takes_nothing_gives_its_window_back(connection: Connection, put: Put, wait_until: Until) -> None:
     put("m2", "m3")
     hoarding = connection.create_session().create_consumer("Q", options=ConsumerOptions(idle_timeout=0.2))
     fill(hoarding, 2)
@@ -82,10 +81,9 @@ def test_ra13_a_receiver_that_takes_nothing_gives_its_window_back(connection: Co
     assert (first.text, first.delivery_count) == ("m2", 1)
 
 
+@pytest.mark.rule("RA-13")
 @pytest.mark.parametrize("before", [None, 0.0, 0.01], ids=["only created", "looked", "waited"])
-def test_ra13_who_does_not_wait_for_a_message_keeps_none_from_others(
-    connection: Connection, put: Put, before: float | None
-) -> None:
+def test_who_does_not_wait_for_a_message_keeps_none_from_others(connection: Connection, put: Put, before: float | None) -> None:
     """The next message went into the buffer of a consumer that nobody read, and whoever waited got it 37 seconds later."""
     idle = connection.create_session().create_consumer("Q")
     if before is not None:
@@ -96,9 +94,8 @@ def test_ra13_who_does_not_wait_for_a_message_keeps_none_from_others(
     assert [(message.text, message.delivery_count) for message in found if message] == [("m1", 1), ("m2", 1), ("m3", 1)]
 
 
-def test_ra13_a_window_stays_between_receives_and_goes_with_the_listener(
-    connection: Connection, put: Put, wait_until: Until
-) -> None:
+@pytest.mark.rule("RA-13")
+def test_a_window_stays_between_receives_and_goes_with_the_listener(connection: Connection, put: Put, wait_until: Until) -> None:
     consumer = connection.create_session().create_consumer("Q", prefetch=3)
     put("m1", "m2")
     assert consumer.receive(10) is not None

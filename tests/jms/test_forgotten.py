@@ -11,6 +11,8 @@ import weakref
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from jmsclient import AcknowledgeMode, Connection, Message, MessageConsumer, connect
 from jmsclient.prefetch.intake import Intake
 
@@ -32,7 +34,8 @@ def adds_up(intake: Intake) -> bool:
     return c.fetched == c.delivered + c.buffered + c.held + c.released + c.purged + c.expired + c.discarded + c.refused
 
 
-def test_ra25_a_forgotten_consumer_gives_its_buffer_back(connection: Connection, put: Put, rest: Rest, wait_until: Until) -> None:
+@pytest.mark.rule("RA-25")
+def test_a_forgotten_consumer_gives_its_buffer_back(connection: Connection, put: Put, rest: Rest, wait_until: Until) -> None:
     put("a", "b", "c")
     session = connection.create_session()
     consumer = session.create_consumer("Q")
@@ -45,7 +48,8 @@ def test_ra25_a_forgotten_consumer_gives_its_buffer_back(connection: Connection,
     assert rest() == [("a", 1), ("b", 1), ("c", 1)]
 
 
-def test_ra25_a_forgotten_consumer_in_a_cycle(connection: Connection, put: Put, rest: Rest, wait_until: Until) -> None:
+@pytest.mark.rule("RA-25")
+def test_a_forgotten_consumer_in_a_cycle(connection: Connection, put: Put, rest: Rest, wait_until: Until) -> None:
     put("a", "b")
     session = connection.create_session()
     consumer = session.create_consumer("Q")
@@ -60,7 +64,8 @@ def test_ra25_a_forgotten_consumer_in_a_cycle(connection: Connection, put: Put, 
     assert rest() == [("a", 1), ("b", 1)]
 
 
-def test_ra25_what_a_forgotten_loop_had_in_hand_comes_again(connection: Connection, put: Put, rest: Rest) -> None:
+@pytest.mark.rule("RA-25")
+def test_what_a_forgotten_loop_had_in_hand_comes_again(connection: Connection, put: Put, rest: Rest) -> None:
     """IF-39: nobody can say whether the loop ended well, and a message must not be lost; its count says that it was seen."""
     put("a", "b")
     session = connection.create_session()
@@ -71,7 +76,8 @@ def test_ra25_what_a_forgotten_loop_had_in_hand_comes_again(connection: Connecti
     assert rest() == [("a", 2), ("b", 1)]
 
 
-def test_ra25_if9_messages_of_a_forgotten_consumer_pass_to_its_session(connection: Connection, put: Put, rest: Rest) -> None:
+@pytest.mark.rule("RA-25", "IF-9")
+def test_messages_of_a_forgotten_consumer_pass_to_its_session(connection: Connection, put: Put, rest: Rest) -> None:
     put("a", "b")
     session = connection.create_session(AcknowledgeMode.CLIENT)
     message = session.create_consumer("Q").receive(5)
@@ -82,9 +88,8 @@ def test_ra25_if9_messages_of_a_forgotten_consumer_pass_to_its_session(connectio
     assert rest() == [("b", 1)]
 
 
-def test_ra25_a_forgotten_session_gives_back_what_was_delivered(
-    connection: Connection, put: Put, rest: Rest, wait_until: Until
-) -> None:
+@pytest.mark.rule("RA-25")
+def test_a_forgotten_session_gives_back_what_was_delivered(connection: Connection, put: Put, rest: Rest, wait_until: Until) -> None:
     put("a", "b")
     session = connection.create_session(AcknowledgeMode.CLIENT)
     consumer = session.create_consumer("Q")
@@ -97,9 +102,8 @@ def test_ra25_a_forgotten_session_gives_back_what_was_delivered(
     assert rest() == [("a", 2), ("b", 1)]
 
 
-def test_ra25_a_forgotten_connection_ends_its_keeper(
-    url: str, connection: Connection, put: Put, rest: Rest, wait_until: Until
-) -> None:
+@pytest.mark.rule("RA-25")
+def test_a_forgotten_connection_ends_its_keeper(url: str, connection: Connection, put: Put, rest: Rest, wait_until: Until) -> None:
     put("a", "b")
     own = connect(url)
     consumer = own.create_session().create_consumer("Q")
@@ -113,7 +117,8 @@ def test_ra25_a_forgotten_connection_ends_its_keeper(
     assert rest() == [("a", 1), ("b", 1)]
 
 
-def test_ra25_a_listener_goes_on_though_nobody_holds_its_consumer(connection: Connection, put: Put, rest: Rest) -> None:
+@pytest.mark.rule("RA-25")
+def test_a_listener_goes_on_though_nobody_holds_its_consumer(connection: Connection, put: Put, rest: Rest) -> None:
     heard: list[str | None] = []
     done = threading.Event()
 
@@ -139,7 +144,8 @@ assert consumer.receive(5).text == "a"
 """
 
 
-def test_ra25_the_exit_of_the_process_gives_the_buffer_back(tmp_path: Path) -> None:
+@pytest.mark.rule("RA-25")
+def test_the_exit_of_the_process_gives_the_buffer_back(tmp_path: Path) -> None:
     store = tmp_path / "broker.db"
     subprocess.run([sys.executable, "-c", textwrap.dedent(PROGRAM).format(store=store)], check=True, timeout=20)
     with connect(f"embedded:?store={store}") as connection:

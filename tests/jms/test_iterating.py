@@ -29,7 +29,8 @@ def filled(consumer: MessageConsumer, count: int, wait_until: Until) -> None:
     fill(consumer, count)
 
 
-def test_if39_a_second_loop_acknowledges_what_the_first_had_in_hand(
+@pytest.mark.rule("IF-39")
+def test_a_second_loop_acknowledges_what_the_first_had_in_hand(
     connection: Connection, consumer: MessageConsumer, put: Put, rest: Rest
 ) -> None:
     put("a", "b", "c", "d")
@@ -40,7 +41,8 @@ def test_if39_a_second_loop_acknowledges_what_the_first_had_in_hand(
     assert rest() == [("c", 2), ("d", 1)]
 
 
-def test_if39_next_receive_and_a_loop_take_turns(consumer: MessageConsumer, put: Put, rest: Rest) -> None:
+@pytest.mark.rule("IF-39")
+def test_next_receive_and_a_loop_take_turns(consumer: MessageConsumer, put: Put, rest: Rest) -> None:
     put("a", "b", "c", "d")
     assert next(consumer).text == "a"
     for message in consumer:
@@ -56,7 +58,8 @@ def test_if39_next_receive_and_a_loop_take_turns(consumer: MessageConsumer, put:
     assert rest() == [("d", 1)]
 
 
-def test_ra26_all_but_the_message_in_hand_are_counted_as_buffered(
+@pytest.mark.rule("RA-26")
+def test_all_but_the_message_in_hand_are_counted_as_buffered(
     consumer: MessageConsumer, put: Put, wait_until: Until, balanced: Callable[[MessageConsumer], bool]
 ) -> None:
     put("a", "b", "c")
@@ -69,7 +72,8 @@ def test_ra26_all_but_the_message_in_hand_are_counted_as_buffered(
     consumer.close()
 
 
-def test_ra25_what_a_suspended_loop_had_not_asked_for_goes_back_at_close(
+@pytest.mark.rule("RA-25")
+def test_what_a_suspended_loop_had_not_asked_for_goes_back_at_close(
     consumer: MessageConsumer, put: Put, rest: Rest, wait_until: Until
 ) -> None:
     put("a", "b", "c")
@@ -81,7 +85,8 @@ def test_ra25_what_a_suspended_loop_had_not_asked_for_goes_back_at_close(
     assert rest() == [("b", 1), ("c", 1)]
 
 
-def test_ra11_an_expired_message_is_passed_over(timed: Connection, clock: ManualClock, wait_until: Until) -> None:
+@pytest.mark.rule("RA-11")
+def test_an_expired_message_is_passed_over(timed: Connection, clock: ManualClock, wait_until: Until) -> None:
     session = timed.create_session()
     producer = session.create_producer("Q")
     producer.send("short", time_to_live=10)
@@ -162,8 +167,9 @@ def test_a_loop_on_a_session_that_is_in_use_is_refused_and_harms_nothing(
     consumer.close()
 
 
+@pytest.mark.rule("IF-39")
 @pytest.mark.parametrize("mode", [AcknowledgeMode.CLIENT, AcknowledgeMode.INDIVIDUAL, AcknowledgeMode.DUPS_OK])
-def test_if39_in_other_modes_a_loop_hands_over_as_receive_does(
+def test_in_other_modes_a_loop_hands_over_as_receive_does(
     connection: Connection, put: Put, rest: Rest, mode: AcknowledgeMode
 ) -> None:
     put("a", "b", "c")

@@ -69,7 +69,7 @@ def sent(connection: Connection, message: Message) -> Message:
 
 
 @pytest.mark.parametrize(("kind", "body"), BODIES)
-def test_c04_every_kind_comes_as_it_went(connection: Connection, kind: MessageKind, body: Any) -> None:
+def test_every_kind_comes_as_it_went(connection: Connection, kind: MessageKind, body: Any) -> None:
     received = sent(connection, Message(body, kind=kind))
     assert (received.kind, received.body) == (kind, body)
     assert repr(received.body) == repr(body)  # the widths, too
@@ -86,7 +86,7 @@ def test_every_type_of_property_and_header_comes_as_it_went(connection: Connecti
         received.get_property("long", Int)
 
 
-def test_c06_a_received_message_is_changed_and_sent_on(connection: Connection) -> None:
+def test_a_received_message_is_changed_and_sent_on(connection: Connection) -> None:
     """Read-only until cleared; then what is sent is what it says, and what was received is still what others read."""
     session = connection.create_session(AcknowledgeMode.CLIENT)
     session.create_producer("Q").send("first", properties={"a": 1})

@@ -45,7 +45,8 @@ def in_a_thread(call: Callable[[], object]) -> None:
 # -- DUPS_OK -------------------------------------------------------------------------------------------------------------
 
 
-def test_if39_dups_ok_gathers_a_quarter_window(timed: Connection, put: Put, balanced: Balanced, wait_until: Until) -> None:
+@pytest.mark.rule("IF-39")
+def test_dups_ok_gathers_a_quarter_window(timed: Connection, put: Put, balanced: Balanced, wait_until: Until) -> None:
     put(*"abcdefgh")
     session = timed.create_session(DUPS_OK)
     consumer = session.create_consumer("Q", prefetch=8)
@@ -59,7 +60,8 @@ def test_if39_dups_ok_gathers_a_quarter_window(timed: Connection, put: Put, bala
     assert balanced(consumer)
 
 
-def test_if39_dups_ok_flushes_what_is_50_ms_old(
+@pytest.mark.rule("IF-39")
+def test_dups_ok_flushes_what_is_50_ms_old(
     timed: Connection, clock: ManualClock, put: Put, balanced: Balanced, wait_until: Until
 ) -> None:
     put("a", "b")
@@ -77,7 +79,8 @@ def test_if39_dups_ok_flushes_what_is_50_ms_old(
     assert balanced(consumer)
 
 
-def test_if39_dups_ok_flushes_before_it_blocks(timed: Connection, put: Put, balanced: Balanced) -> None:
+@pytest.mark.rule("IF-39")
+def test_dups_ok_flushes_before_it_blocks(timed: Connection, put: Put, balanced: Balanced) -> None:
     put("a", "b")
     session = timed.create_session(DUPS_OK)
     consumer = session.create_consumer("Q")
@@ -87,8 +90,9 @@ def test_if39_dups_ok_flushes_before_it_blocks(timed: Connection, put: Put, bala
     assert balanced(consumer)
 
 
+@pytest.mark.rule("IF-39")
 @pytest.mark.parametrize("what", ["consumer", "session", "recover"])
-def test_if39_dups_ok_flushes_at_close_and_recover(timed: Connection, put: Put, rest: Rest, balanced: Balanced, what: str) -> None:
+def test_dups_ok_flushes_at_close_and_recover(timed: Connection, put: Put, rest: Rest, balanced: Balanced, what: str) -> None:
     put("a", "b", "c")
     session = timed.create_session(DUPS_OK)
     consumer = session.create_consumer("Q")
@@ -101,7 +105,8 @@ def test_if39_dups_ok_flushes_at_close_and_recover(timed: Connection, put: Put, 
     assert rest() == [("c", 1)]
 
 
-def test_if39_dups_ok_iterates_and_listens(connection: Connection, put: Put, rest: Rest, balanced: Balanced) -> None:
+@pytest.mark.rule("IF-39")
+def test_dups_ok_iterates_and_listens(connection: Connection, put: Put, rest: Rest, balanced: Balanced) -> None:
     put(*map(str, range(10)))
     with connection.create_session(DUPS_OK) as session:
         consumer = session.create_consumer("Q")
@@ -129,7 +134,8 @@ def test_if39_dups_ok_iterates_and_listens(connection: Connection, put: Put, res
     assert rest() == []
 
 
-def test_if39_dups_ok_retries_what_a_listener_failed_on(connection: Connection, put: Put, rest: Rest) -> None:
+@pytest.mark.rule("IF-39")
+def test_dups_ok_retries_what_a_listener_failed_on(connection: Connection, put: Put, rest: Rest) -> None:
     put("a")
     counts: list[int] = []
     done = threading.Event()
@@ -147,7 +153,8 @@ def test_if39_dups_ok_retries_what_a_listener_failed_on(connection: Connection, 
     assert rest() == []
 
 
-def test_ra3_dups_ok_takes_what_is_not_persistent(connection: Connection, put: Put, balanced: Balanced, wait_until: Until) -> None:
+@pytest.mark.rule("RA-3")
+def test_dups_ok_takes_what_is_not_persistent(connection: Connection, put: Put, balanced: Balanced, wait_until: Until) -> None:
     put("a", "b", persistent=False)
     session = connection.create_session(DUPS_OK)
     consumer = session.create_consumer("queue:///Q?readAheadAllowed=YES")
@@ -159,7 +166,8 @@ def test_ra3_dups_ok_takes_what_is_not_persistent(connection: Connection, put: P
 # -- INDIVIDUAL ----------------------------------------------------------------------------------------------------------
 
 
-def test_if39_individual_covers_that_message_only(connection: Connection, put: Put, rest: Rest, balanced: Balanced) -> None:
+@pytest.mark.rule("IF-39")
+def test_individual_covers_that_message_only(connection: Connection, put: Put, rest: Rest, balanced: Balanced) -> None:
     put("a", "b", "c", "d")
     session = connection.create_session(INDIVIDUAL)
     consumer = session.create_consumer("Q")
@@ -171,7 +179,8 @@ def test_if39_individual_covers_that_message_only(connection: Connection, put: P
     assert rest() == [("a", 2), ("c", 2), ("d", 1)]
 
 
-def test_if39_individual_from_any_thread(connection: Connection, put: Put, rest: Rest, balanced: Balanced) -> None:
+@pytest.mark.rule("IF-39")
+def test_individual_from_any_thread(connection: Connection, put: Put, rest: Rest, balanced: Balanced) -> None:
     put(*map(str, range(8)))
     session = connection.create_session(INDIVIDUAL)
     consumer = session.create_consumer("Q")
@@ -187,7 +196,8 @@ def test_if39_individual_from_any_thread(connection: Connection, put: Put, rest:
     assert rest() == [("1", 2)]
 
 
-def test_if39_individual_while_the_session_waits(connection: Connection, put: Put, rest: Rest) -> None:
+@pytest.mark.rule("IF-39")
+def test_individual_while_the_session_waits(connection: Connection, put: Put, rest: Rest) -> None:
     """A receive that blocks does not keep another thread from acknowledging."""
     put("a")
     session = connection.create_session(INDIVIDUAL)
@@ -202,7 +212,8 @@ def test_if39_individual_while_the_session_waits(connection: Connection, put: Pu
     assert rest() == []
 
 
-def test_if39_session_acknowledge_covers_all_delivered(connection: Connection, put: Put, rest: Rest, balanced: Balanced) -> None:
+@pytest.mark.rule("IF-39")
+def test_session_acknowledge_covers_all_delivered(connection: Connection, put: Put, rest: Rest, balanced: Balanced) -> None:
     put("a", "b", "c")
     session = connection.create_session(INDIVIDUAL)
     consumer = session.create_consumer("Q")
@@ -214,7 +225,8 @@ def test_if39_session_acknowledge_covers_all_delivered(connection: Connection, p
     assert rest() == [("c", 1)]
 
 
-def test_if39_recover_retries_the_rest_in_order(connection: Connection, put: Put, rest: Rest, balanced: Balanced) -> None:
+@pytest.mark.rule("IF-39")
+def test_recover_retries_the_rest_in_order(connection: Connection, put: Put, rest: Rest, balanced: Balanced) -> None:
     put("a", "b", "c", "d")
     session = connection.create_session(INDIVIDUAL)
     consumer = session.create_consumer("Q")
@@ -229,7 +241,8 @@ def test_if39_recover_retries_the_rest_in_order(connection: Connection, put: Put
     assert rest() == [("a", 3), ("c", 3), ("d", 2)]
 
 
-def test_if9_individual_after_the_consumers_close(connection: Connection, put: Put, rest: Rest, wait_until: Until) -> None:
+@pytest.mark.rule("IF-9")
+def test_individual_after_the_consumers_close(connection: Connection, put: Put, rest: Rest, wait_until: Until) -> None:
     """IF-9, IF-27: the receiver stays until the last of its messages is acknowledged."""
     put("a", "b", "c")
     session = connection.create_session(INDIVIDUAL)
@@ -245,7 +258,7 @@ def test_if9_individual_after_the_consumers_close(connection: Connection, put: P
     assert rest() == [("c", 1)]
 
 
-def test_s04_individual_after_the_sessions_close(connection: Connection, put: Put, rest: Rest) -> None:
+def test_individual_after_the_sessions_close(connection: Connection, put: Put, rest: Rest) -> None:
     put("a")
     session = connection.create_session(INDIVIDUAL)
     message = got(session.create_consumer("Q"))

@@ -28,8 +28,9 @@ Until = Callable[..., None]
 ALL = "queue:///Q?readAheadAllowed=YES&readAheadClosePolicy=DELIVER_ALL"
 
 
+@pytest.mark.rule("RA-20")
 @pytest.mark.parametrize("together", [True, False], ids=["in parallel", "one after the other"])
-def test_ra20_stop_then_close_does_not_hang(url: str, together: bool) -> None:
+def test_stop_then_close_does_not_hang(url: str, together: bool) -> None:
     """RA-20: 1000 repetitions on each backend; after the stop nothing more is handed over, and all that was fetched is accounted
     for."""
     with connect(url) as own:
@@ -58,7 +59,8 @@ def test_ra20_stop_then_close_does_not_hang(url: str, together: bool) -> None:
             assert together or len(heard) == delivered_at_stop
 
 
-def test_ra21_stop_and_start_under_load_loses_nothing(connection: Connection, put: Put, wait_until: Until) -> None:
+@pytest.mark.rule("RA-21")
+def test_stop_and_start_under_load_loses_nothing(connection: Connection, put: Put, wait_until: Until) -> None:
     seen: list[str | None] = []
     session = connection.create_session()
     session.create_consumer("Q", listener=lambda message: seen.append(message.text))
@@ -75,7 +77,8 @@ def test_ra21_stop_and_start_under_load_loses_nothing(connection: Connection, pu
     assert seen == wanted
 
 
-def test_ra21_stop_and_start_from_two_threads_at_once(connection: Connection, put: Put, wait_until: Until) -> None:
+@pytest.mark.rule("RA-21")
+def test_stop_and_start_from_two_threads_at_once(connection: Connection, put: Put, wait_until: Until) -> None:
     """RA-21: whichever came last is what holds, for demand and for the dispatcher."""
     seen: list[str | None] = []
     consumer = connection.create_session().create_consumer("Q", listener=lambda message: seen.append(message.text))
@@ -95,7 +98,8 @@ def test_ra21_stop_and_start_from_two_threads_at_once(connection: Connection, pu
     assert seen == [str(number) for number in range(sent)]
 
 
-def test_ra22_a_listener_set_while_a_receive_waits_is_woken(connection: Connection, put: Put, wait_until: Until) -> None:
+@pytest.mark.rule("RA-22")
+def test_a_listener_set_while_a_receive_waits_is_woken(connection: Connection, put: Put, wait_until: Until) -> None:
     """RA-22: the receive still gets a message, or ends with an error, for the session is now the listener's; then the listener
     gets it."""
     session = connection.create_session()
@@ -121,7 +125,8 @@ def test_ra22_a_listener_set_while_a_receive_waits_is_woken(connection: Connecti
         consumer.listener = None
 
 
-def test_ra16_a_listener_that_ends_while_its_consumer_closes_leaves_no_close_waiting(connection: Connection, put: Put) -> None:
+@pytest.mark.rule("RA-16")
+def test_a_listener_that_ends_while_its_consumer_closes_leaves_no_close_waiting(connection: Connection, put: Put) -> None:
     """RA-16, RA-20: nobody is to have the rest, so it is dropped and counted."""
     for _ in range(200):
         session = connection.create_session()
@@ -138,10 +143,9 @@ def test_ra16_a_listener_that_ends_while_its_consumer_closes_leaves_no_close_wai
         session.close()
 
 
+@pytest.mark.rule("RA-19")
 @pytest.mark.parametrize("what", ["consumer", "session", "connection"])
-def test_ra19_close_and_stop_are_bounded_though_the_provider_does_not_answer(
-    url: str, put: Put, wait_until: Until, what: str
-) -> None:
+def test_close_and_stop_are_bounded_though_the_provider_does_not_answer(url: str, put: Put, wait_until: Until, what: str) -> None:
     """RA-19: never past the time-out and a second, whatever the background executor waits for (a busy machine is allowed more);
     nothing is lost, close may be called again."""
     put("a", "b")
@@ -167,8 +171,9 @@ def test_ra19_close_and_stop_are_bounded_though_the_provider_does_not_answer(
     assert (numbers.delivered, numbers.released, numbers.buffered_messages) == (0, 2, 0)
 
 
+@pytest.mark.rule("RA-22")
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.CLIENT, AcknowledgeMode.TRANSACTED])
-def test_ra22_a_listener_that_ends_leaves_its_session_whole(connection: Connection, put: Put, mode: AcknowledgeMode) -> None:
+def test_a_listener_that_ends_leaves_its_session_whole(connection: Connection, put: Put, mode: AcknowledgeMode) -> None:
     """The dispatcher has a message in its hands when the listener is set to None: the session is the application's only when that
     message is back, for both of them once took it from the other's hands, and it was delivered and given back at once."""
     put("0")

@@ -42,7 +42,8 @@ def test_a_listener_gets_messages_in_order_and_acknowledges(
     assert rest() == []
 
 
-def test_if12_a_listener_that_raises_makes_a_counted_attempt(connection: Connection, put: Put, wait_until: Until) -> None:
+@pytest.mark.rule("IF-12")
+def test_a_listener_that_raises_makes_a_counted_attempt(connection: Connection, put: Put, wait_until: Until) -> None:
     seen: list[tuple[str | None, int]] = []
     events: list[Event] = []
     unsubscribe = subscribe(events.append)
@@ -62,9 +63,8 @@ def test_if12_a_listener_that_raises_makes_a_counted_attempt(connection: Connect
     assert [event.name for event in events].count("listener_failed") == 2
 
 
-def test_if39_a_taken_message_whose_listener_raised_is_gone(
-    connection: Connection, put: Put, rest: Rest, wait_until: Until
-) -> None:
+@pytest.mark.rule("IF-39")
+def test_a_taken_message_whose_listener_raised_is_gone(connection: Connection, put: Put, rest: Rest, wait_until: Until) -> None:
     events: list[Event] = []
     unsubscribe = subscribe(events.append)
 
@@ -102,7 +102,8 @@ def test_the_session_belongs_to_its_dispatcher_while_a_listener_is_set(connectio
     assert session.create_consumer("OUT").receive(10) is not None
 
 
-def test_ra22_ending_the_listener_leaves_the_rest_in_the_buffer(connection: Connection, put: Put, wait_until: Until) -> None:
+@pytest.mark.rule("RA-22")
+def test_ending_the_listener_leaves_the_rest_in_the_buffer(connection: Connection, put: Put, wait_until: Until) -> None:
     put("a", "b", "c")
     session = connection.create_session()
     entered, go = threading.Event(), threading.Event()
@@ -121,7 +122,7 @@ def test_ra22_ending_the_listener_leaves_the_rest_in_the_buffer(connection: Conn
 
 
 @pytest.mark.parametrize(("policy", "total", "report"), [(CURRENT, 2, (0, 3)), (ALL, 5, (3, 0))])
-def test_p06_close_inside_the_listener_taken(
+def test_close_inside_the_listener_taken(
     connection: Connection, put: Put, rest: Rest, wait_until: Until, policy: str, total: int, report: tuple[int, int]
 ) -> None:
     put("m1", "m2", "m3", "m4", "m5", persistent=False)
@@ -150,8 +151,9 @@ def test_p06_close_inside_the_listener_taken(
     assert rest() == []
 
 
+@pytest.mark.rule("RA-24")
 @pytest.mark.parametrize("policy", ["DELIVER_ALL", "DELIVER_CURRENT"])
-def test_ra24_it_raises_at_once_if_configured_so(connection: Connection, put: Put, wait_until: Until, policy: str) -> None:
+def test_it_raises_at_once_if_configured_so(connection: Connection, put: Put, wait_until: Until, policy: str) -> None:
     """RA-24: where there is a rest to deliver; the consumer then goes on."""
     put("m1", "m2", "m3", persistent=False)
     heard: list[str | None] = []
@@ -179,7 +181,7 @@ def test_ra24_it_raises_at_once_if_configured_so(connection: Connection, put: Pu
     assert len(heard) == (3 if raised else 1)
 
 
-def test_p06_close_inside_the_listener_kept(connection: Connection, put: Put, rest: Rest, wait_until: Until) -> None:
+def test_close_inside_the_listener_kept(connection: Connection, put: Put, rest: Rest, wait_until: Until) -> None:
     put("m1", "m2", "m3", "m4", "m5")
     seen: list[str | None] = []
     session = connection.create_session()
@@ -201,7 +203,7 @@ def test_p06_close_inside_the_listener_kept(connection: Connection, put: Put, re
 
 
 @pytest.mark.parametrize("what", ["session", "connection"])
-def test_p06_a_listener_cannot_close_session_or_connection(connection: Connection, put: Put, wait_until: Until, what: str) -> None:
+def test_a_listener_cannot_close_session_or_connection(connection: Connection, put: Put, wait_until: Until, what: str) -> None:
     errors: list[Exception] = []
     session = connection.create_session()
 
@@ -216,7 +218,8 @@ def test_p06_a_listener_cannot_close_session_or_connection(connection: Connectio
     wait_until(lambda: errors)
 
 
-def test_ra18_deliver_all_hands_over_the_taken_and_releases_the_kept(
+@pytest.mark.rule("RA-18")
+def test_deliver_all_hands_over_the_taken_and_releases_the_kept(
     connection: Connection, put: Put, rest: Rest, wait_until: Until
 ) -> None:
     """RA-18: of N1 N2 P3 N4, P3 goes back and N4 is delivered."""
@@ -243,7 +246,8 @@ def test_ra18_deliver_all_hands_over_the_taken_and_releases_the_kept(
     assert rest() == [("P3", 1)]
 
 
-def test_ra16_deliver_current_ends_with_the_running_call(connection: Connection, put: Put, wait_until: Until) -> None:
+@pytest.mark.rule("RA-16")
+def test_deliver_current_ends_with_the_running_call(connection: Connection, put: Put, wait_until: Until) -> None:
     put("a", "b", "c", persistent=False)
     seen: list[str | None] = []
     entered, go = threading.Event(), threading.Event()
@@ -262,7 +266,8 @@ def test_ra16_deliver_current_ends_with_the_running_call(connection: Connection,
     assert seen == ["a"]
 
 
-def test_ra16_a_receivers_taken_messages_are_dropped_and_reported(connection: Connection, put: Put, wait_until: Until) -> None:
+@pytest.mark.rule("RA-16")
+def test_a_receivers_taken_messages_are_dropped_and_reported(connection: Connection, put: Put, wait_until: Until) -> None:
     put("a", "b", persistent=False)
     put("P")
     consumer = connection.create_session().create_consumer(ALL)
@@ -271,7 +276,8 @@ def test_ra16_a_receivers_taken_messages_are_dropped_and_reported(connection: Co
     assert consumer.read_ahead.discarded_on_close == 2
 
 
-def test_ra19_close_is_bounded_and_may_be_called_again(connection: Connection, put: Put, rest: Rest) -> None:
+@pytest.mark.rule("RA-19")
+def test_close_is_bounded_and_may_be_called_again(connection: Connection, put: Put, rest: Rest) -> None:
     put("a")
     entered, go = threading.Event(), threading.Event()
 
@@ -294,7 +300,8 @@ def test_ra19_close_is_bounded_and_may_be_called_again(connection: Connection, p
     assert rest() == []
 
 
-def test_ra19_deliver_all_reports_how_many_are_left(connection: Connection, put: Put, wait_until: Until) -> None:
+@pytest.mark.rule("RA-19")
+def test_deliver_all_reports_how_many_are_left(connection: Connection, put: Put, wait_until: Until) -> None:
     put("a", "b", "c", persistent=False)
     entered, go = threading.Event(), threading.Event()
     seen: list[str | None] = []

@@ -81,6 +81,7 @@ def test_headers_and_properties_arrive(producer: MessageProducer, consumer: Mess
     assert abs((message.timestamp or 0) - time.time()) < 5
 
 
+@pytest.mark.rule("RA-2")
 @pytest.mark.parametrize(
     ("flag", "given", "persistent"),
     [
@@ -92,7 +93,7 @@ def test_headers_and_properties_arrive(producer: MessageProducer, consumer: Mess
         ("PERS", False, True),
     ],
 )
-def test_ra2_the_destinations_persistence_wins(
+def test_the_destinations_persistence_wins(
     connection: Connection, consumer: MessageConsumer, flag: str, given: bool | None, persistent: bool
 ) -> None:
     connection.create_session().create_producer(f"queue:///Q?persistence={flag}").send("x", persistent=given)
@@ -132,7 +133,8 @@ def test_time_to_live(producer: MessageProducer, consumer: MessageConsumer) -> N
     assert got(consumer).expiration is None
 
 
-def test_ra11_an_expired_message_is_never_handed_over(connection: Connection, producer: MessageProducer) -> None:
+@pytest.mark.rule("RA-11")
+def test_an_expired_message_is_never_handed_over(connection: Connection, producer: MessageProducer) -> None:
     consumer = connection.create_session().create_consumer("Q")
     producer.send("short", time_to_live=0.05)
     producer.send("long")
@@ -140,7 +142,8 @@ def test_ra11_an_expired_message_is_never_handed_over(connection: Connection, pr
     assert got(consumer).text == "long"
 
 
-def test_if30_a_delay_needs_the_capability(connection: Connection, producer: MessageProducer) -> None:
+@pytest.mark.rule("IF-30")
+def test_a_delay_needs_the_capability(connection: Connection, producer: MessageProducer) -> None:
     if connection.capabilities.delayed_delivery:
         assert producer.send("later", delivery_delay=0.01)
     else:

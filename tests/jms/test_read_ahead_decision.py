@@ -21,17 +21,20 @@ def decided(allowed: str = "YES", default: DefaultReadAhead = DefaultReadAhead.N
     return decide(flag, default, **given)
 
 
+@pytest.mark.rule("RA-1")
 @pytest.mark.parametrize("default", DEFAULTS)
 @pytest.mark.parametrize("allowed", WORDS)
-def test_ra1_exactly_five_of_fifteen_cells_are_on(allowed: str, default: DefaultReadAhead) -> None:
+def test_exactly_five_of_fifteen_cells_are_on(allowed: str, default: DefaultReadAhead) -> None:
     assert decided(allowed, default).used == ((allowed, default.name) in ON)
 
 
+@pytest.mark.rule("RA-1")
 @pytest.mark.parametrize("allowed", WORDS)
-def test_ra1_unknown_counts_as_no(allowed: str) -> None:
+def test_unknown_counts_as_no(allowed: str) -> None:
     assert decided(allowed, DefaultReadAhead.UNKNOWN).used == decided(allowed, DefaultReadAhead.NO).used
 
 
+@pytest.mark.rule("RA-3")
 @pytest.mark.parametrize(
     ("settings", "by"),
     [
@@ -44,16 +47,18 @@ def test_ra1_unknown_counts_as_no(allowed: str) -> None:
     ],
     ids=lambda value: str(value),
 )
-def test_ra3_asked_for_and_not_possible_is_inhibited_with_a_reason(settings: dict[str, Any], by: str) -> None:
+def test_asked_for_and_not_possible_is_inhibited_with_a_reason(settings: dict[str, Any], by: str) -> None:
     decision = decided(**settings)
     assert (decision.status, decision.decided_by) == (ReadAheadStatus.INHIBITED, by)
     assert decision.reason
 
 
-def test_ra3_dups_ok_may_read_ahead() -> None:
+@pytest.mark.rule("RA-3")
+def test_dups_ok_may_read_ahead() -> None:
     assert decided(mode=AcknowledgeMode.DUPS_OK).used
 
 
+@pytest.mark.rule("RA-4")
 @pytest.mark.parametrize(
     ("allowed", "default", "status", "by"),
     [
@@ -64,12 +69,13 @@ def test_ra3_dups_ok_may_read_ahead() -> None:
         ("YES", DefaultReadAhead.NO, ReadAheadStatus.YES, "destination"),
     ],
 )
-def test_ra4_status_and_who_decided(allowed: str, default: DefaultReadAhead, status: ReadAheadStatus, by: str) -> None:
+def test_status_and_who_decided(allowed: str, default: DefaultReadAhead, status: ReadAheadStatus, by: str) -> None:
     decision = decided(allowed, default)
     assert (decision.status, decision.decided_by) == (status, by)
 
 
-def test_ra26_numbers_of_the_statuses() -> None:
+@pytest.mark.rule("RA-26")
+def test_numbers_of_the_statuses() -> None:
     assert [status.name for status in sorted(ReadAheadStatus)] == ["NO", "YES", "DISABLED", "INHIBITED", "BACKLOG"]
     assert [int(status) for status in sorted(ReadAheadStatus)] == [0, 1, 2, 3, 4]
     assert ReadAheadAllowed.AS_DEST == -1

@@ -38,8 +38,9 @@ def later(seconds: float, call: Callable[[], Any]) -> threading.Timer:
     return timer
 
 
+@pytest.mark.rule("IF-1")
 @pytest.mark.parametrize("timeout", [-1, -0.001, float("nan"), "1", True])
-def test_if1_bad_timeouts_are_refused_before_anything_happens(connection: Connection, put: Put, timeout: Any) -> None:
+def test_bad_timeouts_are_refused_before_anything_happens(connection: Connection, put: Put, timeout: Any) -> None:
     consumer = connection.create_session().create_consumer("Q", prefetch=0)
     with pytest.raises(ValueError, match="timeout="):
         consumer.receive(timeout)
@@ -47,7 +48,7 @@ def test_if1_bad_timeouts_are_refused_before_anything_happens(connection: Connec
 
 
 @pytest.mark.parametrize("timeout", [None, 2**63 - 1, float("inf")])
-def test_p04_for_ever_waits_for_the_message(connection: Connection, put: Put, timeout: Any) -> None:
+def test_for_ever_waits_for_the_message(connection: Connection, put: Put, timeout: Any) -> None:
     consumer = connection.create_session().create_consumer("Q")
     sent: list[float] = []
     timer = later(0.3, lambda: (sent.append(time.monotonic()), put("m1")))
@@ -59,7 +60,7 @@ def test_p04_for_ever_waits_for_the_message(connection: Connection, put: Put, ti
 
 
 @pytest.mark.parametrize("timeout", [0, 0.001])
-def test_p04_zero_and_tiny_return_at_once(connection: Connection, timeout: float) -> None:
+def test_zero_and_tiny_return_at_once(connection: Connection, timeout: float) -> None:
     consumer = connection.create_session().create_consumer("Q")
     began = time.monotonic()
     assert consumer.receive(timeout) is None
@@ -67,14 +68,14 @@ def test_p04_zero_and_tiny_return_at_once(connection: Connection, timeout: float
 
 
 @pytest.mark.parametrize("prefetch", [0, 10])
-def test_p03_no_wait_asks_the_broker(connection: Connection, put: Put, prefetch: int) -> None:
+def test_no_wait_asks_the_broker(connection: Connection, put: Put, prefetch: int) -> None:
     put("m1", "m2", "m3")
     consumer = connection.create_session().create_consumer("Q", prefetch=prefetch)
     found = [consumer.receive_no_wait() for _ in range(4)]
     assert [message and message.text for message in found] == ["m1", "m2", "m3", None]
 
 
-def test_p02_no_demand_is_left_by_a_receive_that_timed_out(connection: Connection, other: Connection, put: Put) -> None:
+def test_no_demand_is_left_by_a_receive_that_timed_out(connection: Connection, other: Connection, put: Put) -> None:
     a = connection.create_session().create_consumer("Q", prefetch=0)
     assert a.receive(0.05) is None
     put("m1", "m2")
@@ -87,7 +88,7 @@ def test_p02_no_demand_is_left_by_a_receive_that_timed_out(connection: Connectio
     assert [(m.text, m.delivery_count, m.redelivered) for m in (first, second)] == [("m1", 1, False), ("m2", 1, False)]
 
 
-def test_p02_variant_closed_instead(connection: Connection, put: Put, rest: Rest) -> None:
+def test_variant_closed_instead(connection: Connection, put: Put, rest: Rest) -> None:
     a = connection.create_session().create_consumer("Q", prefetch=0)
     assert a.receive(0.05) is None
     put("m1", "m2")
@@ -95,7 +96,8 @@ def test_p02_variant_closed_instead(connection: Connection, put: Put, rest: Rest
     assert rest() == [("m1", 1), ("m2", 1)]
 
 
-def test_if16_prefetch_0_fetches_one_at_a_time(connection: Connection, put: Put) -> None:
+@pytest.mark.rule("IF-16")
+def test_prefetch_0_fetches_one_at_a_time(connection: Connection, put: Put) -> None:
     put("m1", "m2", "m3")
     consumer = connection.create_session().create_consumer(RA, prefetch=0)
     assert consumer.read_ahead.status.name == "INHIBITED"
@@ -106,8 +108,9 @@ def test_if16_prefetch_0_fetches_one_at_a_time(connection: Connection, put: Put)
     assert consumer.read_ahead.fetched == 2
 
 
+@pytest.mark.rule("RA-6")
 @pytest.mark.parametrize("size", range(1, 11))
-def test_ra6_kept_and_taken_come_in_transport_order(
+def test_kept_and_taken_come_in_transport_order(
     connection: Connection, put: Put, size: int, balanced: Callable[[MessageConsumer], bool]
 ) -> None:
     """RA-6: N1 N2 P3 N4."""
@@ -120,7 +123,8 @@ def test_ra6_kept_and_taken_come_in_transport_order(
     assert balanced(consumer)
 
 
-def test_ra5_only_non_persistent_ones_are_taken(connection: Connection, put: Put, wait_until: Callable[..., None]) -> None:
+@pytest.mark.rule("RA-5")
+def test_only_non_persistent_ones_are_taken(connection: Connection, put: Put, wait_until: Callable[..., None]) -> None:
     put("N1", persistent=False)
     put("P2")
     consumer = connection.create_session().create_consumer(RA)
@@ -128,7 +132,8 @@ def test_ra5_only_non_persistent_ones_are_taken(connection: Connection, put: Put
     assert consumer.read_ahead.buffered_taken == 1
 
 
-def test_if39_iteration_acknowledges_when_the_next_is_asked_for(connection: Connection, put: Put, rest: Rest) -> None:
+@pytest.mark.rule("IF-39")
+def test_iteration_acknowledges_when_the_next_is_asked_for(connection: Connection, put: Put, rest: Rest) -> None:
     put("a", "b", "c")
     session = connection.create_session()
     with session.create_consumer("Q") as consumer:
@@ -141,8 +146,9 @@ def test_if39_iteration_acknowledges_when_the_next_is_asked_for(connection: Conn
     assert rest() == [("c", 1)]
 
 
+@pytest.mark.rule("IF-39")
 @pytest.mark.parametrize("level", ["consumer", "session", "connection"])
-def test_if39_an_exception_that_leaves_the_block_gives_the_message_back(
+def test_an_exception_that_leaves_the_block_gives_the_message_back(
     url: str, connection: Connection, put: Put, rest: Rest, level: str
 ) -> None:
     from jmsclient import connect
@@ -179,8 +185,9 @@ def test_auto_receive_acknowledges_before_it_returns(connection: Connection, put
     assert rest() == [("b", 1)]
 
 
+@pytest.mark.rule("RA-23")
 @pytest.mark.parametrize("what", ["consumer", "session", "connection"])
-def test_p07_ra23_close_wakes_a_receive(
+def test_close_wakes_a_receive(
     url: str, connection: Connection, put: Put, rest: Rest, wait_until: Callable[..., None], what: str
 ) -> None:
     from jmsclient import connect
@@ -259,7 +266,8 @@ def test_a_stopped_connection_hands_nothing_over(connection: Connection, put: Pu
     assert message.text == "a"
 
 
-def test_ra17_quiesce_then_empty(connection: Connection, put: Put, wait_until: Callable[..., None]) -> None:
+@pytest.mark.rule("RA-17")
+def test_quiesce_then_empty(connection: Connection, put: Put, wait_until: Callable[..., None]) -> None:
     put("a", "b", persistent=False)
     consumer = connection.create_session().create_consumer(RA)
     fill(consumer, 2)
@@ -278,7 +286,8 @@ def test_receive_body_of_another_type_stays_at_the_head(connection: Connection, 
     assert consumer.receive_body(str, 10) == "text"
 
 
-def test_if40_a_wait_that_is_interrupted_leaves_no_waiter(connection: Connection, other: Connection, put: Put) -> None:
+@pytest.mark.rule("IF-40")
+def test_a_wait_that_is_interrupted_leaves_no_waiter(connection: Connection, other: Connection, put: Put) -> None:
     """IF-4: the next message goes to another consumer."""
     consumer = connection.create_session().create_consumer("Q", prefetch=0)
     session: Any = consumer._core.owner
@@ -328,7 +337,7 @@ def slow_drains(monkeypatch: pytest.MonkeyPatch, times: int) -> list[float]:
     return given
 
 
-def test_c12_a_receive_with_a_window_is_not_kept_by_what_is_still_arriving(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_receive_with_a_window_is_not_kept_by_what_is_still_arriving(monkeypatch: pytest.MonkeyPatch) -> None:
     """It ends about in time; the demand, which nobody knows then, is made sure of by the next one that has to wait."""
     given = slow_drains(monkeypatch, 2)
     with ScriptedBackend() as backend, connect(backend.url, request_timeout=5.0) as connection:

@@ -106,7 +106,7 @@ def in_thread(call: Callable[[], object]) -> tuple[threading.Thread, list[object
 # -- receiving ----------------------------------------------------------------------------------------------------------
 
 
-def test_o06_a_receive_that_waits_goes_on_through_the_outage(
+def test_a_receive_that_waits_goes_on_through_the_outage(
     backend: ScriptedBackend, connection: Connection, outage: Outage, wait_until: Until, heard: list[str]
 ) -> None:
     consumer = connection.create_session().create_consumer("Q")
@@ -133,8 +133,9 @@ def test_a_receive_ends_at_its_time_out_during_an_outage(connection: Connection,
     assert message.text == "later"
 
 
+@pytest.mark.rule("RA-26")
 @pytest.mark.parametrize("prefetch", [0, 1, 10, 100])
-def test_ra26_what_was_kept_leaves_the_buffer_and_comes_again(
+def test_what_was_kept_leaves_the_buffer_and_comes_again(
     prefetch: int, backend: ScriptedBackend, connection: Connection, outage: Outage, wait_until: Until
 ) -> None:
     """RA-26: kept arrivals of a lost receiver count as released; IF-17: no more is asked for than fits."""
@@ -349,7 +350,7 @@ def test_closing_while_a_receiver_is_opened_again(backend: ScriptedBackend, conn
 
 
 @pytest.mark.parametrize("mode", [AcknowledgeMode.CLIENT, AcknowledgeMode.INDIVIDUAL])
-def test_o06_an_acknowledge_of_an_old_delivery_settles_no_other(
+def test_an_acknowledge_of_an_old_delivery_settles_no_other(
     mode: AcknowledgeMode, backend: ScriptedBackend, connection: Connection, outage: Outage, heard: list[str]
 ) -> None:
     consumer = connection.create_session(mode).create_consumer("Q", prefetch=1)
@@ -465,9 +466,7 @@ def transacted(connection: Connection) -> Session:
     return connection.create_session(AcknowledgeMode.TRANSACTED)
 
 
-def test_s08_b_lost_before_the_commit(
-    backend: ScriptedBackend, transacted: Session, outage: Outage, connection: Connection
-) -> None:
+def test_b_lost_before_the_commit(backend: ScriptedBackend, transacted: Session, outage: Outage, connection: Connection) -> None:
     consumer = transacted.create_consumer("Q")
     producer = transacted.create_producer("R")
     backend.deliver("Q", ["m1"])
@@ -489,7 +488,8 @@ def test_s08_b_lost_before_the_commit(
     assert consumer.receive(0) is None
 
 
-def test_if28_a_commit_after_another_thread_has_closed_the_session_does_not_pass_for_done(
+@pytest.mark.rule("IF-28")
+def test_a_commit_after_another_thread_has_closed_the_session_does_not_pass_for_done(
     backend: ScriptedBackend, transacted: Session
 ) -> None:
     transacted.create_producer("R").send("r1")
@@ -499,7 +499,7 @@ def test_if28_a_commit_after_another_thread_has_closed_the_session_does_not_pass
     assert backend.waiting("R") == []
 
 
-def test_s08_b_while_disconnected(backend: ScriptedBackend, transacted: Session, outage: Outage) -> None:
+def test_b_while_disconnected(backend: ScriptedBackend, transacted: Session, outage: Outage) -> None:
     transacted.create_producer("R").send("r1")
     outage.begin()
     with pytest.raises(TransactionRolledBackError):
@@ -509,7 +509,7 @@ def test_s08_b_while_disconnected(backend: ScriptedBackend, transacted: Session,
     assert backend.waiting("R") == []
 
 
-def test_s08_c_rollback_while_disconnected(backend: ScriptedBackend, transacted: Session, outage: Outage) -> None:
+def test_c_rollback_while_disconnected(backend: ScriptedBackend, transacted: Session, outage: Outage) -> None:
     consumer = transacted.create_consumer("Q")
     backend.deliver("Q", ["m1"])
     assert consumer.receive(5.0) is not None
@@ -522,7 +522,7 @@ def test_s08_c_rollback_while_disconnected(backend: ScriptedBackend, transacted:
     assert consumer.receive(0) is None
 
 
-def test_s08_an_old_message_makes_a_new_transaction_fail(
+def test_an_old_message_makes_a_new_transaction_fail(
     backend: ScriptedBackend, transacted: Session, outage: Outage, connection: Connection
 ) -> None:
     """What was received over the lost link and what is sent over the new one are one transaction, of which a part is lost."""
@@ -546,7 +546,7 @@ def test_an_empty_transaction_survives_an_outage(backend: ScriptedBackend, trans
     assert backend.waiting("Q") == []
 
 
-def test_s08_a_commit_in_doubt_is_not_repeated(backend: ScriptedBackend, transacted: Session, outage: Outage) -> None:
+def test_a_commit_in_doubt_is_not_repeated(backend: ScriptedBackend, transacted: Session, outage: Outage) -> None:
     producer = transacted.create_producer("R")
     producer.send("r1")
     backend.refuse_commits(TransactionInDoubtError("the link was lost"), applied=True)
@@ -558,7 +558,7 @@ def test_s08_a_commit_in_doubt_is_not_repeated(backend: ScriptedBackend, transac
     assert [one.body() for one in backend.waiting("R")] == ["r1"]
 
 
-def test_s08_a_send_under_way_in_a_transaction_says_that_all_of_it_is_undone(
+def test_a_send_under_way_in_a_transaction_says_that_all_of_it_is_undone(
     backend: ScriptedBackend, transacted: Session, outage: Outage, wait_until: Until
 ) -> None:
     producer = transacted.create_producer("R")
@@ -577,7 +577,7 @@ def test_s08_a_send_under_way_in_a_transaction_says_that_all_of_it_is_undone(
     assert [one.body() for one in backend.waiting("R")] == ["r2"]
 
 
-def test_s08_the_first_send_of_a_transaction_on_a_lost_link_goes_out_on_the_next(
+def test_the_first_send_of_a_transaction_on_a_lost_link_goes_out_on_the_next(
     backend: ScriptedBackend, transacted: Session, connection: Connection
 ) -> None:
     producer = transacted.create_producer("R")

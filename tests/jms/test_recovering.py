@@ -61,10 +61,11 @@ def iterates(session: Session, queue: str, heard: Heard, done: threading.Event) 
             done.set()
 
 
+@pytest.mark.rule("IF-39")
 @pytest.mark.parametrize("queue", [KEPT, TAKEN], ids=["kept", "taken"])
 @pytest.mark.parametrize("mode", [AUTO, DUPS_OK])
 @pytest.mark.parametrize("works", [listens, listens_and_raises, iterates])
-def test_if39_recover_has_what_the_application_works_on_come_again(
+def test_recover_has_what_the_application_works_on_come_again(
     connection: Connection, put: Put, rest: Rest, works: Callable[..., None], mode: AcknowledgeMode, queue: str
 ) -> None:
     """IF-39: redelivered, counted, in order; and once only."""
@@ -90,8 +91,9 @@ def texts(consumer: MessageConsumer) -> list[tuple[str | None, int]]:
     return found
 
 
+@pytest.mark.rule("IF-14")
 @pytest.mark.parametrize("elsewhere", [True, False])
-def test_if14_what_is_recovered_comes_again_after_the_sessions_delay(
+def test_what_is_recovered_comes_again_after_the_sessions_delay(
     timed: Connection, clock: ManualClock, put: Put, rest: Rest, elsewhere: bool
 ) -> None:
     """IF-14: by the provider, or where that cannot delay, held by the client; what was not seen does not wait."""
@@ -116,8 +118,9 @@ def test_if14_what_is_recovered_comes_again_after_the_sessions_delay(
     assert [(message.text, message.delivery_count) for message in found if message] == [("a", 2), ("b", 2)]
 
 
+@pytest.mark.rule("IF-14")
 @pytest.mark.parametrize("queue", [KEPT, TAKEN], ids=["kept", "taken"])
-def test_if14_a_listener_that_recovers_has_the_delay_too(timed: Connection, clock: ManualClock, put: Put, queue: str) -> None:
+def test_a_listener_that_recovers_has_the_delay_too(timed: Connection, clock: ManualClock, put: Put, queue: str) -> None:
     put("a", "b", persistent=False)
     heard: queues.Queue[tuple[str | None, int]] = queues.Queue()
     session = timed.create_session(redelivery_delay=2.0)
@@ -136,8 +139,9 @@ def test_if14_a_listener_that_recovers_has_the_delay_too(timed: Connection, cloc
     assert heard.get(timeout=20) == ("a", 2)
 
 
+@pytest.mark.rule("IF-14")
 @pytest.mark.parametrize("end", ["consumer", "session", "connection"])
-def test_if14_a_close_ends_the_delay_that_the_client_keeps(end: str) -> None:
+def test_a_close_ends_the_delay_that_the_client_keeps(end: str) -> None:
     with ScriptedBackend() as backend, connect(backend.url) as other, connect(backend.url) as own:
         backend.deliver("Q", ["a", "b"])
         session = own.create_session(CLIENT, redelivery_delay=3600.0)
@@ -152,7 +156,8 @@ def test_if14_a_close_ends_the_delay_that_the_client_keeps(end: str) -> None:
         assert backend.stale_settlements == 0
 
 
-def test_tr67_a_lost_link_ends_the_delay(clock: ManualClock, wait_until: Callable[..., None]) -> None:
+@pytest.mark.rule("TR-67")
+def test_a_lost_link_ends_the_delay(clock: ManualClock, wait_until: Callable[..., None]) -> None:
     """The provider has the messages back, and when the delay is over nothing is settled a second time."""
     with ScriptedBackend() as backend:
         places = parse_places(f"failover:({backend.url})?initial_reconnect_delay=0", clock=clock)
@@ -173,7 +178,8 @@ def test_tr67_a_lost_link_ends_the_delay(clock: ManualClock, wait_until: Callabl
         assert backend.stale_settlements == 0
 
 
-def test_ra15_nothing_is_held_longer_than_half_of_what_the_provider_allows(clock: ManualClock) -> None:
+@pytest.mark.rule("RA-15")
+def test_nothing_is_held_longer_than_half_of_what_the_provider_allows(clock: ManualClock) -> None:
     with ScriptedBackend(replace(DEFAULT_CAPABILITIES, hold_limit=10.0)) as backend:
         endpoint = replace(parse_url(backend.url), clock=clock)
         with connect_to(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
@@ -186,7 +192,8 @@ def test_ra15_nothing_is_held_longer_than_half_of_what_the_provider_allows(clock
             assert consumer.receive(10) is not None
 
 
-def test_if14_a_transacted_session_refuses_a_delay_that_nobody_would_keep(url: str, connection: Connection) -> None:
+@pytest.mark.rule("IF-14")
+def test_a_transacted_session_refuses_a_delay_that_nobody_would_keep(url: str, connection: Connection) -> None:
     """A rollback is the provider's: where that brings messages back at once, no client can hold them."""
     session = connection.create_session(AcknowledgeMode.TRANSACTED)
     if connection.capabilities.delayed_release:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from jmsclient import AcknowledgeMode, Connection, Delivery, Message
 from jmsclient.testing import Jms
 
 
-def test_tr32_a_forwarded_message_is_redelivered_with_its_own_id(connection: Connection) -> None:
+@pytest.mark.rule("TR-32")
+def test_a_forwarded_message_is_redelivered_with_its_own_id(connection: Connection) -> None:
     session = connection.create_session(AcknowledgeMode.CLIENT)
     original_id = session.create_producer("Q").send("tea", priority=7)
     consumer = session.create_consumer("Q")

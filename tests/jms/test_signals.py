@@ -93,11 +93,10 @@ class Supply:
             self.sent.update(zip(texts, self._producer.send_many(texts), strict=True))
 
 
+@pytest.mark.rule("IF-40")
 @SWALLOWED
 @pytest.mark.parametrize(("mode", "work", "prefetch"), [case[1:] for case in CASES], ids=[case[0] for case in CASES])
-def test_if40_nothing_is_stranded(
-    url: str, mode: AcknowledgeMode, work: Any, prefetch: int, wait_until: Callable[..., None]
-) -> None:
+def test_nothing_is_stranded(url: str, mode: AcknowledgeMode, work: Any, prefetch: int, wait_until: Callable[..., None]) -> None:
     """Every message was seen, is still on the queue, or (acknowledged in AUTO, struck before the return, then its consumer
     closed) is named by an event."""
     box = Box()
@@ -148,8 +147,9 @@ def close_struck(storm: Lightning, target: Any) -> None:
             target.close()
 
 
+@pytest.mark.rule("IF-40")
 @SWALLOWED
-def test_if40_a_transacted_move_is_all_or_nothing(url: str) -> None:
+def test_a_transacted_move_is_all_or_nothing(url: str) -> None:
     """Messages are moved from one queue to another, each with its mark; whatever strikes, each is in exactly one of them."""
     with connect(url) as filler:
         given = [str(number) for number in range(BATCH)]
@@ -175,8 +175,9 @@ def test_if40_a_transacted_move_is_all_or_nothing(url: str) -> None:
         assert moved or turns
 
 
+@pytest.mark.rule("IF-40")
 @SWALLOWED
-def test_if40_a_struck_browser_holds_nothing(url: str) -> None:
+def test_a_struck_browser_holds_nothing(url: str) -> None:
     with connect(url) as filler:
         given = [str(number) for number in range(300)]
         filler.create_session().create_producer("Q").send_many(given)
@@ -222,7 +223,8 @@ def texts_of(connection: Connection, queue: str) -> list[str | None]:
     return found
 
 
-def test_if40_a_close_that_is_struck_before_it_begins_ends_with_its_demand(
+@pytest.mark.rule("IF-40")
+def test_a_close_that_is_struck_before_it_begins_ends_with_its_demand(
     connection: Connection, other: Connection, put: Callable[..., object], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nobody closes it again, and its receiver stays for what is not acknowledged: what comes then is for others."""
@@ -246,9 +248,10 @@ def test_if40_a_close_that_is_struck_before_it_begins_ends_with_its_demand(
     assert found == ["b", "c", None]
 
 
+@pytest.mark.rule("IF-40")
 @SWALLOWED
 @pytest.mark.parametrize("what", ["consumer", "session", "connection"])
-def test_if40_close_from_a_signal_handler(url: str, what: str, wait_until: Callable[..., None]) -> None:
+def test_close_from_a_signal_handler(url: str, what: str, wait_until: Callable[..., None]) -> None:
     """The receive that the handler interrupted returns None, and everything closes."""
     own = connect(url)
     session = own.create_session()
@@ -284,8 +287,9 @@ def test_ctrl_c_ends_a_receive_without_timeout(connection: Connection) -> None:
         assert time.monotonic() - began < 10
 
 
+@pytest.mark.rule("IF-40")
 @pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")
-def test_if40_a_forked_childs_connection_is_dead_and_says_so() -> None:
+def test_a_forked_childs_connection_is_dead_and_says_so() -> None:
     with ScriptedBackend() as backend, connect(backend.url) as own:
         session = own.create_session()
         consumer = session.create_consumer("Q")

@@ -54,7 +54,8 @@ def got(consumer: MessageConsumer) -> Message:
     return message
 
 
-def test_ra13_if21_idle_kept_messages_go_back_uncounted(
+@pytest.mark.rule("RA-13", "IF-21")
+def test_idle_kept_messages_go_back_uncounted(
     timed: Connection,
     clock: ManualClock,
     put: Put,
@@ -80,7 +81,8 @@ def test_ra13_if21_idle_kept_messages_go_back_uncounted(
     assert rest() == [("b", 1), ("c", 1)]
 
 
-def test_ra13_asking_again_brings_them_back(
+@pytest.mark.rule("RA-13")
+def test_asking_again_brings_them_back(
     timed: Connection, clock: ManualClock, put: Put, balanced: Balanced, wait_until: Until
 ) -> None:
     put("a", "b")
@@ -92,9 +94,8 @@ def test_ra13_asking_again_brings_them_back(
     assert balanced(consumer)
 
 
-def test_ra13_whoever_takes_is_not_idle(
-    timed: Connection, clock: ManualClock, put: Put, balanced: Balanced, wait_until: Until
-) -> None:
+@pytest.mark.rule("RA-13")
+def test_whoever_takes_is_not_idle(timed: Connection, clock: ManualClock, put: Put, balanced: Balanced, wait_until: Until) -> None:
     put(*map(str, range(10)))
     session = timed.create_session()
     consumer = session.create_consumer("Q", options=ConsumerOptions(idle_timeout=4))
@@ -107,7 +108,8 @@ def test_ra13_whoever_takes_is_not_idle(
     assert balanced(consumer)
 
 
-def test_ra13_on_a_stopped_connection_too(
+@pytest.mark.rule("RA-13")
+def test_on_a_stopped_connection_too(
     timed: Connection, clock: ManualClock, put: Put, rest: Rest, balanced: Balanced, wait_until: Until
 ) -> None:
     """IF-20: a stopped connection keeps its buffer; RA-13 then applies."""
@@ -122,7 +124,8 @@ def test_ra13_on_a_stopped_connection_too(
     assert rest() == [("a", 1), ("b", 1)]
 
 
-def test_ra13_taken_ones_stay_and_the_status_reads_backlog(
+@pytest.mark.rule("RA-13")
+def test_taken_ones_stay_and_the_status_reads_backlog(
     timed: Connection, clock: ManualClock, put: Put, balanced: Balanced, wait_until: Until, events: list[Event]
 ) -> None:
     put("n1", "n2", persistent=False)
@@ -139,7 +142,8 @@ def test_ra13_taken_ones_stay_and_the_status_reads_backlog(
     assert balanced(consumer)
 
 
-def test_ra11_purge_drops_taken_ones_and_gives_kept_ones_back(
+@pytest.mark.rule("RA-11")
+def test_purge_drops_taken_ones_and_gives_kept_ones_back(
     timed: Connection, clock: ManualClock, put: Put, rest: Rest, balanced: Balanced, wait_until: Until, events: list[Event]
 ) -> None:
     ids = put("n1", persistent=False) + put("p2")
@@ -160,7 +164,8 @@ def test_ra11_purge_drops_taken_ones_and_gives_kept_ones_back(
     assert rest() == []
 
 
-def test_ra11_without_purge_after_nothing_is_purged(
+@pytest.mark.rule("RA-11")
+def test_without_purge_after_nothing_is_purged(
     timed: Connection, clock: ManualClock, put: Put, balanced: Balanced, wait_until: Until
 ) -> None:
     put("n", persistent=False)
@@ -172,8 +177,9 @@ def test_ra11_without_purge_after_nothing_is_purged(
     assert (consumer.read_ahead.purged, balanced(consumer)) == (0, True)
 
 
+@pytest.mark.rule("RA-11")
 @pytest.mark.parametrize("persistent", [True, False])
-def test_ra11_an_expired_message_is_never_handed_over(
+def test_an_expired_message_is_never_handed_over(
     timed: Connection, clock: ManualClock, balanced: Balanced, wait_until: Until, persistent: bool
 ) -> None:
     session = timed.create_session()
@@ -186,7 +192,8 @@ def test_ra11_an_expired_message_is_never_handed_over(
     assert (consumer.read_ahead.expired, balanced(consumer)) == (1, True)
 
 
-def test_ra15_a_kept_message_goes_back_at_half_the_hold_limit(clock: ManualClock, events: list[Event], wait_until: Until) -> None:
+@pytest.mark.rule("RA-15")
+def test_a_kept_message_goes_back_at_half_the_hold_limit(clock: ManualClock, events: list[Event], wait_until: Until) -> None:
     """RA-15: so that the provider's lock never ends while it waits; a taken one has nobody's lock, and stays."""
     capabilities = replace(DEFAULT_CAPABILITIES, hold_limit=20.0)
     with ScriptedBackend(capabilities) as backend:
@@ -206,7 +213,8 @@ def test_ra15_a_kept_message_goes_back_at_half_the_hold_limit(clock: ManualClock
             assert [(message.text, message.delivery_count) for message in found] == [("n", 1), ("p", 1), ("q", 1)]
 
 
-def test_ra15_without_a_limit_nothing_is_given_back(timed: Connection, clock: ManualClock, put: Put, wait_until: Until) -> None:
+@pytest.mark.rule("RA-15")
+def test_without_a_limit_nothing_is_given_back(timed: Connection, clock: ManualClock, put: Put, wait_until: Until) -> None:
     put("a")
     consumer = timed.create_session().create_consumer("Q", options=ConsumerOptions(idle_timeout=0))
     fill(consumer, 1)

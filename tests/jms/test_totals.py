@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import pytest
+
 from jmsclient import BufferCounters, Connection
 from jmsclient.jms.receiving.totals import NOTHING, added
 
@@ -13,7 +15,8 @@ Put = Callable[..., list[str]]
 Until = Callable[..., None]
 
 
-def test_ra27_sums_by_destination_and_in_all(connection: Connection, put: Put, wait_until: Until) -> None:
+@pytest.mark.rule("RA-27")
+def test_sums_by_destination_and_in_all(connection: Connection, put: Put, wait_until: Until) -> None:
     assert connection.read_ahead.total == NOTHING
     put("a", "b", "c", "d", queue="Q1")
     put("e", queue="Q2")
@@ -35,7 +38,8 @@ def test_ra27_sums_by_destination_and_in_all(connection: Connection, put: Put, w
     assert totals.total == added(totals.destinations.values())
 
 
-def test_ra27_the_closed_connection_still_says_what_became_of_all(connection: Connection, put: Put, wait_until: Until) -> None:
+@pytest.mark.rule("RA-27")
+def test_the_closed_connection_still_says_what_became_of_all(connection: Connection, put: Put, wait_until: Until) -> None:
     put("a", "b", "c", persistent=False)
     consumer = connection.create_session().create_consumer("queue:///Q?readAheadAllowed=YES")
     fill(consumer, 3, taken=True)

@@ -98,7 +98,8 @@ def test_message_acknowledge_is_ignored(session: Session, put: Put) -> None:
     assert texts(consumer, 1) == [("a", 2)]
 
 
-def test_ra3_nothing_is_taken(session: Session, put: Put, rest: Rest) -> None:
+@pytest.mark.rule("RA-3")
+def test_nothing_is_taken(session: Session, put: Put, rest: Rest) -> None:
     put("a", "b", persistent=False)
     consumer = session.create_consumer("queue:///Q?readAheadAllowed=YES")
     assert consumer.read_ahead.status.name == "INHIBITED"
@@ -113,7 +114,7 @@ def test_ra3_nothing_is_taken(session: Session, put: Put, rest: Rest) -> None:
 
 
 @pytest.mark.parametrize("prefetch", [0, 1, 10, None])
-def test_r04_order_and_counts_after_a_rollback(session: Session, put: Put, rest: Rest, prefetch: int | None) -> None:
+def test_order_and_counts_after_a_rollback(session: Session, put: Put, rest: Rest, prefetch: int | None) -> None:
     """IF-28: the rolled-back come before the prefetched, whose counts do not rise."""
     put(*map(str, range(1, 13)))
     consumer = session.create_consumer("Q", prefetch=prefetch)
@@ -148,8 +149,9 @@ def test_a_quiesced_consumer_fetches_nothing_after_a_rollback(session: Session, 
 # -- consumers and sessions that end -------------------------------------------------------------------------------------
 
 
+@pytest.mark.rule("IF-9")
 @pytest.mark.parametrize("end", ["commit", "rollback"])
-def test_if9_a_closed_consumers_messages_stay_in_the_transaction(session: Session, put: Put, rest: Rest, end: str) -> None:
+def test_a_closed_consumers_messages_stay_in_the_transaction(session: Session, put: Put, rest: Rest, end: str) -> None:
     put("a", "b")
     consumer = session.create_consumer("Q")
     got(consumer)
@@ -160,7 +162,8 @@ def test_if9_a_closed_consumers_messages_stay_in_the_transaction(session: Sessio
     assert rest() == ([("b", 1)] if end == "commit" else [("a", 2), ("b", 1)])
 
 
-def test_if9_a_closed_consumer_without_messages_in_the_transaction_is_gone_at_once(session: Session, put: Put, rest: Rest) -> None:
+@pytest.mark.rule("IF-9")
+def test_a_closed_consumer_without_messages_in_the_transaction_is_gone_at_once(session: Session, put: Put, rest: Rest) -> None:
     put("a", "b", "c")
     first = session.create_consumer("Q")
     got(first)
@@ -205,7 +208,8 @@ def test_an_exception_leaving_the_session_rolls_back(connection: Connection, put
 # -- the redelivery delay ------------------------------------------------------------------------------------------------
 
 
-def test_if14_rollback_applies_the_sessions_delay_and_close_does_not(clock: ManualClock) -> None:
+@pytest.mark.rule("IF-14")
+def test_rollback_applies_the_sessions_delay_and_close_does_not(clock: ManualClock) -> None:
     """IF-14: the value is read at the rollback; a close has none."""
     with ScriptedBackend(replace(DEFAULT_CAPABILITIES, delayed_release=True)) as backend:
         endpoint = replace(parse_url(backend.url), clock=clock)
@@ -229,7 +233,8 @@ def test_if14_rollback_applies_the_sessions_delay_and_close_does_not(clock: Manu
         assert backend.violations == []
 
 
-def test_if14_closing_a_client_session_settles_nothing_explicitly() -> None:
+@pytest.mark.rule("IF-14")
+def test_closing_a_client_session_settles_nothing_explicitly() -> None:
     """IF-14: so no redelivery delay can apply; the provider takes back what was handed over, counted."""
     with ScriptedBackend() as backend, connect(backend.url) as own:
         backend.deliver("Q", ["a", "b"])
@@ -241,8 +246,9 @@ def test_if14_closing_a_client_session_settles_nothing_explicitly() -> None:
         assert texts(consumer, 2) == [("a", 2), ("b", 1)]
 
 
+@pytest.mark.rule("IF-14")
 @pytest.mark.parametrize("delay", [-1, float("nan"), "1", True, None])
-def test_if14_a_delay_that_is_none_is_refused(session: Session, connection: Connection, delay: Any) -> None:
+def test_a_delay_that_is_none_is_refused(session: Session, connection: Connection, delay: Any) -> None:
     with pytest.raises(ConfigurationError, match="redelivery_delay"):
         session.redelivery_delay = delay
     with pytest.raises(ConfigurationError, match="redelivery_delay"):
@@ -250,7 +256,7 @@ def test_if14_a_delay_that_is_none_is_refused(session: Session, connection: Conn
     assert session.redelivery_delay == 0.0
 
 
-def test_r05_the_delay_belongs_to_the_message_only(clock: ManualClock, wait_until: Callable[..., None]) -> None:
+def test_the_delay_belongs_to_the_message_only(clock: ManualClock, wait_until: Callable[..., None]) -> None:
     """Others pass it, to every consumer; closing a session never delays."""
     endpoint = replace(parse_url(f"embedded:test-{secrets.token_hex(8)}"), clock=clock)
     with connect_to(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()) as own:

@@ -13,7 +13,7 @@ from jmsclient.message import Message, MessageKind, PlainContent, body_size, che
 
 
 @pytest.mark.parametrize("name", ["", None, "JMSType", "a\n", "a\ud800"], ids=repr)
-def test_c06_invalid_and_reserved_names_are_refused_when_set(name: Any) -> None:
+def test_invalid_and_reserved_names_are_refused_when_set(name: Any) -> None:
     with pytest.raises(MessageFormatError, match="property name") as caught:
         Message("x").set_property(name, 1)
     assert repr(name) in str(caught.value)
@@ -22,7 +22,7 @@ def test_c06_invalid_and_reserved_names_are_refused_when_set(name: Any) -> None:
 
 
 @pytest.mark.parametrize("name", ["JMS_Solace_X", "JMSXGroupID", "_a", "$b", "größe", "a1", "nullable", "jms"])
-def test_c06_names_that_are_identifiers_are_accepted(name: str) -> None:
+def test_names_that_are_identifiers_are_accepted(name: str) -> None:
     message = Message("x", properties={name: 1})
     message.set_property(name, "two")
     assert message.properties == {name: "two"}
@@ -34,7 +34,7 @@ def test_property_values_are_scalars(value: Any) -> None:
         checked_properties({"p": value})
 
 
-def test_c06_odd_names_from_elsewhere_are_readable_and_a_received_message_is_read_only() -> None:
+def test_odd_names_from_elsewhere_are_readable_and_a_received_message_is_read_only() -> None:
     content = PlainContent(kind=MessageKind.TEXT, body="x", properties={"my-prop": 1, "x-opt.y": "z"})
     message = Message.received(content, delivery_count=2)
     assert message.properties == {"my-prop": 1, "x-opt.y": "z", "JMSXDeliveryCount": 2}
@@ -166,7 +166,7 @@ def test_if_39_acknowledge_is_the_sessions_affair() -> None:
     assert heard == [message]
 
 
-def test_o09_no_body_in_a_repr() -> None:
+def test_no_body_in_a_repr() -> None:
     assert "hush" not in repr(Message("hush", properties={"secret": "hush"}))
 
 
@@ -183,8 +183,9 @@ def test_ra_9_sizes_are_bytes(body: Any, size: int) -> None:
 # -- the delivery count --------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.rule("IF-11")
 @pytest.mark.parametrize("count", [3, 0, -1])
-def test_if11_a_sender_cannot_forge_the_delivery_count(count: int) -> None:
+def test_a_sender_cannot_forge_the_delivery_count(count: int) -> None:
     """IF-11, JM 3.5.9: it is among the properties where the provider counts, and never what the sender wrote."""
     forged = PlainContent(kind=MessageKind.TEXT, body="x", properties={"JMSXDeliveryCount": 77, "a": 1})
     message = Message.received(forged, delivery_count=count)
@@ -193,7 +194,8 @@ def test_if11_a_sender_cannot_forge_the_delivery_count(count: int) -> None:
     assert message.get_property("JMSXDeliveryCount", int) == told.get("JMSXDeliveryCount")
 
 
-def test_if11_the_delivery_count_is_not_set_and_not_sent_on() -> None:
+@pytest.mark.rule("IF-11")
+def test_the_delivery_count_is_not_set_and_not_sent_on() -> None:
     with pytest.raises(MessageFormatError, match="'JMSXDeliveryCount': the broker sets it"):
         Message("x").set_property("JMSXDeliveryCount", 1)
     received = Message.received(Message("x", properties={"a": 1}).content, delivery_count=2)
@@ -215,7 +217,7 @@ def received(body: Any, **headers: Any) -> tuple[Message, PlainContent]:
     return Message.received(content, delivery_count=2), content
 
 
-def test_c06_properties_are_writeable_when_they_were_cleared() -> None:
+def test_properties_are_writeable_when_they_were_cleared() -> None:
     """JM 3.5.7: the headers and the body stay, and so does what others read."""
     message, content = received("x", properties={"a": 1}, correlation_id="c", priority=7, persistent=False)
     message.clear_properties()

@@ -31,7 +31,8 @@ def bodies(arrivals: Any) -> list[Any]:
     return [one.content.body() for one in arrivals]
 
 
-def test_ra10_first_request_is_the_window_and_then_one_a_crossing() -> None:
+@pytest.mark.rule("RA-10")
+def test_first_request_is_the_window_and_then_one_a_crossing() -> None:
     """RA-10: with 75 percent, one request each time what is left falls to that share, and it tops up."""
     one = buffer(window=100)
     assert one.plan() == 100
@@ -45,7 +46,8 @@ def test_ra10_first_request_is_the_window_and_then_one_a_crossing() -> None:
     assert one.requests_sent == 5
 
 
-def test_ra10_empty_asks_when_nothing_is_left() -> None:
+@pytest.mark.rule("RA-10")
+def test_empty_asks_when_nothing_is_left() -> None:
     one = buffer(window=4, refill="empty")
     assert one.plan() == 4
     one.add([arrival(number) for number in range(4)], 0.0)
@@ -56,7 +58,8 @@ def test_ra10_empty_asks_when_nothing_is_left() -> None:
     assert answers == [0, 0, 0, 4]
 
 
-def test_ra9_a_message_larger_than_the_bytes_still_arrives() -> None:
+@pytest.mark.rule("RA-9")
+def test_a_message_larger_than_the_bytes_still_arrives() -> None:
     """RA-9: an empty buffer may take one of any size; the next is asked for only when it has gone."""
     one = buffer(window=10, window_bytes=1000)
     assert one.plan() == 1
@@ -66,7 +69,8 @@ def test_ra9_a_message_larger_than_the_bytes_still_arrives() -> None:
     assert one.plan() == 1
 
 
-def test_ra9_requests_follow_recent_sizes() -> None:
+@pytest.mark.rule("RA-9")
+def test_requests_follow_recent_sizes() -> None:
     one = buffer(window=100, window_bytes=1000)
     assert one.plan() == 1
     one.add([arrival(size=100)], 0.0)
@@ -75,7 +79,8 @@ def test_ra9_requests_follow_recent_sizes() -> None:
     assert one.granted * 100 <= 1000
 
 
-def test_ra9_demand_for_small_messages_is_too_much_for_large_ones() -> None:
+@pytest.mark.rule("RA-9")
+def test_demand_for_small_messages_is_too_much_for_large_ones() -> None:
     """RA-9: what is granted by the size of small ones is taken back when large ones come, then asked for by their size."""
     one = buffer(window=1000, window_bytes=100_000)
     one.plan()
@@ -100,7 +105,8 @@ def test_ra9_demand_for_small_messages_is_too_much_for_large_ones() -> None:
     assert one.plan() == 5
 
 
-def test_ra10_bytes_are_summed_up_a_few_times_a_request_not_once_a_message() -> None:
+@pytest.mark.rule("RA-10")
+def test_bytes_are_summed_up_a_few_times_a_request_not_once_a_message() -> None:
     """RA-9, RA-10: where the bytes decide, `mark` says how many messages have to leave before it is worth to ask again, and the
     request is made at the same message as if each had been asked about."""
     one = buffer(window=1000, window_bytes=8_000_000)
@@ -120,7 +126,8 @@ def test_ra10_bytes_are_summed_up_a_few_times_a_request_not_once_a_message() -> 
     assert plans <= 3 * len(requests)
 
 
-def test_ra9_what_does_not_fit_is_cut_off_as_if_it_had_not_come() -> None:
+@pytest.mark.rule("RA-9")
+def test_what_does_not_fit_is_cut_off_as_if_it_had_not_come() -> None:
     """RA-9: from the first that is too much on, so that the order stays; one always fits."""
     one = buffer(window=100, window_bytes=1000)
     one.add([arrival(number, size=100) for number in range(5)], 0.0)
@@ -137,13 +144,14 @@ def test_ra9_what_does_not_fit_is_cut_off_as_if_it_had_not_come() -> None:
     assert len(one.cut(2)) == 1
 
 
+@pytest.mark.rule("RA-9")
 @given(
     sizes=st.lists(st.sampled_from([1, 10, 1000, 9_999, 50_000, 250_000]), min_size=1, max_size=300),
     steps=st.lists(st.booleans(), max_size=40),
     window=st.sampled_from([1, 7, 100]),
     refill=st.sampled_from(["empty", 1, 75, 100]),
 )
-def test_ra9_whatever_the_sizes_demand_never_dries_up(sizes: list[int], steps: list[bool], window: int, refill: Any) -> None:
+def test_whatever_the_sizes_demand_never_dries_up(sizes: list[int], steps: list[bool], window: int, refill: Any) -> None:
     """RA-10: an application that asks only where `mark` says so still gets every message."""
     one = buffer(window=window, window_bytes=100_000, refill=refill)
     one.plan()
@@ -161,7 +169,8 @@ def test_ra9_whatever_the_sizes_demand_never_dries_up(sizes: list[int], steps: l
             one.plan()
 
 
-def test_if17_unsettled_ones_count_for_a_trigger() -> None:
+@pytest.mark.rule("IF-17")
+def test_unsettled_ones_count_for_a_trigger() -> None:
     one = buffer(window=4, refill=100, counts_unsettled=True)
     assert one.plan() == 4
     one.add([arrival(number) for number in range(4)], 0.0)
@@ -171,7 +180,8 @@ def test_if17_unsettled_ones_count_for_a_trigger() -> None:
     assert one.plan() == 3
 
 
-def test_if16_without_a_window_one_is_wanted_at_a_time() -> None:
+@pytest.mark.rule("IF-16")
+def test_without_a_window_one_is_wanted_at_a_time() -> None:
     one = buffer(window=0)
     assert one.plan() == 0
     assert one.want_one()
@@ -182,7 +192,8 @@ def test_if16_without_a_window_one_is_wanted_at_a_time() -> None:
     assert one.want_one()
 
 
-def test_ra11_expired_messages_are_not_taken() -> None:
+@pytest.mark.rule("RA-11")
+def test_expired_messages_are_not_taken() -> None:
     one = buffer()
     one.add([arrival(1, expires_at=5.0), arrival(2), arrival(3, expires_at=50.0)], 0.0)
     taken, expired = one.take(5, wall=10.0)
@@ -216,8 +227,9 @@ def test_add_tells_when_a_waiter_may_be_waiting() -> None:
     assert not one.add([arrival(3)], 0.0)
 
 
+@pytest.mark.rule("RA-6")
 @given(st.lists(st.booleans(), max_size=30))
-def test_ra6_remove_keeps_the_order_of_both_halves(kept: list[bool]) -> None:
+def test_remove_keeps_the_order_of_both_halves(kept: list[bool]) -> None:
     one = buffer()
     if kept:
         one.add([arrival(number, persistent=persistent) for number, persistent in enumerate(kept)], 0.0)
@@ -226,9 +238,10 @@ def test_ra6_remove_keeps_the_order_of_both_halves(kept: list[bool]) -> None:
     assert [candidate.tag for candidate in one.queue] == [number for number, persistent in enumerate(kept) if not persistent]
 
 
+@pytest.mark.rule("IF-17")
 @pytest.mark.parametrize("refill", [1, 50, 75, 100, "empty"])
 @given(steps=st.lists(st.tuples(st.sampled_from(["arrive", "pop", "plan"]), st.integers(1, 20)), max_size=60))
-def test_if17_granted_and_buffered_never_exceed_the_window(refill: Any, steps: list[tuple[str, int]]) -> None:
+def test_granted_and_buffered_never_exceed_the_window(refill: Any, steps: list[tuple[str, int]]) -> None:
     one = buffer(window=12, refill=refill)
     for step, count in steps:
         if step == "plan":
@@ -298,7 +311,8 @@ class BufferMachine(RuleBasedStateMachine):
 TestBufferMachine = BufferMachine.TestCase
 
 
-def test_ra11_aged_names_the_head_that_waited_long_enough() -> None:
+@pytest.mark.rule("RA-11")
+def test_aged_names_the_head_that_waited_long_enough() -> None:
     """RA-11: by batches, with the age of each; messages that left from the middle never make another look older."""
     one = buffer()
     one.plan()

@@ -29,7 +29,8 @@ def balanced(intake: Intake) -> bool:
     return c.fetched == c.delivered + c.buffered + c.held + c.released + c.purged + c.expired + c.discarded + c.refused
 
 
-def test_ra12_no_demand_before_start_and_after_stop(receiver: Any, attached: Attached) -> None:
+@pytest.mark.rule("RA-12")
+def test_no_demand_before_start_and_after_stop(receiver: Any, attached: Attached) -> None:
     intake = attached(window=4)
     receiver.put()
     assert receiver.requests == []
@@ -40,7 +41,8 @@ def test_ra12_no_demand_before_start_and_after_stop(receiver: Any, attached: Att
     assert receiver.requests == [4]
 
 
-def test_ra10_one_request_a_crossing(receiver: Any, attached: Attached) -> None:
+@pytest.mark.rule("RA-10")
+def test_one_request_a_crossing(receiver: Any, attached: Attached) -> None:
     intake = attached(window=8)
     intake.start()
     for _ in range(16):
@@ -51,7 +53,8 @@ def test_ra10_one_request_a_crossing(receiver: Any, attached: Attached) -> None:
     assert intake.counters.requests_sent == 5
 
 
-def test_ra9_demand_is_taken_back_when_messages_turn_out_large(receiver: Any, attached: Attached) -> None:
+@pytest.mark.rule("RA-9")
+def test_demand_is_taken_back_when_messages_turn_out_large(receiver: Any, attached: Attached) -> None:
     """RA-9: asked for by the size of small ones; what then comes is large, so the rest is asked for by that size."""
     intake = attached(window=1000, window_bytes=100_000)
     intake.start()
@@ -72,7 +75,8 @@ def test_ra9_demand_is_taken_back_when_messages_turn_out_large(receiver: Any, at
     assert receiver.withdrawn == [999], "once"
 
 
-def test_ra9_what_a_provider_does_not_take_back_stays_unless_the_end_came_first(receiver: Any, attached: Attached) -> None:
+@pytest.mark.rule("RA-9")
+def test_what_a_provider_does_not_take_back_stays_unless_the_end_came_first(receiver: Any, attached: Attached) -> None:
     rings: list[int] = []
     intake = attached(window=1000, window_bytes=100_000, on_arrival=lambda: rings.append(1))
     receiver.demand = 10
@@ -93,7 +97,8 @@ def test_ra9_what_a_provider_does_not_take_back_stays_unless_the_end_came_first(
     assert (intake.buffered, receiver.settled[-1], balanced(intake)) == (0, (["4"], "release"), True)
 
 
-def test_ra5_only_non_persistent_messages_are_taken_in_one_call(receiver: Any, attached: Attached) -> None:
+@pytest.mark.rule("RA-5")
+def test_only_non_persistent_messages_are_taken_in_one_call(receiver: Any, attached: Attached) -> None:
     intake = attached(window=10, takes=True)
     for persistent in (False, False, True, False):
         receiver.put(persistent=persistent)
@@ -103,7 +108,8 @@ def test_ra5_only_non_persistent_messages_are_taken_in_one_call(receiver: Any, a
     assert intake.counters.taken == 3
 
 
-def test_if17_a_trigger_counts_what_it_has_out(receiver: Any, attached: Attached) -> None:
+@pytest.mark.rule("IF-17")
+def test_a_trigger_counts_what_it_has_out(receiver: Any, attached: Attached) -> None:
     intake = attached(window=4, counts_unsettled=True)
     intake.start()
     for _ in range(8):
@@ -155,8 +161,9 @@ def test_put_back_after_a_hand_over_takes_the_count_back(receiver: Any, attached
     assert balanced(intake)
 
 
+@pytest.mark.rule("IF-11")
 @pytest.mark.parametrize("records", [True, False])
-def test_if11_hand_over_is_recorded_for_persistent_ones_where_declared(receiver: Any, attached: Attached, records: bool) -> None:
+def test_hand_over_is_recorded_for_persistent_ones_where_declared(receiver: Any, attached: Attached, records: bool) -> None:
     intake = attached(records_hand_over=records)
     intake.start()
     receiver.put()
@@ -167,7 +174,8 @@ def test_if11_hand_over_is_recorded_for_persistent_ones_where_declared(receiver:
     assert all(arrival.handed_over for arrival in taken)
 
 
-def test_ra11_expired_ones_are_settled_and_counted_not_handed_out(receiver: Any, attached: Attached) -> None:
+@pytest.mark.rule("RA-11")
+def test_expired_ones_are_settled_and_counted_not_handed_out(receiver: Any, attached: Attached) -> None:
     clock = ManualClock()
     intake = attached(clock=clock)
     intake.start()
@@ -179,7 +187,8 @@ def test_ra11_expired_ones_are_settled_and_counted_not_handed_out(receiver: Any,
     assert balanced(intake)
 
 
-def test_ra14_buffered_kept_ones_are_released_and_taken_ones_stay(receiver: Any, attached: Attached) -> None:
+@pytest.mark.rule("RA-14")
+def test_buffered_kept_ones_are_released_and_taken_ones_stay(receiver: Any, attached: Attached) -> None:
     intake = attached(takes=True)
     intake.start()
     for persistent in (False, True, False, True):
@@ -189,8 +198,9 @@ def test_ra14_buffered_kept_ones_are_released_and_taken_ones_stay(receiver: Any,
     assert bodies(intake.take(5)) == ["1", "3"]
 
 
+@pytest.mark.rule("RA-16")
 @pytest.mark.parametrize(("discard", "left", "report"), [(True, 0, CloseReport(0, 1, 2)), (False, 2, CloseReport(0, 1, 0))])
-def test_ra16_close_releases_kept_and_drops_taken_unless_told(
+def test_close_releases_kept_and_drops_taken_unless_told(
     receiver: Any, attached: Attached, discard: bool, left: int, report: CloseReport
 ) -> None:
     intake = attached(takes=True)
@@ -203,7 +213,8 @@ def test_ra16_close_releases_kept_and_drops_taken_unless_told(
     assert intake.close(None, discard_taken=discard) == CloseReport()
 
 
-def test_if27_close_may_keep_the_receiver_for_what_is_unsettled(receiver: Any, attached: Attached) -> None:
+@pytest.mark.rule("IF-27")
+def test_close_may_keep_the_receiver_for_what_is_unsettled(receiver: Any, attached: Attached) -> None:
     intake = attached()
     intake.start()
     receiver.put()
@@ -224,7 +235,8 @@ def test_close_goes_on_when_the_provider_does_not_answer(receiver: Any, attached
     assert receiver.closed
 
 
-def test_if9_what_arrives_after_the_end_goes_back(receiver: Any, attached: Attached) -> None:
+@pytest.mark.rule("IF-9")
+def test_what_arrives_after_the_end_goes_back(receiver: Any, attached: Attached) -> None:
     intake = attached()
     intake.start()
     intake.close(None)
@@ -234,7 +246,8 @@ def test_if9_what_arrives_after_the_end_goes_back(receiver: Any, attached: Attac
     assert intake.counters.fetched == 0
 
 
-def test_if18_drain_takes_demand_back_and_asks_again_only_with_a_window(receiver: Any, attached: Attached) -> None:
+@pytest.mark.rule("IF-18")
+def test_drain_takes_demand_back_and_asks_again_only_with_a_window(receiver: Any, attached: Attached) -> None:
     intake = attached(window=5)
     intake.start()
     assert intake.drain(None)
@@ -242,7 +255,8 @@ def test_if18_drain_takes_demand_back_and_asks_again_only_with_a_window(receiver
     assert receiver.demand == 5
 
 
-def test_if18_a_drain_that_is_late_asks_the_link_that_came_meanwhile(receiver: Any) -> None:
+@pytest.mark.rule("IF-18")
+def test_a_drain_that_is_late_asks_the_link_that_came_meanwhile(receiver: Any) -> None:
     """Nobody else would before the next receive, and a listener has none."""
     kind = type(receiver)
     old, new = kind(), kind()
@@ -267,7 +281,8 @@ def test_if18_a_drain_that_is_late_asks_the_link_that_came_meanwhile(receiver: A
     assert (old.requests, new.requests, intake.counters.granted, intake.unsure) == ([5], [5], 5, False)
 
 
-def test_if18_a_drain_that_is_late_asks_for_what_was_taken_meanwhile(receiver: Any, attached: Attached) -> None:
+@pytest.mark.rule("IF-18")
+def test_a_drain_that_is_late_asks_for_what_was_taken_meanwhile(receiver: Any, attached: Attached) -> None:
     intake = attached(window=4)
     intake.start()
     for _ in range(4):
@@ -284,7 +299,8 @@ def test_if18_a_drain_that_is_late_asks_for_what_was_taken_meanwhile(receiver: A
     assert (receiver.requests, intake.unsure) == ([4, 4], True)
 
 
-def test_if16_without_a_window_demand_exists_only_when_wanted(receiver: Any, attached: Attached) -> None:
+@pytest.mark.rule("IF-16")
+def test_without_a_window_demand_exists_only_when_wanted(receiver: Any, attached: Attached) -> None:
     intake = attached(window=0)
     intake.start()
     assert receiver.requests == []
@@ -295,7 +311,8 @@ def test_if16_without_a_window_demand_exists_only_when_wanted(receiver: Any, att
     assert (receiver.demand, intake.counters.granted) == (0, 0)
 
 
-def test_ra13_without_a_window_too_there_is_demand_again_when_the_application_asks(receiver: Any, attached: Attached) -> None:
+@pytest.mark.rule("RA-13")
+def test_without_a_window_too_there_is_demand_again_when_the_application_asks(receiver: Any, attached: Attached) -> None:
     """A listener missed a message for good that came after its demand had been taken back."""
     intake = attached(window=0)
     intake.start()
@@ -315,7 +332,8 @@ def test_a_provider_that_cannot_drain_keeps_its_demand(receiver: Any, attached: 
     assert intake.counters.granted == 3
 
 
-def test_if40_an_exception_in_a_request_leaves_the_demand_to_be_resolved(receiver: Any, attached: Attached) -> None:
+@pytest.mark.rule("IF-40")
+def test_an_exception_in_a_request_leaves_the_demand_to_be_resolved(receiver: Any, attached: Attached) -> None:
     """What the provider then owes is not known; a drain makes it known, and the window is asked for once."""
     intake = attached(window=3)
     request = receiver.request
@@ -358,7 +376,8 @@ def test_closed_by_the_peer_releases_what_was_kept_and_tells(receiver: Any, atta
     assert balanced(intake)
 
 
-def test_ra16_what_comes_settled_when_nobody_wants_it_any_more_is_named(receiver: Any, attached: Attached) -> None:
+@pytest.mark.rule("RA-16")
+def test_what_comes_settled_when_nobody_wants_it_any_more_is_named(receiver: Any, attached: Attached) -> None:
     """A provider that settles what it sends has it no more."""
     gone: list[tuple[str, Sequence[str | None]]] = []
     intake = attached(on_gone=lambda name, ids: gone.append((name, ids)))

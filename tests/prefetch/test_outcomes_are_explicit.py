@@ -5,6 +5,8 @@ from __future__ import annotations
 import ast
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).resolve().parents[2]
 SOURCES = [path for folder in ("jmsclient", "backends") for path in (ROOT / folder).rglob("*.py")]
 BY_DECISION = "self._in_flight"
@@ -24,12 +26,14 @@ def without_an_outcome(source: str) -> list[str]:
     ]
 
 
-def test_if22_every_settlement_names_its_outcome() -> None:
+@pytest.mark.rule("IF-22")
+def test_every_settlement_names_its_outcome() -> None:
     found = {str(path.relative_to(ROOT)): calls for path in SOURCES if (calls := without_an_outcome(path.read_text("utf-8")))}
     assert found == {"jmsclient/trigger/state/in_flight.py": ["self.settle()"]}  # the same `settle` as BY_DECISION
 
 
-def test_if22_the_search_finds_what_it_looks_for() -> None:
+@pytest.mark.rule("IF-22")
+def test_the_search_finds_what_it_looks_for() -> None:
     assert without_an_outcome("receiver.settle(arrivals)\ndelivery.settle()\nreceiver.settle(arrivals, ACCEPT)") == [
         "receiver.settle(arrivals)",
         "delivery.settle()",

@@ -20,7 +20,8 @@ def balanced(intake: Intake) -> bool:
     return c.fetched == c.delivered + c.buffered + c.held + c.released + c.purged + c.expired + c.discarded + c.refused
 
 
-def test_ra13_idle_takes_demand_back_until_asked(receiver: Any, attached: Attached) -> None:
+@pytest.mark.rule("RA-13")
+def test_idle_takes_demand_back_until_asked(receiver: Any, attached: Attached) -> None:
     rings: list[int] = []
     intake = attached(window=4, on_arrival=lambda: rings.append(1))
     intake.start()
@@ -36,7 +37,8 @@ def test_ra13_idle_takes_demand_back_until_asked(receiver: Any, attached: Attach
     assert (receiver.demand, intake.idle, balanced(intake)) == (4, False, True)
 
 
-def test_ra13_asked_while_it_drains_grants_the_window_afterwards(receiver: Any, attached: Attached) -> None:
+@pytest.mark.rule("RA-13")
+def test_asked_while_it_drains_grants_the_window_afterwards(receiver: Any, attached: Attached) -> None:
     """Nothing is requested while a drain runs, and no demand is forgotten (IF-17, IF-18)."""
     intake = attached(window=4)
     intake.start()
@@ -55,7 +57,8 @@ def test_ra13_asked_while_it_drains_grants_the_window_afterwards(receiver: Any, 
     assert (counters.granted + counters.buffered, receiver.demand, balanced(intake)) == (4, 4, True)
 
 
-def test_ra13_a_drain_that_fails_still_gives_back(receiver: Any, attached: Attached) -> None:
+@pytest.mark.rule("RA-13")
+def test_a_drain_that_fails_still_gives_back(receiver: Any, attached: Attached) -> None:
     intake = attached(window=4)
     intake.start()
     receiver.put()
@@ -69,8 +72,9 @@ def test_ra13_a_drain_that_fails_still_gives_back(receiver: Any, attached: Attac
     assert (intake.buffered, intake.counters.released, intake.unsure, balanced(intake)) == (0, 1, True, True)
 
 
+@pytest.mark.rule("RA-11")
 @pytest.mark.parametrize("releasable", [True, False])
-def test_ra11_purge(receiver: Any, attached: Attached, releasable: bool) -> None:
+def test_purge(receiver: Any, attached: Attached, releasable: bool) -> None:
     """RA-11: a kept one is released where the provider can, else it stays; taken ones are dropped."""
     clock = ManualClock()
     intake = attached(window=4, takes=True, clock=clock)

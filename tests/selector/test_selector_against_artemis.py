@@ -216,12 +216,12 @@ AGREED = (
 )
 
 
-def test_c09_what_is_at_the_edge_of_the_language_is_taken_as_artemis_takes_it(artemis_says: Verdicts) -> None:
+def test_what_is_at_the_edge_of_the_language_is_taken_as_artemis_takes_it(artemis_says: Verdicts) -> None:
     cases = [Case(text, MESSAGE) for text in AGREED]
     assert {case.selector: case.ours() for case in cases} == dict(zip(AGREED, artemis_says(cases), strict=True))
 
 
-def test_c07_c08_each_difference_is_known_and_has_a_reason(artemis_says: Verdicts) -> None:
+def test_each_difference_is_known_and_has_a_reason(artemis_says: Verdicts) -> None:
     cases = [Case(text, MESSAGE) for text in DIFFERENCES]
     found = {case.selector: (theirs, case.ours()) for case, theirs in zip(cases, artemis_says(cases), strict=True)}
     assert found == {text: (theirs, ours) for text, (theirs, ours, _) in DIFFERENCES.items()}

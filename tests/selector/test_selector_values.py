@@ -180,7 +180,8 @@ def test_header_fields_have_the_values_of_jms(selects: Selects) -> None:
     assert selects("JMSDeliveryMode = 'PERSISTENT' AND JMSPriority = 4 AND JMSTimestamp IS NULL AND JMSType IS NULL")
 
 
-def test_if11_the_delivery_count_comes_from_whoever_delivers_and_never_from_the_sender() -> None:
+@pytest.mark.rule("IF-11")
+def test_the_delivery_count_comes_from_whoever_delivers_and_never_from_the_sender() -> None:
     selector = compile_selector("JMSXDeliveryCount > 1")
     assert selector is not None
     plain = PlainContent(kind=MessageKind.TEXT, body="")

@@ -40,8 +40,9 @@ def test_pairs(broker: Broker, case: Case) -> None:
     play_unless_refused(case, broker)
 
 
+@pytest.mark.rule("IF-41")
 @pytest.mark.parametrize("case", AWAITED_PAIRS, ids=str)
-def test_asyncio_pairs_IF_41(awaited_broker: Broker, case: Case) -> None:
+def test_asyncio_pairs(awaited_broker: Broker, case: Case) -> None:
     play_unless_refused(case, awaited_broker)
 
 

@@ -25,14 +25,16 @@ def test_with_a_store(case: Case, tmp_path: Path) -> None:
         play(case, provider)
 
 
+@pytest.mark.rule("IF-41")
 @pytest.mark.slow
 @pytest.mark.parametrize("case", covering(AWAITED, strength=3), ids=str)
-def test_asyncio_in_memory_IF_41(case: Case) -> None:
+def test_asyncio_in_memory(case: Case) -> None:
     with embedded(face=asynchronous) as provider:
         play(case, provider)
 
 
+@pytest.mark.rule("IF-41")
 @pytest.mark.parametrize("case", AWAITED_PAIRS, ids=str)
-def test_asyncio_with_a_store_IF_41(case: Case, tmp_path: Path) -> None:
+def test_asyncio_with_a_store(case: Case, tmp_path: Path) -> None:
     with embedded(tmp_path / "store", asynchronous) as provider:
         play(case, provider)

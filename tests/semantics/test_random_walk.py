@@ -112,8 +112,9 @@ def test_on_the_embedded_broker() -> None:
         walk(provider, examples=40)
 
 
+@pytest.mark.rule("IF-41")
 @pytest.mark.slow
-def test_asyncio_on_the_embedded_broker_IF_41() -> None:
+def test_asyncio_on_the_embedded_broker() -> None:
     with embedded(face=asynchronous) as provider:
         walk(provider, examples=100, cases=[case for case in CASES if case.way is not Way.LISTEN])
 

@@ -20,6 +20,7 @@ from jmsclient.supervisor.slot import ProcessSlot
 from jmsclient.web import process_vitals
 
 
+@pytest.mark.rule("OP-5")
 @pytest.mark.parametrize(
     ("destination", "settings", "advice"),
     [
@@ -31,7 +32,7 @@ from jmsclient.web import process_vitals
         ("q", {"concurrency": 2, "history": "memory:"}, "set history='sqlite:FILE'"),
     ],
 )
-def test_op5_which_triggers_are_spread(
+def test_which_triggers_are_spread(
     caplog: pytest.LogCaptureFixture, destination: str, settings: dict[str, Any], advice: str | None
 ) -> None:
     worker = Worker()
@@ -41,6 +42,7 @@ def test_op5_which_triggers_are_spread(
     assert advice in caplog.text if advice else "one process only" not in caplog.text
 
 
+@pytest.mark.rule("OP-5")
 @pytest.mark.parametrize(
     ("worker", "why"),
     [
@@ -49,7 +51,7 @@ def test_op5_which_triggers_are_spread(
         (Worker("amqp://h", options=WorkerOptions(client_id="shop")), "client_id='shop'"),
     ],
 )
-def test_op5_what_cannot_be_shared_is_refused(worker: Worker, why: str) -> None:
+def test_what_cannot_be_shared_is_refused(worker: Worker, why: str) -> None:
     with pytest.raises(ConfigurationError, match=why):
         attaching_urls(worker)
 
@@ -59,7 +61,8 @@ def slot_of(*arguments: str) -> ProcessSlot:
     return ProcessSlot(1, ChildCommand(arguments=arguments, folder="/"), assignment)
 
 
-def test_op6_pauses_grow_and_begin_anew_after_a_child_that_lasted(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.rule("OP-6")
+def test_pauses_grow_and_begin_anew_after_a_child_that_lasted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("random.random", lambda: 1.0)
     slot, now = slot_of("sh", "-c", "exit 2"), 0.0  # a code that ends the run only at the very start
     for lived, pause in [(100, 0.5), (1, 1), (1, 2), (1, 4), (1, 8), (1, 16), (1, 30), (1, 30), (60, 0.5), (1, 1)]:
@@ -71,14 +74,16 @@ def test_op6_pauses_grow_and_begin_anew_after_a_child_that_lasted(monkeypatch: p
         assert slot.child is None
 
 
-def test_op7_a_child_that_cannot_be_started_is_suspended_for_later() -> None:
+@pytest.mark.rule("OP-7")
+def test_a_child_that_cannot_be_started_is_suspended_for_later() -> None:
     slot = slot_of("/nowhere/python")
     slot.keep_filled(0.0)
     [shown] = answer_for_all([slot], {"do": "suspend", "triggers": [], "by": "ada"})["triggers"]
     assert (shown["state"], shown["reason"], slot.restarts) == ("suspended", "process 1 waits for its restart", 1)
 
 
-def test_op7_a_silent_child_is_not_passed_over(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.rule("OP-7")
+def test_a_silent_child_is_not_passed_over(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(process_vitals, "LASTS", -1.0)
     slot = slot_of("true")
     slot.keep_filled(0.0)
@@ -91,6 +96,7 @@ def test_op7_a_silent_child_is_not_passed_over(monkeypatch: pytest.MonkeyPatch) 
     assert asyncio.run(vitals.liveness()) == "stands"
 
 
+@pytest.mark.rule("OP-7")
 @pytest.mark.parametrize(
     ("kind", "sample", "expected"),
     [
@@ -102,7 +108,7 @@ def test_op7_a_silent_child_is_not_passed_over(monkeypatch: pytest.MonkeyPatch) 
         ("temperature gauge", "temperature", [3, 5, 4, 4, 2]),
     ],
 )
-def test_op7_metrics_while_a_child_dies_and_is_replaced(kind: str, sample: str, expected: list[int]) -> None:
+def test_metrics_while_a_child_dies_and_is_replaced(kind: str, sample: str, expected: list[int]) -> None:
     added, found = AddedMetrics(), []
     for scrape in ({1: (101, 3), 2: (102, 5)}, {1: (101, 4)}, {1: (101, 4), 2: (103, 2)}):
         answers = {number: ProcessMetrics(pid, f"# TYPE {kind}\n{sample} {value}\n") for number, (pid, value) in scrape.items()}

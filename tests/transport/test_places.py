@@ -13,7 +13,7 @@ from jmsclient.transport.registry import parse_places
 SECRET = "p%40s%3As%2Fw%23r%25d%2B%20x%2541"
 
 
-def test_o09_two_places_with_passwords() -> None:
+def test_two_places_with_passwords() -> None:
     url = f"failover:(amqp://us%3Aer:{SECRET}@[::1]:5672,amqps://us%3Aer:{SECRET}@two/topic://t)?max_reconnect_attempts=3"
     places = parse_places(url, client_id="me")
     one, two = places.endpoints
@@ -70,7 +70,7 @@ def test_how_hard_it_is_tried(url: str, tries: ReconnectPolicy | None) -> None:
         ("amqp://u:hush@a?initial_reconnect_delay=nan", "seconds"),
     ],
 )
-def test_o09_what_is_no_list_is_refused_without_a_word_of_a_password(url: str, says: str) -> None:
+def test_what_is_no_list_is_refused_without_a_word_of_a_password(url: str, says: str) -> None:
     with pytest.raises(ConfigurationError, match=says) as raised:
         parse_places(url)
     assert "hush" not in "".join(traceback.format_exception(raised.value))

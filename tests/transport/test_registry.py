@@ -17,7 +17,7 @@ ENCODED = "p%40s%3As%2Fw%23r%25d%2B%20x%2541"
 
 
 @pytest.mark.parametrize("scheme", ["amqp", "amqps", "stomp", "stomp+ssl", "redis", "rediss"])
-def test_o09_user_and_password_are_decoded_once(scheme: str) -> None:
+def test_user_and_password_are_decoded_once(scheme: str) -> None:
     endpoint = parse_url(f"{scheme}://us%3Aer:{ENCODED}@broker:5672/vhost?x=1")
     assert (endpoint.username, endpoint.password) == ("us:er", PASSWORD)
     assert endpoint.address == "//broker:5672/vhost"
@@ -33,20 +33,20 @@ def test_o09_user_and_password_are_decoded_once(scheme: str) -> None:
     "secret", [PASSWORD, "hu/sh", "hu@sh", "hu?sh", "hu#sh", "hu sh", "hu%sh", "hu%FFsh", "a@b/c", "a?b=c", "[hush"], ids=repr
 )
 @pytest.mark.parametrize("user", ["user", "us:er"])
-def test_o09_a_raw_password_is_refused_with_a_hint_that_does_not_show_it(user: str, secret: str) -> None:
+def test_a_raw_password_is_refused_with_a_hint_that_does_not_show_it(user: str, secret: str) -> None:
     with pytest.raises(ConfigurationError, match="percent-encode") as caught:
         parse_url(f"amqp://{user}:{secret}@broker:5672")
     assert secret not in "".join(traceback.format_exception(caught.value))
 
 
-def test_o09_a_wrong_parameter_does_not_show_its_value() -> None:
+def test_a_wrong_parameter_does_not_show_its_value() -> None:
     with pytest.raises(ConfigurationError) as caught:
         parse_url("embedded:?store=x&hush")
     assert "hush" not in "".join(str(one) for one in (caught.value, caught.value.__cause__, caught.value.__context__))
     assert "hush" not in repr(parse_url("amqps://h?keyPassword=hush"))
 
 
-def test_o09_a_colon_in_the_password_belongs_to_it() -> None:
+def test_a_colon_in_the_password_belongs_to_it() -> None:
     assert parse_url("redis://:a:b+c@h").password == "a:b+c"
     assert parse_url("redis://:a:b+c@h").username is None
 

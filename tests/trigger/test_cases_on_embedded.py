@@ -6,6 +6,8 @@ import asyncio
 import secrets
 from collections.abc import Callable
 
+import pytest
+
 from jmsclient import Delivery, Message, Retry, TransientError, Worker
 from jmsclient.testing import TestBroker
 
@@ -14,7 +16,7 @@ DLQ = "queue:///DLQ"
 Until = Callable[..., None]
 
 
-def test_r09_a_message_at_its_redelivery_limit_says_why_it_is_on_the_error_destination() -> None:
+def test_a_message_at_its_redelivery_limit_says_why_it_is_on_the_error_destination() -> None:
     worker = Worker(history="memory:")
 
     @worker.trigger(Q, on_error="redeliver")
@@ -46,7 +48,7 @@ def test_r09_a_message_at_its_redelivery_limit_says_why_it_is_on_the_error_desti
         assert again.properties["JMS_jmsclient_deliveries"] == 2
 
 
-def test_r09_the_shortened_text_of_an_error_is_one_line() -> None:
+def test_the_shortened_text_of_an_error_is_one_line() -> None:
     worker = Worker(history="memory:")
 
     @worker.trigger(Q, on_error="redeliver")
@@ -62,7 +64,8 @@ def test_r09_the_shortened_text_of_an_error_is_one_line() -> None:
     assert (len(text), text[-1]) == (500, "…")
 
 
-def test_tr57_a_copy_waits_while_the_first_waits_for_its_retry_and_is_then_a_duplicate(until: Until) -> None:
+@pytest.mark.rule("TR-57")
+def test_a_copy_waits_while_the_first_waits_for_its_retry_and_is_then_a_duplicate(until: Until) -> None:
     attempts: list[int] = []
     worker = Worker(history="memory:")
 

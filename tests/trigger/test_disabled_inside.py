@@ -19,8 +19,9 @@ OUT = "queue:///invoices"
 Until = Callable[..., None]
 
 
+@pytest.mark.rule("TR-61")
 @pytest.mark.parametrize("sends", ["nothing", "by delivery", "by session", "is awaited"])
-def test_tr61_what_a_disable_rolled_back_is_new_again_and_no_failure(until: Until, events: list[Event], sends: str) -> None:
+def test_what_a_disable_rolled_back_is_new_again_and_no_failure(until: Until, events: list[Event], sends: str) -> None:
     history = open_history("memory:")
     attempts: list[int] = []
     worker = Worker(history=history)
@@ -60,7 +61,7 @@ def test_tr61_what_a_disable_rolled_back_is_new_again_and_no_failure(until: Unti
 
 
 @pytest.mark.parametrize("mode", ["serial", "threads", "async", "transacted"])
-def test_o01_a_handler_that_stops_its_own_worker_is_told_what_to_call(until: Until, mode: str) -> None:
+def test_a_handler_that_stops_its_own_worker_is_told_what_to_call(until: Until, mode: str) -> None:
     told: list[str] = []
     worker = Worker(history="memory:", grace=600.0)  # what it would have waited for itself
 
@@ -87,7 +88,7 @@ def test_o01_a_handler_that_stops_its_own_worker_is_told_what_to_call(until: Unt
         assert not broker.messages(Q)
 
 
-def test_o01_a_handler_may_stop_another_worker(until: Until) -> None:
+def test_a_handler_may_stop_another_worker(until: Until) -> None:
     stopped = threading.Event()
     with TestBroker() as broker:
         other = Worker(broker.url)

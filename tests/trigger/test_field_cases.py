@@ -28,7 +28,7 @@ Until = Callable[..., None]
 
 @pytest.mark.real
 @pytest.mark.parametrize("resolves", [False, True])
-def test_d01_a_killed_workers_marker_holds_for_its_lease_and_not_for_the_history_ttl(
+def test_a_killed_workers_marker_holds_for_its_lease_and_not_for_the_history_ttl(
     redis_url: str, tmp_path: Path, until: Until, resolves: bool
 ) -> None:
     store, effects, trigger = tmp_path / "shop.db", tmp_path / "effects", f"orders-{uuid4().hex}"
@@ -72,7 +72,7 @@ def test_d01_a_killed_workers_marker_holds_for_its_lease_and_not_for_the_history
 
 
 @pytest.mark.real
-def test_d03_a_handler_longer_than_its_lease_runs_once_and_its_copy_waits(redis_url: str, until: Until, tmp_path: Path) -> None:
+def test_a_handler_longer_than_its_lease_runs_once_and_its_copy_waits(redis_url: str, until: Until, tmp_path: Path) -> None:
     entered: list[str] = []
     workers = [Worker(history=redis_url, name=tmp_path.name) for _ in range(2)]
 
@@ -101,7 +101,7 @@ def test_d03_a_handler_longer_than_its_lease_runs_once_and_its_copy_waits(redis_
     assert entered == ["slow"]
 
 
-def test_r06_each_message_waits_as_its_own_count_says(until: Until) -> None:
+def test_each_message_waits_as_its_own_count_says(until: Until) -> None:
     seen: dict[str, list[tuple[int, float]]] = {}
     worker = Worker(history="memory:")
 

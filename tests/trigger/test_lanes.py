@@ -25,7 +25,8 @@ def told(events: list[Event], *names: str) -> list[tuple[str, Any]]:
     return [(one.name, one.fields["reason"]) for one in events if one.name in names]
 
 
-def test_tr59_used_up_retries_suspend_all_lanes_in_one_event_and_one_monitor_is_asked(
+@pytest.mark.rule("TR-59")
+def test_used_up_retries_suspend_all_lanes_in_one_event_and_one_monitor_is_asked(
     backend: ScriptedBackend, by_hand: ByHand, clock: ManualClock, until: Until, events: list[Event]
 ) -> None:
     ready = threading.Event()
@@ -62,7 +63,8 @@ def test_tr59_used_up_retries_suspend_all_lanes_in_one_event_and_one_monitor_is_
     assert told(events, "suspended", "resumed") == [("suspended", "retry_failure"), ("resumed", "retry_failure")]
 
 
-def test_tr59_the_application_suspends_and_resumes_it_in_one_event_each(
+@pytest.mark.rule("TR-59")
+def test_the_application_suspends_and_resumes_it_in_one_event_each(
     backend: ScriptedBackend, until: Until, events: list[Event]
 ) -> None:
     worker = Worker(backend.url, history="memory:")
@@ -77,8 +79,9 @@ def test_tr59_the_application_suspends_and_resumes_it_in_one_event_each(
     assert told(events, "suspended", "resumed") == [("suspended", "application"), ("resumed", "application")] * 3
 
 
+@pytest.mark.rule("TR-49")
 @pytest.mark.parametrize(("policy", "names"), [("suspend", ("suspended", "resumed")), ("run", ("history_outage", "history_back"))])
-def test_tr49_an_outage_is_told_once_though_each_lane_finds_out(
+def test_an_outage_is_told_once_though_each_lane_finds_out(
     backend: ScriptedBackend,
     by_hand: ByHand,
     clock: ManualClock,
@@ -116,9 +119,8 @@ def test_tr49_an_outage_is_told_once_though_each_lane_finds_out(
     assert [one.name for one in events if one.name in names] == list(names)
 
 
-def test_tr59_it_is_suspended_when_a_lane_other_than_the_first_is(
-    backend: ScriptedBackend, until: Until, events: list[Event]
-) -> None:
+@pytest.mark.rule("TR-59")
+def test_it_is_suspended_when_a_lane_other_than_the_first_is(backend: ScriptedBackend, until: Until, events: list[Event]) -> None:
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, transacted=True, concurrency=LANES)(lambda: None)
     with worker:
@@ -133,7 +135,8 @@ def test_tr59_it_is_suspended_when_a_lane_other_than_the_first_is(
     assert [one.name for one in events].count("suspended") == 1
 
 
-def test_tr67_in_a_concurrent_transacted_trigger_a_held_copy_delays_no_other_message(
+@pytest.mark.rule("TR-67")
+def test_in_a_concurrent_transacted_trigger_a_held_copy_delays_no_other_message(
     backend: ScriptedBackend, until: Until, by_hand: ByHand
 ) -> None:
     """Nor does one that waits for its retry (TR-57): each lane has one handler, but the trigger is not serial."""
@@ -158,7 +161,8 @@ def test_tr67_in_a_concurrent_transacted_trigger_a_held_copy_delays_no_other_mes
     history.close()
 
 
-def test_tr67_a_copy_in_another_lane_is_decided_when_its_original_has_ended(
+@pytest.mark.rule("TR-67")
+def test_a_copy_in_another_lane_is_decided_when_its_original_has_ended(
     backend: ScriptedBackend, until: Until, by_hand: ByHand
 ) -> None:
     go_on = threading.Event()
@@ -195,8 +199,9 @@ class Slow(MemoryHistory):
         return replies
 
 
+@pytest.mark.rule("TR-67")
 @pytest.mark.parametrize("kind", ["transacted", "join"])
-def test_tr67_a_copy_answered_as_its_original_leaves_another_lane_is_decided_at_once(
+def test_a_copy_answered_as_its_original_leaves_another_lane_is_decided_at_once(
     backend: ScriptedBackend, until: Until, by_hand: ByHand, clock: ManualClock, kind: str
 ) -> None:
     """The store said that it runs; it had ended, and left, before that answer was read: there is nobody left to tell."""
@@ -232,7 +237,8 @@ def test_tr67_a_copy_answered_as_its_original_leaves_another_lane_is_decided_at_
     assert ran == ["first"]
 
 
-def test_tr67_a_run_that_left_its_entry_as_it_was_is_waited_for_like_any_other(
+@pytest.mark.rule("TR-67")
+def test_a_run_that_left_its_entry_as_it_was_is_waited_for_like_any_other(
     backend: ScriptedBackend, until: Until, by_hand: ByHand, clock: ManualClock
 ) -> None:
     """An entry with this trigger's own token is checked once more, in case its run has just ended, but not in a loop."""

@@ -20,9 +20,8 @@ Until = Callable[..., None]
 When = Callable[[Callable[[], Any], Callable[[], Any]], None]
 
 
-def test_tr45_a_failed_message_is_on_the_queues_error_destination_and_completed_in_the_history(
-    tmp_path: Path, until: Until
-) -> None:
+@pytest.mark.rule("TR-45")
+def test_a_failed_message_is_on_the_queues_error_destination_and_completed_in_the_history(tmp_path: Path, until: Until) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
     worker = Worker(history=history)
 
@@ -49,7 +48,8 @@ def test_tr45_a_failed_message_is_on_the_queues_error_destination_and_completed_
     history.close()
 
 
-def test_tr67_a_copy_in_progress_waits_at_the_broker_and_is_then_a_duplicate(until: Until) -> None:
+@pytest.mark.rule("TR-67")
+def test_a_copy_in_progress_waits_at_the_broker_and_is_then_a_duplicate(until: Until) -> None:
     history = open_history("memory:")
     claim = history.claim(Q, "1", source="uuid", token="somebody", lease=2.0)
     ran: list[str] = []
@@ -70,7 +70,7 @@ def test_tr67_a_copy_in_progress_waits_at_the_broker_and_is_then_a_duplicate(unt
 
 
 @pytest.mark.parametrize(("policy", "ran_all"), [("DELIVER_ALL", True), ("DELIVER_CURRENT", False)])
-def test_o01_taken_messages_end_as_the_close_policy_says(policy: str, ran_all: bool, until: Until, when: When) -> None:
+def test_taken_messages_end_as_the_close_policy_says(policy: str, ran_all: bool, until: Until, when: When) -> None:
     started, go_on = threading.Event(), threading.Event()
     ran: list[str] = []
     worker = Worker()
@@ -97,7 +97,8 @@ def test_o01_taken_messages_end_as_the_close_policy_says(policy: str, ran_all: b
         assert broker.messages(Q) == []
 
 
-def test_tr28_with_a_history_nothing_is_taken_ahead_unless_bypassed(until: Until) -> None:
+@pytest.mark.rule("TR-28")
+def test_with_a_history_nothing_is_taken_ahead_unless_bypassed(until: Until) -> None:
     """TR-64: every buffered message of a checking trigger is still held by the broker."""
     started, go_on = threading.Event(), threading.Event()
     worker = Worker(history="memory:")
@@ -119,7 +120,8 @@ def test_tr28_with_a_history_nothing_is_taken_ahead_unless_bypassed(until: Until
         worker.stop()
 
 
-def test_if39_a_taken_message_whose_handler_failed_is_gone_and_said_to_be(until: Until, events: list[Event]) -> None:
+@pytest.mark.rule("IF-39")
+def test_a_taken_message_whose_handler_failed_is_gone_and_said_to_be(until: Until, events: list[Event]) -> None:
     worker = Worker()
 
     @worker.trigger(f"{Q}?readAheadAllowed=YES", on_error="redeliver")

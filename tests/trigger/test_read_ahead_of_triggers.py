@@ -19,6 +19,7 @@ ASKED = f"{Q}?readAheadAllowed=YES"
 YES = WorkerOptions(default_read_ahead=DefaultReadAhead.YES)
 
 
+@pytest.mark.rule("RA-4")
 @pytest.mark.parametrize(
     ("queue", "settings", "trigger", "status", "says", "level"),
     [
@@ -29,7 +30,7 @@ YES = WorkerOptions(default_read_ahead=DefaultReadAhead.YES)
         (ASKED, {"history": "memory:"}, {"non_persistent": "bypass"}, "YES", "readAheadAllowed=YES", logging.INFO),
     ],
 )
-def test_ra4_a_trigger_says_whether_it_reads_ahead_and_why(
+def test_a_trigger_says_whether_it_reads_ahead_and_why(
     backend: ScriptedBackend,
     events: list[Event],
     queue: str,

@@ -36,7 +36,7 @@ def lose(backend: ScriptedBackend, worker: Worker, until: Until) -> None:
     until(lambda: link_of(worker).present not in (None, dead))
 
 
-def test_o06_a_message_in_hand_completes_and_its_copy_is_a_duplicate(
+def test_a_message_in_hand_completes_and_its_copy_is_a_duplicate(
     backend: ScriptedBackend, until: Until, events: list[Event]
 ) -> None:
     ran: list[str] = []
@@ -93,8 +93,9 @@ def test_each_message_runs_once_through_many_losses(concurrency: int, backend: S
     assert backend.dead_letters == []
 
 
+@pytest.mark.rule("TR-62")
 @pytest.mark.timeout(60)
-def test_tr62_a_transacted_trigger_sends_once_through_many_losses(backend: ScriptedBackend, until: Until) -> None:
+def test_a_transacted_trigger_sends_once_through_many_losses(backend: ScriptedBackend, until: Until) -> None:
     """What was received over one link and sent over the next is rolled back; the message comes again, and is New."""
     seed = random.randrange(1 << 32)
     print(f"seed {seed}")
@@ -121,7 +122,8 @@ def test_tr62_a_transacted_trigger_sends_once_through_many_losses(backend: Scrip
     assert Counter(one.body() for one in backend.waiting("R")) == Counter(sent), seed
 
 
-def test_tr62_a_loss_between_receiving_and_sending_rolls_back(backend: ScriptedBackend, until: Until) -> None:
+@pytest.mark.rule("TR-62")
+def test_a_loss_between_receiving_and_sending_rolls_back(backend: ScriptedBackend, until: Until) -> None:
     worker = Worker(url_of(backend), history="memory:")
     ran: list[int] = []
 
@@ -140,7 +142,7 @@ def test_tr62_a_loss_between_receiving_and_sending_rolls_back(backend: ScriptedB
     assert len(backend.waiting("R")) == 1
 
 
-def test_s08_a_commit_in_doubt_stays_so(backend: ScriptedBackend, until: Until, events: list[Event]) -> None:
+def test_a_commit_in_doubt_stays_so(backend: ScriptedBackend, until: Until, events: list[Event]) -> None:
     worker = Worker(url_of(backend), history="memory:")
 
     @worker.trigger("Q", transacted=True, in_doubt="dead_letter")

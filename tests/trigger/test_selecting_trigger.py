@@ -32,7 +32,7 @@ def test_it_handles_only_what_it_selects_and_the_rest_waits(until: Callable[...,
     assert sorted(handled, key=str) == [150, 170, "small 50", "small 70"]
 
 
-def test_c09_a_broken_selector_names_its_trigger() -> None:
+def test_a_broken_selector_names_its_trigger() -> None:
     worker = Worker()
 
     @worker.trigger("orders", name="billing", selector="amount >> 100")

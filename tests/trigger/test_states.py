@@ -26,7 +26,8 @@ def changes(events: list[Event]) -> list[tuple[str, str, str]]:
     return [(one.name, one.fields["reason"], one.fields["actor"]) for one in events if one.name in names]
 
 
-def test_tr59_suspended_fetches_nothing_and_runs_what_is_buffered(
+@pytest.mark.rule("TR-59")
+def test_suspended_fetches_nothing_and_runs_what_is_buffered(
     backend: ScriptedBackend, until: Until, when: When, events: list[Event]
 ) -> None:
     ran: list[str] = []
@@ -61,7 +62,8 @@ def test_tr59_suspended_fetches_nothing_and_runs_what_is_buffered(
     assert changes(events) == [("suspended", "application", "ada"), ("resumed", "application", "bob")]
 
 
-def test_tr61_disable_waits_for_the_grace_and_closes_the_receiver(
+@pytest.mark.rule("TR-61")
+def test_disable_waits_for_the_grace_and_closes_the_receiver(
     backend: ScriptedBackend, until: Until, when: When, events: list[Event]
 ) -> None:
     ran: list[str] = []
@@ -93,8 +95,9 @@ def test_tr61_disable_waits_for_the_grace_and_closes_the_receiver(
         trigger.enable()
 
 
+@pytest.mark.rule("TR-61")
 @pytest.mark.parametrize("durable", [False, pytest.param(True, marks=pytest.mark.slow)])
-def test_tr61_a_handler_that_outlasts_the_grace_completes_and_its_copy_is_a_duplicate(
+def test_a_handler_that_outlasts_the_grace_completes_and_its_copy_is_a_duplicate(
     backend: ScriptedBackend,
     until: Until,
     events: list[Event],
@@ -137,7 +140,8 @@ def test_tr61_a_handler_that_outlasts_the_grace_completes_and_its_copy_is_a_dupl
     history.close()
 
 
-def test_tr61_a_stop_ends_what_lingers_after_a_disable(backend: ScriptedBackend, until: Until) -> None:
+@pytest.mark.rule("TR-61")
+def test_a_stop_ends_what_lingers_after_a_disable(backend: ScriptedBackend, until: Until) -> None:
     started, go_on = threading.Event(), threading.Event()
     worker = Worker(backend.url, history="memory:")
 
@@ -155,7 +159,8 @@ def test_tr61_a_stop_ends_what_lingers_after_a_disable(backend: ScriptedBackend,
     assert (report.triggers[0].unfinished, report.clean) == (1, False)
 
 
-def test_tr61_a_handler_may_disable_its_own_trigger(backend: ScriptedBackend, until: Until) -> None:
+@pytest.mark.rule("TR-61")
+def test_a_handler_may_disable_its_own_trigger(backend: ScriptedBackend, until: Until) -> None:
     said: list[int] = []
     worker = Worker(backend.url, history="memory:")
 
@@ -169,7 +174,8 @@ def test_tr61_a_handler_may_disable_its_own_trigger(backend: ScriptedBackend, un
         until(lambda: [one.body() for one in backend.waiting(Q)] == ["1", "2"])
 
 
-def test_tr65_a_reset_gives_the_old_values_back_and_loses_nothing(backend: ScriptedBackend, until: Until) -> None:
+@pytest.mark.rule("TR-65")
+def test_a_reset_gives_the_old_values_back_and_loses_nothing(backend: ScriptedBackend, until: Until) -> None:
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, resolver=lambda request: None)(lambda: None)
     with worker:
@@ -188,7 +194,8 @@ def test_tr65_a_reset_gives_the_old_values_back_and_loses_nothing(backend: Scrip
     assert named >= rule
 
 
-def test_tr65_times_and_what_the_sweeper_removed(backend: ScriptedBackend, until: Until) -> None:
+@pytest.mark.rule("TR-65")
+def test_times_and_what_the_sweeper_removed(backend: ScriptedBackend, until: Until) -> None:
     history = open_history("memory:")
     worker = Worker(backend.url, history=history)
 
@@ -205,7 +212,8 @@ def test_tr65_times_and_what_the_sweeper_removed(backend: ScriptedBackend, until
         assert trigger.counters["sweeper_removed"] == 0
 
 
-def test_tr56_a_resolver_that_never_returns_keeps_nobody_who_disables_or_stops(backend: ScriptedBackend, until: Until) -> None:
+@pytest.mark.rule("TR-56")
+def test_a_resolver_that_never_returns_keeps_nobody_who_disables_or_stops(backend: ScriptedBackend, until: Until) -> None:
     """Its message was decided without it."""
     go_on = threading.Event()
     history = open_history("memory:")

@@ -63,9 +63,10 @@ def raises(message: Message) -> None:
     raise ValueError("no")
 
 
+@pytest.mark.rule("TR-45")
 @pytest.mark.parametrize("raw", [RAW, None], ids=["raw", "no raw"])
 @pytest.mark.parametrize("part", PARTS)
-def test_tr45_the_copy_that_goes_to_the_error_destination_has_the_bytes_as_they_came(
+def test_the_copy_that_goes_to_the_error_destination_has_the_bytes_as_they_came(
     backend: ScriptedBackend, until: Until, part: str, raw: bytes | None
 ) -> None:
     worker = Worker(backend.url, history="memory:")
@@ -82,8 +83,9 @@ def test_tr45_the_copy_that_goes_to_the_error_destination_has_the_bytes_as_they_
     assert copy.properties()["JMS_jmsclient_reason"] == "handler_failed"
 
 
+@pytest.mark.rule("TR-34")
 @pytest.mark.parametrize("part", ["body", "header"])
-def test_tr34_one_that_is_in_doubt_is_parked_as_it_came_and_can_be_decided(
+def test_one_that_is_in_doubt_is_parked_as_it_came_and_can_be_decided(
     backend: ScriptedBackend, until: Until, part: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jmsclient.trigger.pipeline.parked.LOOK_INTERVAL", 0.05)
@@ -108,8 +110,9 @@ def test_tr34_one_that_is_in_doubt_is_parked_as_it_came_and_can_be_decided(
     assert ran == [(RAW, f"its {part} is garbled")]
 
 
+@pytest.mark.rule("TR-63")
 @pytest.mark.parametrize("part", PARTS)
-def test_tr63_one_cannot_be_joined_and_is_dead_lettered(backend: ScriptedBackend, until: Until, part: str, tmp_path: Path) -> None:
+def test_one_cannot_be_joined_and_is_dead_lettered(backend: ScriptedBackend, until: Until, part: str, tmp_path: Path) -> None:
     worker = Worker(backend.url, history=f"sqlite:{tmp_path / 'history.db'}")
 
     @worker.join([Q, "queue:///payments"], "and", lambda message: "x", error_destination=ERRORS)
@@ -123,7 +126,8 @@ def test_tr63_one_cannot_be_joined_and_is_dead_lettered(backend: ScriptedBackend
     assert [one.body() for one in backend.waiting(ERRORS)] == [RAW]
 
 
-def test_tr47_one_whose_id_is_of_a_body_that_can_be_read_is_dead_lettered(backend: ScriptedBackend, until: Until) -> None:
+@pytest.mark.rule("TR-47")
+def test_one_whose_id_is_of_a_body_that_can_be_read_is_dead_lettered(backend: ScriptedBackend, until: Until) -> None:
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, error_destination=ERRORS, options=TriggerOptions(body_check=True))(raises)
     with worker:
@@ -132,7 +136,8 @@ def test_tr47_one_whose_id_is_of_a_body_that_can_be_read_is_dead_lettered(backen
     assert [one.body() for one in backend.waiting(ERRORS)] == [RAW]
 
 
-def test_tr45_one_that_no_handler_saw_goes_back_counted_so_that_the_providers_limit_ends_it(
+@pytest.mark.rule("TR-45")
+def test_one_that_no_handler_saw_goes_back_counted_so_that_the_providers_limit_ends_it(
     backend: ScriptedBackend, until: Until
 ) -> None:
     worker = Worker(backend.url, history="memory:")

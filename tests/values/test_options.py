@@ -64,10 +64,11 @@ def test_options_are_frozen() -> None:
         ConsumerOptions().purge_after = 1.0  # type: ignore[misc]
 
 
-def test_o09_a_password_is_in_no_repr() -> None:
+def test_a_password_is_in_no_repr() -> None:
     assert "hush" not in repr(WorkerOptions(username="u", password="hush"))
 
 
+@pytest.mark.rule("TR-57")
 @pytest.mark.parametrize(
     ("retry", "pauses"),
     [
@@ -77,7 +78,7 @@ def test_o09_a_password_is_in_no_repr() -> None:
         (Retry(2, first=0), [0.0, 0.0]),
     ],
 )
-def test_tr57_each_pause_is_longer_up_to_the_ceiling(retry: Retry, pauses: list[float]) -> None:
+def test_each_pause_is_longer_up_to_the_ceiling(retry: Retry, pauses: list[float]) -> None:
     assert [retry.pause(number) for number in range(1, retry.times + 1)] == pauses
     assert retry.budget == sum(pauses)
     assert retry.pause(10**6) == max(retry.first, retry.ceiling if retry.first else 0.0)

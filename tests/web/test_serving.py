@@ -50,6 +50,7 @@ def answer(server: HttpServer, request: bytes) -> bytes:
         return found
 
 
+@pytest.mark.rule("OP-1")
 @pytest.mark.parametrize(
     ("request_", "begins"),
     [
@@ -64,7 +65,7 @@ def answer(server: HttpServer, request: bytes) -> bytes:
     ],
     ids=["nothing", "half a line", "half a request", "TLS", "rubbish", "endless", "half a body", "half of the next one"],
 )
-def test_op1_who_does_not_ask_properly_is_shut_out_and_others_are_answered(
+def test_who_does_not_ask_properly_is_shut_out_and_others_are_answered(
     server: HttpServer, caplog: pytest.LogCaptureFixture, request_: bytes, begins: bytes
 ) -> None:
     assert answer(server, request_).startswith(begins)
@@ -72,7 +73,8 @@ def test_op1_who_does_not_ask_properly_is_shut_out_and_others_are_answered(
     assert caplog.records == []  # a stranger does not write into the log
 
 
-def test_op1_of_too_many_who_say_nothing_the_first_has_to_go(server: HttpServer, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.rule("OP-1")
+def test_of_too_many_who_say_nothing_the_first_has_to_go(server: HttpServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("jmsclient.web.server.PATIENCE", 60.0)
     monkeypatch.setattr("jmsclient.web.server.MOST_CONNECTIONS", 3)
     idle = [connected(server) for _ in range(4)]
@@ -125,7 +127,8 @@ print("free")
     assert done.stdout == "free\n", done.stderr
 
 
-def test_op9_a_server_that_nobody_asks_sets_no_timer_and_its_answers_still_have_a_date(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.rule("OP-9")
+def test_a_server_that_nobody_asks_sets_no_timer_and_its_answers_still_have_a_date(monkeypatch: pytest.MonkeyPatch) -> None:
     ticks = AsyncMock(return_value=False)
     monkeypatch.setattr("uvicorn.Server.on_tick", ticks)
     with HttpServer("0", says_yes) as server:

@@ -17,6 +17,7 @@ def tokens_of(file: str | None, environment: dict[str, str]) -> AccessTokens:
     return tokens_from(read_settings({"JMSCLIENT_HTTP_TOKENS_FILE": file or "", **environment}))
 
 
+@pytest.mark.rule("OP-3")
 @pytest.mark.parametrize(
     ("header", "name"),
     [
@@ -34,14 +35,15 @@ def tokens_of(file: str | None, environment: dict[str, str]) -> AccessTokens:
         ("Bearer \xff\udcff", None),
     ],
 )
-def test_op3_a_token_has_the_name_of_whoever_has_it(header: str | None, name: str | None) -> None:
+def test_a_token_has_the_name_of_whoever_has_it(header: str | None, name: str | None) -> None:
     tokens = tokens_of(None, {"JMSCLIENT_HTTP_TOKENS": f"ada:{ADA} bob:{BOB}"})
     assert tokens.name_of(header) == name
     assert AccessTokens({}).name_of(header) is None
     assert "0123456789" not in repr(tokens)
 
 
-def test_op3_tokens_come_from_a_file_or_from_the_environment(tmp_path: Path) -> None:
+@pytest.mark.rule("OP-3")
+def test_tokens_come_from_a_file_or_from_the_environment(tmp_path: Path) -> None:
     file = tmp_path / "tokens"
     file.write_text(f"ada:{ADA}\nbob:{BOB}\n")
     file.chmod(0o600)
@@ -49,10 +51,11 @@ def test_op3_tokens_come_from_a_file_or_from_the_environment(tmp_path: Path) -> 
     assert not tokens_of(None, {})
 
 
+@pytest.mark.rule("OP-3")
 @pytest.mark.parametrize(
     "text", ["ada", ADA, f":{ADA}", "ada:short-secret", f"ada:{ADA} ada:{BOB}", "ada:ünguessable-secret", f"ada:{ADA} secret"]
 )
-def test_op3_a_mistake_is_said_without_the_secret(tmp_path: Path, text: str) -> None:
+def test_a_mistake_is_said_without_the_secret(tmp_path: Path, text: str) -> None:
     file = tmp_path / "tokens"
     file.write_text(text)
     file.chmod(0o600)
@@ -63,8 +66,9 @@ def test_op3_a_mistake_is_said_without_the_secret(tmp_path: Path, text: str) -> 
         assert "0123" not in str(raised.value)
 
 
+@pytest.mark.rule("OP-3")
 @pytest.mark.parametrize(("content", "why"), [(None, "No such file"), (b"", "is empty"), (b"\xff\xff", "not text")])
-def test_op3_a_file_without_tokens_is_refused(tmp_path: Path, content: bytes | None, why: str) -> None:
+def test_a_file_without_tokens_is_refused(tmp_path: Path, content: bytes | None, why: str) -> None:
     file = tmp_path / "tokens"
     if content is not None:
         file.write_bytes(content)

@@ -50,7 +50,8 @@ def until(condition: Callable[[], object]) -> None:
         time.sleep(0.005)
 
 
-def test_tr59_triggers_are_seen_and_changed_and_each_change_names_who_did_it(backend: ScriptedBackend, control: Path) -> None:
+@pytest.mark.rule("TR-59")
+def test_triggers_are_seen_and_changed_and_each_change_names_who_did_it(backend: ScriptedBackend, control: Path) -> None:
     heard: list[Event] = []
     unsubscribe = subscribe(heard.append)
     with worker_on(backend, control) as worker:

@@ -54,8 +54,9 @@ FRAMEWORKS = {  # each is imported by its own test, so that collecting tests doe
 }
 
 
+@pytest.mark.rule("TR-72")
 @pytest.mark.parametrize("framework", FRAMEWORKS)
-def test_tr72_requests_and_handlers_share_one_loop(jms: Jms, framework: str) -> None:
+def test_requests_and_handlers_share_one_loop(jms: Jms, framework: str) -> None:
     worker = Worker("amqp://broker.invalid", history="redis://history.invalid")
     booked: asyncio.Queue[tuple[str, asyncio.AbstractEventLoop]] = asyncio.Queue()
 

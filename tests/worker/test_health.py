@@ -65,11 +65,12 @@ class StandingHistory(MemoryHistory):
         return super().exchange(commands)
 
 
+@pytest.mark.rule("OP-1")
 @pytest.mark.parametrize(
     "settings", [{}, {"concurrency": 4}, {"batch": 3}, {"transacted": True}], ids=["inline", "threads", "batch", "transacted"]
 )
 @pytest.mark.parametrize("awaits", [False, True], ids=["def", "async"])
-def test_op1_a_long_handler_counts_as_alive(backend: ScriptedBackend, settings: dict[str, Any], awaits: bool) -> None:
+def test_a_long_handler_counts_as_alive(backend: ScriptedBackend, settings: dict[str, Any], awaits: bool) -> None:
     held, clock = Held(), ManualClock()
     worker = Worker(backend.url, history="memory:")
 
@@ -97,7 +98,8 @@ def test_op1_a_long_handler_counts_as_alive(backend: ScriptedBackend, settings: 
             clock.advance(LONG)
 
 
-def test_op1_so_does_one_on_the_thread_of_a_pipeline_whose_handlers_were_quick(backend: ScriptedBackend) -> None:
+@pytest.mark.rule("OP-1")
+def test_so_does_one_on_the_thread_of_a_pipeline_whose_handlers_were_quick(backend: ScriptedBackend) -> None:
     held, clock = Held(), ManualClock()
     worker = Worker(backend.url, history="memory:")
 
@@ -116,7 +118,8 @@ def test_op1_so_does_one_on_the_thread_of_a_pipeline_whose_handlers_were_quick(b
             clock.advance(LONG)
 
 
-def test_op1_a_pipeline_that_takes_no_turn_is_named_once_and_forgiven_when_it_goes_on(backend: ScriptedBackend) -> None:
+@pytest.mark.rule("OP-1")
+def test_a_pipeline_that_takes_no_turn_is_named_once_and_forgiven_when_it_goes_on(backend: ScriptedBackend) -> None:
     history, clock = StandingHistory(), ManualClock()
     heard: list[Event] = []
     unsubscribe = subscribe(lambda event: heard.append(event) if event.name == "pipeline_stands" else None)
@@ -143,7 +146,8 @@ def test_op1_a_pipeline_that_takes_no_turn_is_named_once_and_forgiven_when_it_go
     unsubscribe()
 
 
-def test_op1_a_disabled_trigger_and_a_worker_that_does_not_run_owe_no_sign(backend: ScriptedBackend) -> None:
+@pytest.mark.rule("OP-1")
+def test_a_disabled_trigger_and_a_worker_that_does_not_run_owe_no_sign(backend: ScriptedBackend) -> None:
     clock = ManualClock()
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q)(lambda: None)
@@ -157,7 +161,8 @@ def test_op1_a_disabled_trigger_and_a_worker_that_does_not_run_owe_no_sign(backe
     assert health.stands() == []
 
 
-def test_op2_ready_is_who_is_connected_and_subscribed(backend: ScriptedBackend) -> None:
+@pytest.mark.rule("OP-2")
+def test_ready_is_who_is_connected_and_subscribed(backend: ScriptedBackend) -> None:
     worker = Worker(f"failover:({backend.url})?initial_reconnect_delay=0.01&max_reconnect_delay=0.01", history="memory:")
     worker.trigger(Q)(lambda: None)
     health = Health(worker)
@@ -185,7 +190,8 @@ def test_op2_ready_is_who_is_connected_and_subscribed(backend: ScriptedBackend) 
         assert health.readiness() == "stopping"
 
 
-def test_op2_each_history_is_asked_once(backend: ScriptedBackend) -> None:
+@pytest.mark.rule("OP-2")
+def test_each_history_is_asked_once(backend: ScriptedBackend) -> None:
     class Counting(MemoryHistory):
         asked = 0
         error: Exception | None = None

@@ -66,9 +66,10 @@ def cancel_handlers() -> None:
             task.cancel()
 
 
+@pytest.mark.rule("TR-72")
 @pytest.mark.parametrize("transacted", [False, True])
 @on_a_loop
-async def test_tr72_handlers_share_the_applications_locks_and_get_a_copy_of_its_context(jms: Jms, transacted: bool) -> None:
+async def test_handlers_share_the_applications_locks_and_get_a_copy_of_its_context(jms: Jms, transacted: bool) -> None:
     worker, lock = Worker(), asyncio.Lock()
     tenants: list[str] = []
     threads: list[threading.Thread] = []
@@ -96,8 +97,9 @@ async def test_tr72_handlers_share_the_applications_locks_and_get_a_copy_of_its_
     assert threading.current_thread() not in threads
 
 
+@pytest.mark.rule("TR-72")
 @on_a_loop
-async def test_tr72_batches_resolvers_and_a_trigger_that_is_enabled_again_are_on_that_loop(backend: ScriptedBackend) -> None:
+async def test_batches_resolvers_and_a_trigger_that_is_enabled_again_are_on_that_loop(backend: ScriptedBackend) -> None:
     worker, loops = Worker(backend.url), []
 
     async def ask(request: Any) -> Status:
@@ -116,8 +118,9 @@ async def test_tr72_batches_resolvers_and_a_trigger_that_is_enabled_again_are_on
     assert loops == [asyncio.get_running_loop()] * 2
 
 
+@pytest.mark.rule("TR-62")
 @on_a_loop
-async def test_tr62_transactions_on_one_loop_stay_apart(jms: Jms) -> None:
+async def test_transactions_on_one_loop_stay_apart(jms: Jms) -> None:
     worker, both = Worker(history="memory:"), asyncio.Barrier(2)
 
     @worker.trigger(Q, concurrency=2, prefetch=1, transacted=True)
@@ -137,8 +140,9 @@ async def test_tr62_transactions_on_one_loop_stay_apart(jms: Jms) -> None:
     assert [one.body for one in jms.dead_letters] == ["bad"]
 
 
+@pytest.mark.rule("TR-72")
 @on_a_loop
-async def test_tr72_the_application_starts_and_ends_while_the_broker_is_away(backend: ScriptedBackend, events: list[Event]) -> None:
+async def test_the_application_starts_and_ends_while_the_broker_is_away(backend: ScriptedBackend, events: list[Event]) -> None:
     worker = worker_of(backend.url + AGAIN)
     backend.refuse_connect(ConnectionLostError("away"))
     backend.deliver(Q, "a")
@@ -153,8 +157,9 @@ async def test_tr72_the_application_starts_and_ends_while_the_broker_is_away(bac
         await until(lambda: backend.settlements)
 
 
+@pytest.mark.rule("TR-72")
 @on_a_loop
-async def test_tr72_nor_does_a_silent_broker_keep_it_waiting(backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_nor_does_a_silent_broker_keep_it_waiting(backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("jmsclient.worker.connector.SILENCE", 0.01)
     silent = Silent(backend, monkeypatch)
     backend.deliver(Q, "a")
@@ -179,8 +184,9 @@ async def test_a_cancelled_start_leaves_nothing_open(
     silent.go_on.set()
 
 
+@pytest.mark.rule("TR-72")
 @on_a_loop
-async def test_tr72_what_waiting_does_not_mend_raises_at_the_start_or_is_told_later(
+async def test_what_waiting_does_not_mend_raises_at_the_start_or_is_told_later(
     backend: ScriptedBackend, events: list[Event], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jmsclient.worker.connector.SILENCE", 600)
@@ -197,8 +203,9 @@ async def test_tr72_what_waiting_does_not_mend_raises_at_the_start_or_is_told_la
         await worker.__aexit__(None, None, None)
 
 
+@pytest.mark.rule("TR-72")
 @on_a_loop
-async def test_tr72_wait_stopped_returns_after_a_request_and_raises_a_loss(backend: ScriptedBackend) -> None:
+async def test_wait_stopped_returns_after_a_request_and_raises_a_loss(backend: ScriptedBackend) -> None:
     worker = worker_of(backend.url)
     async with worker:
         with pytest.raises(IllegalStateError, match="would block"):
@@ -217,7 +224,7 @@ async def test_tr72_wait_stopped_returns_after_a_request_and_raises_a_loss(backe
 
 @pytest.mark.parametrize(("then", "verb"), [("finishes", Verb.ACCEPT), ("grace ends", Verb.RETRY), ("cancelled again", Verb.RETRY)])
 @on_a_loop
-async def test_o01_a_cancelled_application_gives_its_handlers_the_grace_period(
+async def test_a_cancelled_application_gives_its_handlers_the_grace_period(
     backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch, then: str, verb: Verb
 ) -> None:
     monkeypatch.setattr("jmsclient.trigger.pipeline.shutdown.LAST_MOMENT", 30.0)  # they need none of it, unless the machine is busy
@@ -247,10 +254,11 @@ async def test_o01_a_cancelled_application_gives_its_handlers_the_grace_period(
     assert (verbs(backend), open_of(worker), bystander.done()) == ([verb], [], False)
 
 
+@pytest.mark.rule("TR-73")
 @pytest.mark.parametrize("transacted", [False, True])
 @pytest.mark.parametrize("begun", [True, False], ids=["while it waits", "before its first step"])
 @on_a_loop
-async def test_tr73_a_handler_that_the_application_cancels_is_in_doubt_and_no_dead_letter(
+async def test_a_handler_that_the_application_cancels_is_in_doubt_and_no_dead_letter(
     jms: Jms, transacted: bool, begun: bool
 ) -> None:
     worker, loop = Worker(history="sqlite:unused.db"), asyncio.get_running_loop()
@@ -278,8 +286,9 @@ async def test_tr73_a_handler_that_the_application_cancels_is_in_doubt_and_no_de
     assert ([one.body for one in jms.messages(OUT)], jms.dead_letters) == (["next"], [])
 
 
+@pytest.mark.rule("TR-73")
 @on_a_loop
-async def test_tr73_a_handler_that_has_returned_is_completed_whoever_cancels_its_task(backend: ScriptedBackend) -> None:
+async def test_a_handler_that_has_returned_is_completed_whoever_cancels_its_task(backend: ScriptedBackend) -> None:
     worker, returned = Worker(backend.url), []
 
     @worker.trigger(Q, concurrency=2)
@@ -297,7 +306,8 @@ async def test_tr73_a_handler_that_has_returned_is_completed_whoever_cancels_its
     assert (verbs(backend), backend.sent) == ([Verb.ACCEPT] * 2, 2)
 
 
-def test_tr73_ctrl_c_that_strikes_a_handler_ends_the_application_and_the_message_goes_back(backend: ScriptedBackend) -> None:
+@pytest.mark.rule("TR-73")
+def test_ctrl_c_that_strikes_a_handler_ends_the_application_and_the_message_goes_back(backend: ScriptedBackend) -> None:
     worker = Worker(backend.url)
 
     @worker.trigger(Q)

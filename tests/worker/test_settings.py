@@ -54,6 +54,7 @@ FILES = {**PROJECT, "jmsclient.toml": "concurrency = 3"}
 EVERYWHERE = {**FILES, "CONCURRENCY": "4"}
 
 
+@pytest.mark.rule("OP-4")
 @pytest.mark.parametrize(
     ("given", "module", "flag", "value", "origin"),
     [
@@ -67,7 +68,7 @@ EVERYWHERE = {**FILES, "CONCURRENCY": "4"}
         (EVERYWHERE, {"concurrency": 5}, 6, 6, "--concurrency"),
     ],
 )
-def test_op4_flag_then_module_then_environment_then_file(
+def test_flag_then_module_then_environment_then_file(
     monkeypatch: pytest.MonkeyPatch, given: dict[str, str], module: dict[str, Any], flag: int | None, value: int, origin: str
 ) -> None:
     worker = with_trigger(Worker("embedded:settings?private=yes"), **module)
@@ -85,8 +86,9 @@ PLACES = {
 }
 
 
+@pytest.mark.rule("OP-4")
 @pytest.mark.parametrize(("module", "history"), [({}, True), ({"history": None}, False), ({"history": "memory:"}, False)])
-def test_op4_worker_connect_and_commands_meet_where_the_settings_say(
+def test_worker_connect_and_commands_meet_where_the_settings_say(
     monkeypatch: pytest.MonkeyPatch, module: dict[str, Any], history: bool
 ) -> None:
     arrange(monkeypatch, PLACES)
@@ -96,10 +98,11 @@ def test_op4_worker_connect_and_commands_meet_where_the_settings_say(
     assert [Path(name).exists() for name in ("store", "journal", "history")] == [True, True, history]
 
 
+@pytest.mark.rule("OP-4")
 @pytest.mark.parametrize(
     "given", [PLACES, {"URL_FILE": "absent", "JOURNAL": "journal", "jmsclient.toml": "history_file = 'absent'"}]
 )
-def test_op4_a_test_reaches_nothing_that_the_settings_name(monkeypatch: pytest.MonkeyPatch, given: dict[str, str]) -> None:
+def test_a_test_reaches_nothing_that_the_settings_name(monkeypatch: pytest.MonkeyPatch, given: dict[str, str]) -> None:
     arrange(monkeypatch, given)
     before = dict(os.environ), sorted(os.listdir())
     with Jms() as jms, with_trigger(Worker()), connect() as connection, monkeypatch.context() as later:
@@ -112,12 +115,14 @@ def test_op4_a_test_reaches_nothing_that_the_settings_name(monkeypatch: pytest.M
     assert dict(os.environ) == before[0]
 
 
+@pytest.mark.rule("OP-4")
 @pytest.mark.parametrize(("url", "password"), [("amqp://ada@h", " p@ss/#"), ("amqp://ada:own@h", "own"), ("amqp://h", None)])
-def test_op4_the_password_is_for_a_user_without_one(monkeypatch: pytest.MonkeyPatch, url: str, password: str | None) -> None:
+def test_the_password_is_for_a_user_without_one(monkeypatch: pytest.MonkeyPatch, url: str, password: str | None) -> None:
     arrange(monkeypatch, {"PASSWORD_FILE": "password", "password": " p@ss/#\r\n"})
     assert parse_places(url).endpoints[0].password == password
 
 
+@pytest.mark.rule("OP-4")
 @pytest.mark.parametrize(
     ("given", "said"),
     [
@@ -131,7 +136,7 @@ def test_op4_the_password_is_for_a_user_without_one(monkeypatch: pytest.MonkeyPa
         ({"HISTORY_FILE": "empty", "empty": "\n"}, "JMSCLIENT_HISTORY_FILE: the file 'empty' is empty"),
     ],
 )
-def test_op4_a_mistake_is_named_with_its_place(
+def test_a_mistake_is_named_with_its_place(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], given: dict[str, str], said: str
 ) -> None:
     arrange(monkeypatch, given)
@@ -141,7 +146,8 @@ def test_op4_a_mistake_is_named_with_its_place(
     assert "hush" not in error
 
 
-def test_op4_a_strangers_file_in_a_public_folder_is_refused(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+@pytest.mark.rule("OP-4")
+def test_a_strangers_file_in_a_public_folder_is_refused(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     arrange(monkeypatch, {"jmsclient.toml": "url = 'embedded:'"})
     tmp_path.chmod(0o1777)
     if os.geteuid() == 0:
@@ -151,6 +157,7 @@ def test_op4_a_strangers_file_in_a_public_folder_is_refused(monkeypatch: pytest.
         connect()
 
 
+@pytest.mark.rule("OP-4")
 @pytest.mark.parametrize(
     ("url", "shown"),
     [
@@ -163,13 +170,12 @@ def test_op4_a_strangers_file_in_a_public_folder_is_refused(monkeypatch: pytest.
         ("failover:(amqp://a:hush@one,amqp://a:hush@two)", "failover:(amqp://a:***@one,amqp://a:***@two)"),
     ],
 )
-def test_op4_no_password_of_a_url_is_shown(url: str, shown: str) -> None:
+def test_no_password_of_a_url_is_shown(url: str, shown: str) -> None:
     assert masked_url(url) == shown
 
 
-def test_op4_config_hides_secrets_and_points_out_a_typo(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+@pytest.mark.rule("OP-4")
+def test_config_hides_secrets_and_points_out_a_typo(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     arrange(monkeypatch, {"URL": "amqp://a:hush@h", "PASSWORD_FILE": "p", "p": "hush", "HTTP_TOKENS": "a:hush", "HISTROY": "hush"})
     monkeypatch.setenv("JMSCLIENT_JVM_OPTIONS", "-Xmx256m")
     assert main(["config", "--format", "json"]) == 0

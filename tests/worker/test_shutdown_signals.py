@@ -48,7 +48,7 @@ def signalled(call: Callable[..., Any], times: int) -> Callable[..., Any]:
 
 
 @pytest.mark.parametrize(("times", "code"), [(1, 0), (2, INTERRUPTED)])
-def test_o01_a_signal_before_the_worker_begins_to_start_is_not_forgotten(
+def test_a_signal_before_the_worker_begins_to_start_is_not_forgotten(
     worker: Worker, started: list[Event], monkeypatch: pytest.MonkeyPatch, times: int, code: int
 ) -> None:
     monkeypatch.setattr(worker, "_discard_inherited_run", signalled(worker._discard_inherited_run, times))
@@ -56,7 +56,7 @@ def test_o01_a_signal_before_the_worker_begins_to_start_is_not_forgotten(
     assert started == []
 
 
-def test_o01_nor_is_one_in_the_midst_of_forgetting_the_last_runs(
+def test_nor_is_one_in_the_midst_of_forgetting_the_last_runs(
     worker: Worker, started: list[Event], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jmsclient.worker.worker.WorkerRun", signalled(WorkerRun, 1))
@@ -64,9 +64,7 @@ def test_o01_nor_is_one_in_the_midst_of_forgetting_the_last_runs(
     assert started == []
 
 
-def test_o01_a_worker_that_was_signalled_can_run_again(
-    worker: Worker, started: list[Event], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_worker_that_was_signalled_can_run_again(worker: Worker, started: list[Event], monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patched:
         patched.setattr(worker, "_discard_inherited_run", signalled(worker._discard_inherited_run, 1))
         assert run_with_signals(worker) == 0
@@ -75,9 +73,7 @@ def test_o01_a_worker_that_was_signalled_can_run_again(
     assert len(started) == 1
 
 
-def test_o02_a_second_signal_on_top_of_the_first_still_cuts_the_drain_short(
-    worker: Worker, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_second_signal_on_top_of_the_first_still_cuts_the_drain_short(worker: Worker, monkeypatch: pytest.MonkeyPatch) -> None:
     """It comes when the first is about to say how long the grace is; that must not take the grace back."""
     graces: list[float | None] = []
     stop, request_stop = worker.stop, worker.request_stop

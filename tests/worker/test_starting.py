@@ -77,7 +77,7 @@ class Silent:
 
 @pytest.mark.parametrize("reconnect", ["", "?reconnect=no"])
 @pytest.mark.parametrize("error", [None, ConnectionLostError("gone")], ids=["comes to an answer", "fails"])
-def test_o01_a_stop_waits_for_no_peer_that_says_nothing(
+def test_a_stop_waits_for_no_peer_that_says_nothing(
     monkeypatch: pytest.MonkeyPatch, reconnect: str, error: Exception | None
 ) -> None:
     with ScriptedBackend() as backend:
@@ -109,7 +109,7 @@ def test_a_stop_that_was_asked_for_before_there_was_a_try_is_heard(monkeypatch: 
         assert worker.run().lines() == []
 
 
-def test_o01_an_exception_in_run_lets_the_handlers_end_and_passes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_exception_in_run_lets_the_handlers_end_and_passes(monkeypatch: pytest.MonkeyPatch) -> None:
     """As one in `with worker:` does: else Ctrl-C would leave each message that runs In Doubt."""
     begun, go_on, ended = threading.Event(), threading.Event(), threading.Event()
     with ScriptedBackend() as backend:
@@ -148,7 +148,7 @@ class Slow(MemoryHistory):
         self._began()
 
 
-def test_o01_a_stop_while_histories_are_looked_at_looks_at_no_further_one() -> None:
+def test_a_stop_while_histories_are_looked_at_looks_at_no_further_one() -> None:
     with ScriptedBackend() as backend:
         worker = Worker(backend.url)
         histories = [Slow(worker.request_stop) for _ in range(3)]
@@ -159,7 +159,7 @@ def test_o01_a_stop_while_histories_are_looked_at_looks_at_no_further_one() -> N
         assert open_of(worker) == []
 
 
-def test_o01_a_stop_while_triggers_begin_begins_no_further_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_stop_while_triggers_begin_begins_no_further_one(monkeypatch: pytest.MonkeyPatch) -> None:
     begun: list[str] = []
     start = RunningTrigger.start
 
@@ -178,7 +178,8 @@ def test_o01_a_stop_while_triggers_begin_begins_no_further_one(monkeypatch: pyte
         assert open_of(worker) == []
 
 
-def test_tr52_a_history_is_looked_at_once_a_start_as_strictly_as_any_of_its_triggers_asks() -> None:
+@pytest.mark.rule("TR-52")
+def test_a_history_is_looked_at_once_a_start_as_strictly_as_any_of_its_triggers_asks() -> None:
     """One that does not answer is waited for, which many triggers must not multiply."""
     shared, own = Slow(), Slow()
     with ScriptedBackend() as backend:
@@ -202,7 +203,8 @@ class Away(Slow):
         raise HistoryUnavailableError("no answer")
 
 
-def test_tr49_one_that_does_not_answer_is_asked_once_and_checked_only_where_it_has_to_know_how_strict_it_is() -> None:
+@pytest.mark.rule("TR-49")
+def test_one_that_does_not_answer_is_asked_once_and_checked_only_where_it_has_to_know_how_strict_it_is() -> None:
     lenient, strict = Away(), Away()
     with ScriptedBackend() as backend:
         worker = Worker(backend.url)
@@ -235,7 +237,8 @@ class Unreachable(MemoryHistory):
         raise HistoryUnavailableError("wrong password")
 
 
-def test_tr49_a_history_that_does_not_answer_is_told_at_the_start_and_once(events: list[Event]) -> None:
+@pytest.mark.rule("TR-49")
+def test_a_history_that_does_not_answer_is_told_at_the_start_and_once(events: list[Event]) -> None:
     with ScriptedBackend() as backend, worker_of(backend.url, Unreachable()) as worker:
         worker.triggers[Q].suspend()
         (told,) = [one for one in events if one.name == "history_not_there"]

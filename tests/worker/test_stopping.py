@@ -63,7 +63,7 @@ def test_a_stop_on_a_full_disk_closes_everything_and_says_why_it_is_not_clean(
         assert again.metadata.provider_name
 
 
-def test_o01_stop_from_another_thread_ends_the_run_and_returns_what_it_came_to() -> None:
+def test_stop_from_another_thread_ends_the_run_and_returns_what_it_came_to() -> None:
     """`run` waited for ever, for a worker that was closed under it."""
     with ScriptedBackend() as backend:
         worker = Worker(backend.url)

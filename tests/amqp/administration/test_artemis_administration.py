@@ -159,7 +159,7 @@ def test_a_paused_queue_hands_nothing_out(connection: Connection, admin: Adminis
         pytest.param(lambda admin, name, target: admin.drain(name), id="drain"),
     ],
 )
-def test_t17_nothing_is_taken_away_while_consumption_goes_on(
+def test_nothing_is_taken_away_while_consumption_goes_on(
     connection: Connection, admin: Administration, name: str, target: str, change: Callable[..., object]
 ) -> None:
     send(connection, name, 2)

@@ -118,7 +118,7 @@ def test_messages_in_each_state_with_their_owner(connection: Connection, admin: 
 # -- moving and deleting -------------------------------------------------------------------------------------------------
 
 
-def test_if_35_t17_a_move_beside_a_consumer_leaves_what_that_holds(
+def test_if_35_a_move_beside_a_consumer_leaves_what_that_holds(
     connection: Connection, admin: Administration, name: str, target: str
 ) -> None:
     sent = send(connection, name, 5)

@@ -118,7 +118,7 @@ def test_a_rejected_request_says_which_rights_it_needs(admin: Administration, pe
     assert admin.statistics("q").messages_current == 0
 
 
-def test_o04_a_link_that_the_broker_closes_fails_who_waits_and_the_next_has_another(
+def test_a_link_that_the_broker_closes_fails_who_waits_and_the_next_has_another(
     admin: Administration, peer: Peer, manager: Manager
 ) -> None:
     usual = peer.on[TRANSFER]
@@ -134,7 +134,7 @@ def test_o04_a_link_that_the_broker_closes_fails_who_waits_and_the_next_has_anot
     assert admin.statistics("q").messages_current == 0
 
 
-def test_o04_a_connection_that_ends_fails_who_waits(admin: Administration, peer: Peer, manager: Manager) -> None:
+def test_a_connection_that_ends_fails_who_waits(admin: Administration, peer: Peer, manager: Manager) -> None:
     failures: list[JmsClientError] = []
 
     def ask() -> None:

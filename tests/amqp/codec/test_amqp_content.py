@@ -89,7 +89,7 @@ BODY_CASES: dict[str, tuple[bytes, MessageKind, Any]] = {
 
 
 @pytest.mark.parametrize(("raw", "kind", "body"), BODY_CASES.values(), ids=BODY_CASES.keys())
-def test_c04_bodies(raw: bytes, kind: MessageKind, body: Any) -> None:
+def test_bodies(raw: bytes, kind: MessageKind, body: Any) -> None:
     found = content(raw)
     assert found.kind is kind
     assert found.body() == body
@@ -382,7 +382,7 @@ COUNT_CASES = [
 
 
 @pytest.mark.parametrize(("raw", "expected"), COUNT_CASES)
-def test_r01_headers(raw: bytes, expected: Header) -> None:
+def test_headers(raw: bytes, expected: Header) -> None:
     headers = Headers()
     for _ in range(2):  # read, then found
         sections = scan(raw + value(NULL))

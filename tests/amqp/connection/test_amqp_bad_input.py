@@ -169,7 +169,7 @@ def failing(kind: str, peer: Peer) -> str:
 
 @pytest.mark.parametrize("kind", ["refused", "wrong password", "unknown host", "IPv6"])
 @pytest.mark.parametrize("listed_", [False, True], ids=["one place", "a list"])
-def test_o09_no_text_shows_the_password_of_a_url(kind: str, listed_: bool, peer: Peer, caplog: pytest.LogCaptureFixture) -> None:
+def test_no_text_shows_the_password_of_a_url(kind: str, listed_: bool, peer: Peer, caplog: pytest.LogCaptureFixture) -> None:
     where = failing(kind, peer)
     url = f"amqp://{quote(USER, safe='')}:{ENCODED}@{where}?sasl=PLAIN"
     heard: list[str] = []
@@ -185,7 +185,7 @@ def test_o09_no_text_shows_the_password_of_a_url(kind: str, listed_: bool, peer:
         assert {credentials for _, credentials in peer.credentials} == {f"\0{USER}\0{PASSWORD}".encode()}, "decoded once"
 
 
-def test_o09_no_object_shows_the_password(peer: Peer, caplog: pytest.LogCaptureFixture) -> None:
+def test_no_object_shows_the_password(peer: Peer, caplog: pytest.LogCaptureFixture) -> None:
     url = f"amqp://{quote(USER, safe='')}:{ENCODED}@127.0.0.1:{peer.port}?sasl=PLAIN"
     with jmsclient.connect(url) as connection:
         session = connection.create_session()
@@ -200,7 +200,7 @@ def test_o09_no_object_shows_the_password(peer: Peer, caplog: pytest.LogCaptureF
 
 
 @pytest.mark.parametrize("raw", ["p@s:s/w#r", "a#b", "a/b"])
-def test_o09_a_raw_password_is_refused_with_a_hint_that_does_not_show_it(raw: str) -> None:
+def test_a_raw_password_is_refused_with_a_hint_that_does_not_show_it(raw: str) -> None:
     with pytest.raises(ConfigurationError, match="percent") as caught:
         jmsclient.connect(f"amqp://user:{raw}@127.0.0.1:1")
     assert raw not in "".join(traceback.format_exception(caught.value))

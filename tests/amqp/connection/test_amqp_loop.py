@@ -110,9 +110,7 @@ def test_what_came_before_a_fault_is_looked_at_and_the_fault_is_the_reason(pair:
 @pytest.mark.parametrize(
     "waiting", [SignalSafeFuture(SYSTEM_CLOCK), SendBatch(["1"], [b"x"], SYSTEM_CLOCK)], ids=["an answer", "a send"]
 )
-def test_s08_who_asks_as_the_thread_ends_is_told_and_not_left_to_wait(
-    pair: tuple[socket.socket, socket.socket], waiting: Any
-) -> None:
+def test_who_asks_as_the_thread_ends_is_told_and_not_left_to_wait(pair: tuple[socket.socket, socket.socket], waiting: Any) -> None:
     """Told after the thread's last look, and before it said why it ends: a send then waited for its whole time-out."""
     engine = Engine()
     owner = Owner(engine)

@@ -107,7 +107,7 @@ ANSWERS = {
 
 @pytest.mark.parametrize(("data", "kind", "text"), ANSWERS.values(), ids=ANSWERS.keys())
 @pytest.mark.parametrize("stays", [False, True], ids=["closes", "stays"])
-def test_o09_what_answers_is_named(data: bytes, kind: type[JmsClientError], text: str, stays: bool) -> None:
+def test_what_answers_is_named(data: bytes, kind: type[JmsClientError], text: str, stays: bool) -> None:
     silent = stays and kind is ConnectionLostError
     with server(says(data, then_stays=stays)) as port:
         error = refused(f"amqp://user:{QUOTED}@127.0.0.1:{port}", 1.0 if silent else TIMEOUT)
@@ -119,14 +119,14 @@ def test_o09_what_answers_is_named(data: bytes, kind: type[JmsClientError], text
     assert f"127.0.0.1:{port}" in str(error)
 
 
-def test_o04_a_peer_that_takes_the_connection_and_never_answers() -> None:
+def test_a_peer_that_takes_the_connection_and_never_answers() -> None:
     with server(says(b"", then_stays=True)) as port:
         error = refused(f"amqp://127.0.0.1:{port}", 0.3)
     assert isinstance(error, RequestTimeoutError)
     assert "amqps://" in str(error)
 
 
-def test_o04_a_peer_that_logs_in_and_then_never_opens() -> None:
+def test_a_peer_that_logs_in_and_then_never_opens() -> None:
     with Peer() as peer:
         peer.on[0x10] = lambda conversation, frame: None
         error = refused(peer.url, 0.3)
@@ -157,7 +157,7 @@ def test_what_cannot_be_a_host(host: str) -> None:
     assert "63 characters" in str(error)
 
 
-def test_o09_a_name_service_that_does_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_name_service_that_does_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:
     """It knows no time-out, so that nobody waits for it who has one."""
     over = threading.Event()
     asked: list[threading.Thread] = []
@@ -197,7 +197,7 @@ def test_each_address_of_a_host_has_its_share_of_the_time(monkeypatch: pytest.Mo
     assert shares == [pytest.approx(30.0 / 3, abs=3.0), pytest.approx(30.0 / 2, abs=3.0), pytest.approx(30.0, abs=3.0)]
 
 
-def test_o09_a_wrong_password() -> None:
+def test_a_wrong_password() -> None:
     with Peer() as peer:
         peer.sasl_code = 1
         error = refused(f"amqp://us%3Aer:{QUOTED}@127.0.0.1:{peer.port}")

@@ -137,7 +137,7 @@ def test_plain_sends_user_and_password_as_they_are() -> None:
 # -- the URL ------------------------------------------------------------------------------------------------------------
 
 
-def test_o09_the_url_gives_user_and_password_decoded_once() -> None:
+def test_the_url_gives_user_and_password_decoded_once() -> None:
     url = "amqp://us%3Aer:p%40s%3As%2Fw%23r%25d%2B%20x%2541@[::1]:1234?vhost=v%2Fh&sasl=plain,scram-sha-1&idle_timeout=0"
     found = settings_of(parse_url(url))
     assert (found.host, found.port, found.username, found.password) == ("::1", 1234, "us:er", SECRET)

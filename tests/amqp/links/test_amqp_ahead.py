@@ -175,7 +175,7 @@ def test_if_30_an_error_says_what_became_of_each_that_was_under_way(
     producer.send(b"body-after")
 
 
-def test_s08_parts_that_the_connection_does_not_survive_are_in_doubt(peer: Peer, connection: jmsclient.Connection) -> None:
+def test_parts_that_the_connection_does_not_survive_are_in_doubt(peer: Peer, connection: jmsclient.Connection) -> None:
     deciding = Deciding(peer)
     producer = attached(connection)
     deciding.at_least = 10_000
@@ -187,7 +187,7 @@ def test_s08_parts_that_the_connection_does_not_survive_are_in_doubt(peer: Peer,
     assert (len(error.confirmed), len(error.in_doubt), len(error.unsent)) == (0, 2 * PART, 0)
 
 
-def test_s08_what_the_link_lost_before_it_was_written_goes_out_in_order_on_the_next(
+def test_what_the_link_lost_before_it_was_written_goes_out_in_order_on_the_next(
     peer: Peer, connection: jmsclient.Connection
 ) -> None:
     deciding = Deciding(peer)
@@ -210,7 +210,7 @@ def test_s08_what_the_link_lost_before_it_was_written_goes_out_in_order_on_the_n
     assert len(running.ids) == len(set(running.ids)) == len(sent)
 
 
-def test_s08_what_is_behind_a_part_in_doubt_is_not_sent_on_the_next_link(peer: Peer, connection: jmsclient.Connection) -> None:
+def test_what_is_behind_a_part_in_doubt_is_not_sent_on_the_next_link(peer: Peer, connection: jmsclient.Connection) -> None:
     deciding = Deciding(peer)
     peer.credit = 1 + 40
     producer = attached(connection)
@@ -227,7 +227,7 @@ def test_s08_what_is_behind_a_part_in_doubt_is_not_sent_on_the_next_link(peer: P
     assert deciding.heard[41:] == [b"body-after"]
 
 
-def test_o07_no_credit_in_time_stops_the_part_behind_too(peer: Peer, connection: jmsclient.Connection) -> None:
+def test_no_credit_in_time_stops_the_part_behind_too(peer: Peer, connection: jmsclient.Connection) -> None:
     deciding = Deciding(peer)
     peer.credit = 1 + PART + 24
     producer = attached(connection)

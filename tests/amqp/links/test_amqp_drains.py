@@ -158,7 +158,7 @@ def test_if_18_what_comes_after_the_limit_goes_back(silent: Peer, connect: Conne
     assert sink.faults == []
 
 
-def test_c12_a_message_that_is_arriving_is_an_answer(silent: Peer, connect: Connect, clock: ManualClock) -> None:
+def test_a_message_that_is_arriving_is_an_answer(silent: Peer, connect: Connect, clock: ManualClock) -> None:
     """Else a large message on a slow link would be begun again and again, and never arrive."""
     client = connect(f"{silent.url}?idle_timeout=0", clock=clock)
     receiver, sink = client.receive()

@@ -195,7 +195,7 @@ def test_neighbours_are_settled_by_one_frame(peer: Peer, connect: Connect) -> No
     assert dispositions(peer.last) == [(0, 49, True, Described(0x24, []))]
 
 
-def test_s01_what_the_peer_has_settled_is_never_answered(peer: Peer, connect: Connect) -> None:
+def test_what_the_peer_has_settled_is_never_answered(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     receiver, sink, _ = deliver(client, peer, *[MESSAGE] * 5, pre_settled=True)
     assert peer.last.heard(ATTACH)[0][3] == 1
@@ -272,7 +272,7 @@ def test_a_settlement_that_comes_too_late_is_counted_and_told_once(peer: Peer, c
 # -- messages in many frames, aborted ones, and what is none -------------------------------------------------------------
 
 
-def test_c12_a_message_in_many_frames_with_small_ones_behind_it(peer: Peer, connect: Connect) -> None:
+def test_a_message_in_many_frames_with_small_ones_behind_it(peer: Peer, connect: Connect) -> None:
     client = connect(f"{peer.url}?max_frame_bytes=16384")
     body = bytes(range(256)) * 4096  # 1 MiB
     raw = described(0x75, binary(body))
@@ -295,7 +295,7 @@ def test_c12_a_message_in_many_frames_with_small_ones_behind_it(peer: Peer, conn
     assert dispositions(peer.last) == [(0, 2, True, Described(0x24, []))]
 
 
-def test_c12_an_aborted_message_never_surfaces_and_its_credit_is_used_again(peer: Peer, connect: Connect) -> None:
+def test_an_aborted_message_never_surfaces_and_its_credit_is_used_again(peer: Peer, connect: Connect) -> None:
     client = connect(f"{peer.url}?max_frame_bytes=65536")
     receiver, sink = client.receive()
     receiver.request(1)
@@ -583,6 +583,7 @@ def test_if_30_what_is_not_accepted_is_an_error(peer: Peer, connect: Connect, st
     assert (caught.value.confirmed, caught.value.in_doubt, caught.value.unsent) == (("ID:a", "ID:c"), (), ("ID:b",))
 
 
+@pytest.mark.rule("TR-45")
 @pytest.mark.parametrize(
     ("name", "cause"),
     [
@@ -591,7 +592,7 @@ def test_if_30_what_is_not_accepted_is_an_error(peer: Peer, connect: Connect, st
         ("amqp:precondition-failed", None),
     ],
 )
-def test_tr45_a_rejected_message_says_whether_every_other_would_be_too(
+def test_a_rejected_message_says_whether_every_other_would_be_too(
     peer: Peer, connect: Connect, name: str, cause: type[Exception] | None
 ) -> None:
     def decide(conversation: Conversation, frame: Frame) -> None:
@@ -604,7 +605,7 @@ def test_tr45_a_rejected_message_says_whether_every_other_would_be_too(
     assert type(caught.value.__cause__) is (cause or type(None))
 
 
-def test_o07_no_credit_in_time_sends_nothing(peer: Peer, connect: Connect) -> None:
+def test_no_credit_in_time_sends_nothing(peer: Peer, connect: Connect) -> None:
     peer.credit = 0
     client = connect(peer.url)
     start = time.monotonic()
@@ -617,7 +618,7 @@ def test_o07_no_credit_in_time_sends_nothing(peer: Peer, connect: Connect) -> No
     assert peer.last.heard(TRANSFER) == [], "what timed out is never sent later"
 
 
-def test_o07_credit_for_some(peer: Peer, connect: Connect) -> None:
+def test_credit_for_some(peer: Peer, connect: Connect) -> None:
     peer.credit = 2
     client = connect(peer.url)
     with pytest.raises(SendError) as caught:
@@ -625,7 +626,7 @@ def test_o07_credit_for_some(peer: Peer, connect: Connect) -> None:
     assert (caught.value.confirmed, caught.value.unsent) == (("ID:a", "ID:b"), ("ID:c",))
 
 
-def test_o07_credit_that_comes_later_is_used(peer: Peer, connect: Connect) -> None:
+def test_credit_that_comes_later_is_used(peer: Peer, connect: Connect) -> None:
     peer.credit = 0
     client = connect(peer.url)
     timer = threading.Timer(0.1, lambda: grant(peer.last, next(iter(peer.last.links.values())), 3))
@@ -634,7 +635,7 @@ def test_o07_credit_that_comes_later_is_used(peer: Peer, connect: Connect) -> No
     timer.join()
 
 
-def test_o07_close_from_another_thread_ends_a_send_that_waits(peer: Peer, connect: Connect) -> None:
+def test_close_from_another_thread_ends_a_send_that_waits(peer: Peer, connect: Connect) -> None:
     peer.credit = 0
     client = connect(peer.url)
     caught: list[Exception] = []
@@ -663,7 +664,7 @@ def test_a_send_that_is_never_confirmed_is_in_doubt(peer: Peer, connect: Connect
     client.send("c")
 
 
-def test_s08_a_send_that_the_connection_does_not_survive_is_in_doubt(peer: Peer, connect: Connect) -> None:
+def test_a_send_that_the_connection_does_not_survive_is_in_doubt(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     peer.on[TRANSFER] = lambda conversation, frame: conversation.socket.shutdown(2)
     with pytest.raises(SendError) as caught:
@@ -724,7 +725,7 @@ def swallow_discharges(conversation: Conversation, frame: Frame) -> None:
         answer(conversation, frame)
 
 
-def test_s08_a_commit_whose_answer_never_comes_is_in_doubt(peer: Peer, connect: Connect) -> None:
+def test_a_commit_whose_answer_never_comes_is_in_doubt(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url, transacted=True)
     client.send("a")
     peer.on[TRANSFER] = swallow_discharges
@@ -739,7 +740,7 @@ def test_s08_a_commit_whose_answer_never_comes_is_in_doubt(peer: Peer, connect: 
     assert len(discharged) == len(set(discharged)) == 2, "the commit in doubt is never sent again"
 
 
-def test_s08_a_commit_that_the_connection_does_not_survive_is_in_doubt(peer: Peer, connect: Connect) -> None:
+def test_a_commit_that_the_connection_does_not_survive_is_in_doubt(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url, transacted=True)
     client.send("a")
 
@@ -751,7 +752,7 @@ def test_s08_a_commit_that_the_connection_does_not_survive_is_in_doubt(peer: Pee
         client.session.commit(client.deadline())
 
 
-def test_s08_a_connection_lost_before_the_commit_has_rolled_it_back(peer: Peer, connect: Connect) -> None:
+def test_a_connection_lost_before_the_commit_has_rolled_it_back(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url, transacted=True)
     client.send("a")
     cut(client.transport)
@@ -813,7 +814,7 @@ def test_if_28_an_open_transaction_is_rolled_back_when_its_session_closes(peer: 
 # -- time ---------------------------------------------------------------------------------------------------------------
 
 
-def test_o04_a_peer_that_falls_silent_is_noticed_within_the_idle_time_out(peer: Peer, connect: Connect) -> None:
+def test_a_peer_that_falls_silent_is_noticed_within_the_idle_time_out(peer: Peer, connect: Connect) -> None:
     client = connect(f"{peer.url}?idle_timeout=2")
     client.receive()
     start = time.monotonic()
@@ -822,7 +823,7 @@ def test_o04_a_peer_that_falls_silent_is_noticed_within_the_idle_time_out(peer: 
     assert "idle timeout" in str(client.listener.losses[0])
 
 
-def test_o04_heartbeats_go_out_while_everybody_is_busy(connect: Connect) -> None:
+def test_heartbeats_go_out_while_everybody_is_busy(connect: Connect) -> None:
     with Peer(idle_timeout=400) as peer:
         client = connect(f"{peer.url}?idle_timeout=0")
         heartbeats = 0
@@ -879,7 +880,8 @@ def test_a_peer_that_sends_garbage_after_the_handshake_is_lost(peer: Peer, conne
     )
 
 
-def test_if14_credit_follows_what_is_given_back(peer: Peer, connect: Callable[..., Client]) -> None:
+@pytest.mark.rule("IF-14")
+def test_credit_follows_what_is_given_back(peer: Peer, connect: Callable[..., Client]) -> None:
     """Else the broker sends younger messages for it before it has the older ones back, and `recover` changes their order."""
     client = connect(peer.url)
     receiver, sink = client.receive()
@@ -902,7 +904,8 @@ def test_if14_credit_follows_what_is_given_back(peer: Peer, connect: Callable[..
     assert conversation.frames.index(conversation.heard(DISPOSITION)[0]) < conversation.frames.index(granted()[0])
 
 
-def test_if9_a_plain_subscriber_gets_again_what_it_gives_back_to_a_broker_that_keeps_it_for_the_link(
+@pytest.mark.rule("IF-9")
+def test_a_plain_subscriber_gets_again_what_it_gives_back_to_a_broker_that_keeps_it_for_the_link(
     peer: Peer, connect: Callable[..., Client]
 ) -> None:
     """Closing that link for a moment, as is done for queues, would end the subscription, and lose its messages."""

@@ -25,8 +25,9 @@ def seen_again(connection: jmsclient.Connection) -> int:
     return -1 if connection.capabilities.delivery_count == "none" else 2
 
 
+@pytest.mark.rule("IF-39")
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK])
-def test_if39_a_listener_that_recovers_gets_its_message_again(
+def test_a_listener_that_recovers_gets_its_message_again(
     connection: jmsclient.Connection, queue: str, mode: AcknowledgeMode
 ) -> None:
     heard: queues.Queue[tuple[object, int]] = queues.Queue()
@@ -49,7 +50,8 @@ def test_if39_a_listener_that_recovers_gets_its_message_again(
     assert connection.create_session().create_consumer(queue).receive(0) is None
 
 
-def test_if14_recover_has_the_sessions_delay(connection: jmsclient.Connection, queue: str) -> None:
+@pytest.mark.rule("IF-14")
+def test_recover_has_the_sessions_delay(connection: jmsclient.Connection, queue: str) -> None:
     session = connection.create_session(AcknowledgeMode.CLIENT, redelivery_delay=0.5)
     session.create_producer(queue).send("a")
     consumer = session.create_consumer(queue)
@@ -63,7 +65,8 @@ def test_if14_recover_has_the_sessions_delay(connection: jmsclient.Connection, q
     again.acknowledge()
 
 
-def test_if14_closing_the_consumer_ends_the_delay(connection: jmsclient.Connection, queue: str) -> None:
+@pytest.mark.rule("IF-14")
+def test_closing_the_consumer_ends_the_delay(connection: jmsclient.Connection, queue: str) -> None:
     session = connection.create_session(AcknowledgeMode.CLIENT, redelivery_delay=3600.0)
     session.create_producer(queue).send("a")
     consumer = session.create_consumer(queue)
@@ -76,8 +79,9 @@ def test_if14_closing_the_consumer_ends_the_delay(connection: jmsclient.Connecti
     assert (again.body, again.delivery_count) == ("a", seen_again(connection))
 
 
+@pytest.mark.rule("IF-12")
 @pytest.mark.parametrize("prefetch", [None, 1])
-def test_if12_a_listener_that_raises_is_called_again_later_and_later(
+def test_a_listener_that_raises_is_called_again_later_and_later(
     connection: jmsclient.Connection, queue: str, prefetch: int | None
 ) -> None:
     """With a window of one, what is behind it waits, unless the broker cannot take demand back; where it does not count, the client
@@ -102,7 +106,8 @@ def test_if12_a_listener_that_raises_is_called_again_later_and_later(
         assert [body for body, _ in heard.queue][-1] == "good"
 
 
-def test_if14_what_is_recovered_comes_first_and_in_order(connection: jmsclient.Connection, queue: str) -> None:
+@pytest.mark.rule("IF-14")
+def test_what_is_recovered_comes_first_and_in_order(connection: jmsclient.Connection, queue: str) -> None:
     """Whatever was prefetched; where the broker can take demand back. Each round is a race that one broker in two lost."""
     for number in range(15 if connection.capabilities.drain != "no" else 0):
         where = f"{queue}.{number}"
@@ -116,7 +121,8 @@ def test_if14_what_is_recovered_comes_first_and_in_order(connection: jmsclient.C
         session.close()
 
 
-def test_tr62_a_serial_trigger_keeps_its_order_though_a_handler_fails(url: str, queue: str) -> None:
+@pytest.mark.rule("TR-62")
+def test_a_serial_trigger_keeps_its_order_though_a_handler_fails(url: str, queue: str) -> None:
     ran: list[str] = []
     worker = jmsclient.Worker(url, history="memory:")
 

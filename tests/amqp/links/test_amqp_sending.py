@@ -76,9 +76,7 @@ def test_if_30_a_late_outcome_changes_nothing_and_is_nobody_elses(peer: Peer, co
 
 
 @pytest.mark.parametrize("refused", range(5))
-def test_o07_credit_in_pieces_keeps_the_order_and_names_the_one_that_was_refused(
-    peer: Peer, connect: Connect, refused: int
-) -> None:
+def test_credit_in_pieces_keeps_the_order_and_names_the_one_that_was_refused(peer: Peer, connect: Connect, refused: int) -> None:
     client = connect(peer.url)
     peer.credit = 1
 
@@ -100,7 +98,7 @@ def test_o07_credit_in_pieces_keeps_the_order_and_names_the_one_that_was_refused
 
 
 @pytest.mark.parametrize(("size", "count"), [(3000, 150), (10_000, 150), (200_000, 7)], ids=["whole", "long", "many frames"])
-def test_c12_long_messages_reach_the_peer_whole_and_in_order(peer: Peer, connect: Connect, size: int, count: int) -> None:
+def test_long_messages_reach_the_peer_whole_and_in_order(peer: Peer, connect: Connect, size: int, count: int) -> None:
     """More of them than go to the socket at once, and of some more than a frame has room for."""
     peer.credit = 1000
     got: list[bytes] = []
@@ -127,7 +125,7 @@ def test_c12_long_messages_reach_the_peer_whole_and_in_order(peer: Peer, connect
         assert whole.endswith(b"\x53\x75\xb0" + len(body).to_bytes(4, "big") + body)
 
 
-def test_o07_a_peer_that_does_not_read_gets_nothing_that_is_called_unsent(peer: Peer, connect: Connect) -> None:
+def test_a_peer_that_does_not_read_gets_nothing_that_is_called_unsent(peer: Peer, connect: Connect) -> None:
     """There is credit for all, and no room in the socket: past the deadline the rest stays here."""
     peer.credit = 1000
     client = connect(peer.url)

@@ -68,7 +68,7 @@ def sent_in_doubt(producer: Any, *bodies: str) -> SendError:
     return caught.value
 
 
-def test_s08_a_send_whose_confirmation_is_swallowed_and_whose_link_is_then_lost(
+def test_a_send_whose_confirmation_is_swallowed_and_whose_link_is_then_lost(
     url: str, queue: str, behind: Behind, link_back: threading.Event
 ) -> None:
     """The broker has it, and nobody has heard so: it is in doubt, and it is not sent again over the next link."""
@@ -87,9 +87,7 @@ def test_s08_a_send_whose_confirmation_is_swallowed_and_whose_link_is_then_lost(
     assert left(url, queue) == ["known", "a", "b", "later"], "never repeated"
 
 
-def test_s08_a_send_that_never_arrives_is_as_much_in_doubt(
-    url: str, queue: str, behind: Behind, link_back: threading.Event
-) -> None:
+def test_a_send_that_never_arrives_is_as_much_in_doubt(url: str, queue: str, behind: Behind, link_back: threading.Event) -> None:
     proxy = behind(url)
     with jmsclient.connect(proxy.url, request_timeout=PATIENCE) as connection:
         producer = connection.create_session().create_producer(queue)
@@ -103,7 +101,7 @@ def test_s08_a_send_that_never_arrives_is_as_much_in_doubt(
     assert left(url, queue) == ["known"]
 
 
-def test_s08_a_send_that_is_not_confirmed_in_time(url: str, queue: str, behind: Behind) -> None:
+def test_a_send_that_is_not_confirmed_in_time(url: str, queue: str, behind: Behind) -> None:
     proxy = behind(url)
     with jmsclient.connect(proxy.url, request_timeout=TIME_OUT) as connection:
         producer = connection.create_session().create_producer(queue)
@@ -141,7 +139,7 @@ def transactional(connection: Connection) -> bool:
 
 
 @pytest.mark.parametrize("direction", ["from the broker", "from the client"])
-def test_s08_a_commit_whose_answer_is_swallowed_is_in_doubt(
+def test_a_commit_whose_answer_is_swallowed_is_in_doubt(
     url: str, queue: str, behind: Behind, link_back: threading.Event, direction: Any
 ) -> None:
     """(a): an error of its own within about the time-out; r1 is there exactly if m1 is gone; commit again sends nothing again."""
@@ -170,7 +168,7 @@ def test_s08_a_commit_whose_answer_is_swallowed_is_in_doubt(
     assert left(url, f"{queue}.m", f"{queue}.r") == (["r1"] if committed else ["r2"])
 
 
-def test_s08_a_commit_that_its_link_does_not_survive_is_in_doubt(url: str, queue: str, behind: Behind) -> None:
+def test_a_commit_that_its_link_does_not_survive_is_in_doubt(url: str, queue: str, behind: Behind) -> None:
     proxy = behind(url)
     with jmsclient.connect(proxy.url, request_timeout=PATIENCE) as connection:
         if not transactional(connection):
@@ -188,7 +186,7 @@ def test_s08_a_commit_that_its_link_does_not_survive_is_in_doubt(url: str, queue
     assert left(url, f"{queue}.m", f"{queue}.r") == ["r1"]
 
 
-def test_o04_a_connection_that_died_silently(url: str, queue: str, behind: Behind) -> None:
+def test_a_connection_that_died_silently(url: str, queue: str, behind: Behind) -> None:
     """(a): noticed by the idle time-out; a receive that waits goes on over the next link, and what was not acknowledged comes
     back."""
     proxy = behind(url)
@@ -215,7 +213,7 @@ def test_o04_a_connection_that_died_silently(url: str, queue: str, behind: Behin
     assert left(url, queue) == []
 
 
-def test_o04_a_handler_that_takes_longer_than_the_idle_time_out(url: str, queue: str) -> None:
+def test_a_handler_that_takes_longer_than_the_idle_time_out(url: str, queue: str) -> None:
     """(b): heartbeats go on both ways while it runs; the message is acknowledged once, over the same link."""
     lost: list[str] = []
     end = events.subscribe(lambda event: lost.append(event.name) if event.name == "link_lost" else None)
@@ -235,7 +233,7 @@ def test_o04_a_handler_that_takes_longer_than_the_idle_time_out(url: str, queue:
     assert left(url, queue) == []
 
 
-def test_c12_a_large_message_over_a_slow_link(url: str, queue: str, behind: Behind) -> None:
+def test_a_large_message_over_a_slow_link(url: str, queue: str, behind: Behind) -> None:
     """A receive that ends while it is still arriving gives None, and the next gives all of it."""
     proxy = behind(url)
     large = secrets.token_bytes(2 << 20)

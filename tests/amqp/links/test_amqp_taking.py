@@ -151,7 +151,7 @@ def test_if_9_the_end_of_a_session_leaves_the_rest_to_others(connection: Connect
     assert counted.delivered + counted.discarded_on_close + len(left(connection, queue)) == COUNT
 
 
-def test_s01_at_most_once_loses_a_window_at_most_and_says_how_many(connection: Connection) -> None:
+def test_at_most_once_loses_a_window_at_most_and_says_how_many(connection: Connection) -> None:
     """More than the credit arrive without any settlement; what waits at close is gone, and the report has its number."""
     queue = Queue(f"live.{secrets.token_hex(6)}")
     with connection.create_session() as session:

@@ -36,7 +36,7 @@ def eventually(condition: Callable[[], bool]) -> None:
 # -- owners and counts ---------------------------------------------------------------------------------------------------
 
 
-def test_t10_if_8_a_granted_message_names_its_consumer_and_keeps_its_count(client: Client) -> None:
+def test_if_8_a_granted_message_names_its_consumer_and_keeps_its_count(client: Client) -> None:
     client.send("a", "b")
     client.take(1)
     assert client.shown() == [("visible", 0), ("receive", 0)]
@@ -144,7 +144,7 @@ def test_settlements_that_come_too_late_are_counted_and_told(client: Client) -> 
 # -- limits and the error destination --------------------------------------------------------------------------------------
 
 
-def test_if_13_t15_the_limit_leads_to_the_error_destination_and_says_why(client: Client) -> None:
+def test_if_13_the_limit_leads_to_the_error_destination_and_says_why(client: Client) -> None:
     client.admin.create_queue("q", redelivery_limit=1, error_destination="errors")
     client.send(content("poison", properties={"uuid": "u-1"}, expiration=time.time() + 60, correlation_id="c"))
     for _ in range(2):
@@ -196,7 +196,7 @@ def test_dead_letter_goes_to_dlq_with_the_given_properties(client: Client) -> No
     assert client.shown() == [("visible", 0)]
 
 
-def test_t15_without_an_error_destination_it_is_discarded_and_counted(client: Client) -> None:
+def test_without_an_error_destination_it_is_discarded_and_counted(client: Client) -> None:
     client.admin.create_queue("q", redelivery_limit=0, error_destination=None)
     client.send("a")
     receiver, arrivals = client.take(1)

@@ -121,7 +121,7 @@ def test_if_33_a_redirect_to_the_queue_itself_keeps_it_without_an_expiry(timed: 
 # -- when ----------------------------------------------------------------------------------------------------------------
 
 
-def test_t16_in_every_state_that_waits_and_never_in_receive(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
+def test_in_every_state_that_waits_and_never_in_receive(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
     """T16: visible, delayed, un-born, ordered, paused expire; what is received is simply acknowledged."""
     timed.admin.create_queue("q", unit_of_order="unit")
     transacted = connect(url, clock, transacted=True)
@@ -149,7 +149,7 @@ def test_t16_in_every_state_that_waits_and_never_in_receive(timed: Client, conne
 
 @pytest.mark.parametrize("policy", POLICIES)
 @pytest.mark.parametrize("demand", [1, 5])
-def test_t16_what_its_consumer_found_expired_goes_the_way_of_the_policy(
+def test_what_its_consumer_found_expired_goes_the_way_of_the_policy(
     timed: Client, clock: ManualClock, policy: Any, demand: int
 ) -> None:
     """The settlement table, "expired locally": it does not come again, and counts as expired whoever found it."""
@@ -167,7 +167,7 @@ def test_t16_what_its_consumer_found_expired_goes_the_way_of_the_policy(
     assert timed.bodies("DLQ") == (["a", "b"] if policy == "redirect" else [])
 
 
-def test_t16_where_the_clocks_differ_it_is_for_others(timed: Client) -> None:
+def test_where_the_clocks_differ_it_is_for_others(timed: Client) -> None:
     """By the broker's clock its time is not over: it is neither lost nor offered to the same consumer in a circle, nor counted."""
     timed.send(lasting(timed, 500, "a"), "b")
     receiver, sink = timed.receiver(demand=1)
@@ -179,7 +179,7 @@ def test_t16_where_the_clocks_differ_it_is_for_others(timed: Client) -> None:
     assert (again[0].content.body(), again[0].delivery_count) == ("a", 1)
 
 
-def test_t16_what_comes_back_too_late_expires(timed: Client, clock: ManualClock) -> None:
+def test_what_comes_back_too_late_expires(timed: Client, clock: ManualClock) -> None:
     timed.send(lasting(timed, 5))
     receiver, arrivals = timed.take(1, hand_over=True)
     clock.advance(6)
@@ -277,14 +277,14 @@ def test_if_3_expiry_follows_the_wall_clock(timed: Client, clock: ManualClock) -
     until(lambda: timed.stats().messages_expired == 1)
 
 
-def test_t8_messages_of_one_time_come_in_the_order_in_which_they_were_sent(timed: Client, clock: ManualClock) -> None:
+def test_messages_of_one_time_come_in_the_order_in_which_they_were_sent(timed: Client, clock: ManualClock) -> None:
     timed.send(*(content(str(number), delivery_time=clock.wall() + 5) for number in range(20)))
     clock.advance(6)
     until(lambda: timed.numbers() == (20, 0))
     assert timed.bodies() == [str(number) for number in range(20)]
 
 
-def test_t8_a_message_due_at_once_is_visible_at_once(timed: Client, clock: ManualClock) -> None:
+def test_a_message_due_at_once_is_visible_at_once(timed: Client, clock: ManualClock) -> None:
     timed.send(content("past", delivery_time=clock.wall() - 5), content("now", delivery_time=clock.wall()))
     assert timed.bodies() == ["past", "now"]
 

@@ -90,7 +90,7 @@ def test_a_sender_is_told_what_is_paused(client: Client, place: str, here: str |
         client.send("b", queue=place)
 
 
-def test_t9_insertion_resumed_for_the_broker_leaves_a_paused_queue_paused(client: Client, connect: Connect) -> None:
+def test_insertion_resumed_for_the_broker_leaves_a_paused_queue_paused(client: Client, connect: Connect) -> None:
     transacted = connect(transacted=True)
     transacted.send("a", queue="q1")
     transacted.send("b", queue="q2")
@@ -118,7 +118,7 @@ def test_a_flag_survives_stop_and_start_of_a_connection(client: Client, url: str
         assert message is not None
 
 
-def test_t9_paused_messages_come_at_once_in_the_order_in_which_they_were_sent(timed: Client, clock: ManualClock) -> None:
+def test_paused_messages_come_at_once_in_the_order_in_which_they_were_sent(timed: Client, clock: ManualClock) -> None:
     wall = clock.wall()
     timed.send(content("a", delivery_time=wall + 3), content("b", delivery_time=wall + 1), content("c", delivery_time=wall + 2))
     timed.admin.pause_insertion("q")
@@ -187,7 +187,7 @@ def test_settings_given_anew_change_no_flag(client: Client) -> None:
 # --------------------------------------------------------------------------------------------------------------------
 
 
-def test_s10_insertion_paused_while_transactions_end(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
+def test_insertion_paused_while_transactions_end(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
     """In-flight work is held back, counted once, and is there in order after the resume."""
     t1, t2 = connect(url, clock, transacted=True), connect(url, clock, transacted=True)
     timed.send("m4")
@@ -211,7 +211,7 @@ def test_s10_insertion_paused_while_transactions_end(timed: Client, connect: Con
     assert [count for _, count in timed.shown()] == [1, 0, 0, 0]
 
 
-def test_s10_consumption_and_production_paused(client: Client, url: str) -> None:
+def test_consumption_and_production_paused(client: Client, url: str) -> None:
     """Through the public API."""
     with connect(url) as connection, connection.create_session() as session:
         session.create_producer("q").send("a")

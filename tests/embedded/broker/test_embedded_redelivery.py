@@ -62,7 +62,7 @@ def test_if_13_minus_one_has_no_end(client: Client) -> None:
 
 
 @pytest.mark.parametrize("how", ["rollback", "close", "crash", "listener"])
-def test_if_13_each_way_of_t14_is_checked(client: Client, connect: Connect, how: str) -> None:
+def test_if_13_each_way_of_is_checked(client: Client, connect: Connect, how: str) -> None:
     client.admin.create_queue("q", redelivery_limit=0)
     client.send("a")
     other = connect(transacted=how == "rollback")
@@ -157,7 +157,7 @@ def test_if_14_never_on_close_or_crash(timed: Client, connect: Connect, url: str
 
 @pytest.mark.parametrize("mode", [AcknowledgeMode.CLIENT, AcknowledgeMode.INDIVIDUAL, AcknowledgeMode.TRANSACTED])
 @pytest.mark.parametrize("what", ["consumer and session", "session", "connection", "lost"])
-def test_r05_closing_a_session_of_the_public_api_is_not_delayed(
+def test_closing_a_session_of_the_public_api_is_not_delayed(
     timed: Client, url: str, clock: ManualClock, mode: AcknowledgeMode, what: str
 ) -> None:
     """IF-14."""
@@ -180,7 +180,7 @@ def test_r05_closing_a_session_of_the_public_api_is_not_delayed(
     connection.close()
 
 
-def test_r05_the_delay_is_the_messages_not_the_consumers(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
+def test_the_delay_is_the_messages_not_the_consumers(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
     """Through TRANSACTED sessions of the public API."""
     timed.send("m1", "m2", "m3")
     with timed_connection(url, clock) as connection:
@@ -240,7 +240,7 @@ def test_if_14_recover_of_a_client_session_uses_the_sessions_delay_then(timed: C
 # -- back-off ------------------------------------------------------------------------------------------------------------
 
 
-def test_r06_the_delay_grows_with_the_messages_own_count(timed: Client, clock: ManualClock) -> None:
+def test_the_delay_grows_with_the_messages_own_count(timed: Client, clock: ManualClock) -> None:
     """Two messages that fail together wait each as its own count says."""
     timed.admin.create_queue("q", redelivery_delay=0.1, redelivery_multiplier=2.0, redelivery_limit=4)
     timed.send("old")
@@ -264,7 +264,7 @@ def test_r06_the_delay_grows_with_the_messages_own_count(timed: Client, clock: M
 
 
 @pytest.mark.parametrize("number", [1, 20])
-def test_r06_gaps_of_one_and_of_many_are_the_same(timed: Client, clock: ManualClock, number: int) -> None:
+def test_gaps_of_one_and_of_many_are_the_same(timed: Client, clock: ManualClock, number: int) -> None:
     timed.admin.create_queue("q", redelivery_delay=0.1, redelivery_multiplier=2.0, redelivery_limit=4)
     timed.send(*map(str, range(number)))
     for count, gap in enumerate((0.1, 0.2, 0.4, 0.8), 1):
@@ -274,7 +274,7 @@ def test_r06_gaps_of_one_and_of_many_are_the_same(timed: Client, clock: ManualCl
     assert timed.bodies("DLQ") == [str(one) for one in range(number)]
 
 
-def test_r06_the_maximum_bounds_it_also_where_the_power_overflows(timed: Client, clock: ManualClock) -> None:
+def test_the_maximum_bounds_it_also_where_the_power_overflows(timed: Client, clock: ManualClock) -> None:
     timed.admin.create_queue("q", redelivery_delay=1.0, redelivery_multiplier=1e300, redelivery_delay_maximum=5.0)
     timed.send("a")
     for gap in (1.0, 5.0, 5.0, 5.0):
@@ -282,7 +282,7 @@ def test_r06_the_maximum_bounds_it_also_where_the_power_overflows(timed: Client,
         wait_visible(timed, clock, gap)
 
 
-def test_r06_a_multiplier_applies_to_the_sessions_delay_as_well(timed: Client, clock: ManualClock) -> None:
+def test_a_multiplier_applies_to_the_sessions_delay_as_well(timed: Client, clock: ManualClock) -> None:
     timed.admin.create_queue("q", redelivery_multiplier=3.0)
     timed.send("a")
     for gap in (1.0, 3.0, 9.0):
@@ -303,7 +303,7 @@ def test_if_2_the_wall_clock_moves_no_redelivery_delay(timed: Client, clock: Man
 # -- why it is there -----------------------------------------------------------------------------------------------------
 
 
-def test_r09_the_reason_is_replaced_not_multiplied(timed: Client, clock: ManualClock) -> None:
+def test_the_reason_is_replaced_not_multiplied(timed: Client, clock: ManualClock) -> None:
     """Moved back and failed again, it says the last reason once; all else is as it was sent."""
     timed.admin.create_queue("q", redelivery_limit=1)
     body = bytes(range(256)) * 4096
@@ -364,7 +364,7 @@ def test_r09_the_reason_is_replaced_not_multiplied(timed: Client, clock: ManualC
     }
 
 
-def test_r09_in_the_store_too(connect: Connect, tmp_path: Any) -> None:
+def test_in_the_store_too(connect: Connect, tmp_path: Any) -> None:
     """Across a restart between the two failures: still replaced."""
     url = f"embedded:?store={tmp_path / 'shop.db'}"
     client = connect(url)
@@ -385,7 +385,7 @@ def test_r09_in_the_store_too(connect: Connect, tmp_path: Any) -> None:
     assert properties[DELIVERIES] == 1
 
 
-def test_t15_without_an_error_destination_it_is_discarded_counted_and_told(client: Client, events: list[Any]) -> None:
+def test_without_an_error_destination_it_is_discarded_counted_and_told(client: Client, events: list[Any]) -> None:
     client.admin.create_queue("q", redelivery_limit=0, error_destination=None)
     client.send("abc")
     fail(client)
@@ -394,7 +394,7 @@ def test_t15_without_an_error_destination_it_is_discarded_counted_and_told(clien
     until(lambda: "messages_discarded" in [event.name for event in events])
 
 
-def test_t15_the_queues_own_error_destination(client: Client) -> None:
+def test_the_queues_own_error_destination(client: Client) -> None:
     client.admin.create_queue("q", redelivery_limit=0, error_destination="failed.q")
     client.send("a")
     fail(client)
@@ -402,7 +402,7 @@ def test_t15_the_queues_own_error_destination(client: Client) -> None:
     assert client.stats().messages_moved == 1
 
 
-def test_t15_an_error_destination_that_is_the_queue_itself_loses_nothing(client: Client) -> None:
+def test_an_error_destination_that_is_the_queue_itself_loses_nothing(client: Client) -> None:
     client.admin.create_queue("q", redelivery_limit=0, error_destination="q")
     client.send("a")
     assert [fail(client) for _ in range(3)] == [[1], [2], [3]]

@@ -45,7 +45,7 @@ def file(tmp_path: Path) -> Path:
 # -- messages of subscriptions are in-flight work too --------------------------------------------------------------------
 
 
-def test_t14_rollback_limit_and_error_destination_of_a_topic(client: Client, connect: Connect) -> None:
+def test_rollback_limit_and_error_destination_of_a_topic(client: Client, connect: Connect) -> None:
     client.admin.create_topic("t", redelivery_limit=1)
     receiver, sink = subscribe(client, "durable", demand=1)
     client.send("a", queue=T)
@@ -95,7 +95,7 @@ def test_temporary_topics_and_expiry(timed: Client, clock: ManualClock) -> None:
     assert take(sink, receiver, 1) == ["b"]
 
 
-def test_t4_t5_topics_in_transactions(client: Client, connect: Connect) -> None:
+def test_topics_in_transactions(client: Client, connect: Connect) -> None:
     tx = connect(transacted=True)
     _, sink = subscribe(client, "topic", demand=5)
     tx.send("a", queue=T)
@@ -275,7 +275,7 @@ def test_if_28_a_subscription_ends_although_its_last_message_is_being_committed(
     client.send("b", queue=T, room=0)
 
 
-def test_t2_who_waits_for_a_topic_is_let_in_when_its_pause_ends_though_its_subscriptions_are_gone(connect: Connect) -> None:
+def test_who_waits_for_a_topic_is_let_in_when_its_pause_ends_though_its_subscriptions_are_gone(connect: Connect) -> None:
     client, other = connect(client_id="c1"), connect()
     client.admin.create_topic("t", messages_maximum=1)
     subscribe(client, "durable")[0].close(None)

@@ -33,7 +33,7 @@ def accept(client: Client, number: int, queue: str = "q") -> None:
 # -- what a commit and a rollback do -------------------------------------------------------------------------------------
 
 
-def test_t4_t5_what_is_sent_is_invisible_until_the_commit(client: Client, tx: Client) -> None:
+def test_what_is_sent_is_invisible_until_the_commit(client: Client, tx: Client) -> None:
     tx.send("a", "b")
     found = client.stats()
     assert (found.messages_current, found.messages_pending, found.messages_received) == (0, 2, 0)
@@ -46,7 +46,7 @@ def test_t4_t5_what_is_sent_is_invisible_until_the_commit(client: Client, tx: Cl
     assert client.stats().messages_received == 2
 
 
-def test_t6_a_rollback_leaves_nothing(client: Client, tx: Client) -> None:
+def test_a_rollback_leaves_nothing(client: Client, tx: Client) -> None:
     tx.send("a")
     tx.rollback()
     tx.commit()
@@ -54,7 +54,7 @@ def test_t6_a_rollback_leaves_nothing(client: Client, tx: Client) -> None:
     assert (found.messages_current, found.messages_pending, found.messages_received) == (0, 0, 0)
 
 
-def test_t5_the_order_is_that_of_commits_then_of_sends(client: Client, connect: Connect) -> None:
+def test_the_order_is_that_of_commits_then_of_sends(client: Client, connect: Connect) -> None:
     first, second = connect(transacted=True), connect(transacted=True)
     first.send("1a")
     second.send("2a")
@@ -66,14 +66,14 @@ def test_t5_the_order_is_that_of_commits_then_of_sends(client: Client, connect: 
     assert client.bodies() == ["plain", "2a", "2b", "1a", "1b"]
 
 
-def test_t5_a_committed_message_may_be_unborn_or_prior(client: Client, tx: Client) -> None:
+def test_a_committed_message_may_be_unborn_or_prior(client: Client, tx: Client) -> None:
     tx.send("a", content("b", priority=9), content("unborn", delivery_time=time.time() + 1000))
     tx.commit()
     assert client.bodies() == ["b", "a"]
     assert client.stats().pending_by_kind.unborn == 1
 
 
-def test_t12_received_is_uncommitted_until_the_commit(client: Client, tx: Client) -> None:
+def test_received_is_uncommitted_until_the_commit(client: Client, tx: Client) -> None:
     client.send("a", "b")
     accept(tx, 1)
     found = client.stats()
@@ -199,7 +199,7 @@ def test_a_closed_session_takes_no_more_sends(client: Client, tx: Client) -> Non
     check(client.broker)
 
 
-def test_s04_commit_and_rollback_need_a_transacted_session(client: Client) -> None:
+def test_commit_and_rollback_need_a_transacted_session(client: Client) -> None:
     for call in (client.commit, client.rollback):
         with pytest.raises(IllegalStateError, match="not transacted"):
             call()

@@ -74,7 +74,7 @@ REFUSED = {
     ],
     ids=["move", "delete by selector", "delete by ids", "drain"],
 )
-def test_if_35_t17_in_every_state(every_state: Client, call: Callable[[EmbeddedAdministration], ManagementResult]) -> None:
+def test_if_35_in_every_state(every_state: Client, call: Callable[[EmbeddedAdministration], ManagementResult]) -> None:
     """Visible, ordered, delayed and un-born ones are done; what somebody holds or has not sent yet is refused, with its state."""
     result = call(every_state.admin)
     assert sorted(map(str, result.done)) == sorted(FREE)

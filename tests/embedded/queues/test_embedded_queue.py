@@ -72,7 +72,7 @@ def ids(entries: list[QueueEntry]) -> list[str | None]:
     return [one.content.message_id for one in entries]
 
 
-def test_t7_t10_first_sent_first_taken_and_counted_as_pending(bench: Bench) -> None:
+def test_first_sent_first_taken_and_counted_as_pending(bench: Bench) -> None:
     bench.add("a", "bb", "ccc")
     assert ids(bench.take(2)) == ["a", "bb"]
     numbers = bench.queue.statistics()
@@ -90,7 +90,7 @@ def test_priorities_go_first_and_values_beyond_the_range_are_clamped(bench: Benc
 
 
 @pytest.mark.parametrize("given_back", [(0,), (1,), (2,), (0, 2), (2, 0), (1, 2, 0)])
-def test_t13_t14_what_comes_back_takes_its_old_place(bench: Bench, given_back: tuple[int, ...]) -> None:
+def test_what_comes_back_takes_its_old_place(bench: Bench, given_back: tuple[int, ...]) -> None:
     bench.add("a", "b", "c", "d")
     taken = bench.take(3)
     for index in given_back:
@@ -107,7 +107,7 @@ def test_rule_order_after_mixed_priorities_come_back(bench: Bench) -> None:
     assert bench.order() == ["high 1", "high 2", "low 1", "low 2"]
 
 
-def test_t14_t8_a_delay_ends_at_its_time_in_the_old_place(bench: Bench) -> None:
+def test_a_delay_ends_at_its_time_in_the_old_place(bench: Bench) -> None:
     bench.add("a", "b")
     taken = bench.take(1)
     bench.back(*taken, counted=True, delay=5.0)
@@ -130,7 +130,7 @@ def test_if_3_an_unborn_message_follows_the_wall_clock(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize(("limit", "deliveries"), [(0, 1), (1, 2), (3, 4)])
-def test_if_13_t15_limit_n_is_n_plus_one_deliveries(limit: int, deliveries: int) -> None:
+def test_if_13_limit_n_is_n_plus_one_deliveries(limit: int, deliveries: int) -> None:
     bench = Bench(redelivery_limit=limit)
     bench.add("a")
     for delivery in range(1, deliveries + 1):
@@ -150,7 +150,7 @@ def test_if_13_minus_one_is_no_limit(bench: Bench) -> None:
     assert bench.take(1)[0].count == 50
 
 
-def test_t16_a_receiver_that_may_not_have_it_finds_that_it_has_expired(bench: Bench) -> None:
+def test_a_receiver_that_may_not_have_it_finds_that_it_has_expired(bench: Bench) -> None:
     bench.add("a", expiration=WALL + 0.5)
     bench.back(*bench.take(1), counted=True, barred=True)
     assert bench.take(1, wall=WALL + 0.7) == []
@@ -164,7 +164,7 @@ def test_settlement_retry_elsewhere_is_not_offered_to_that_owner_again(bench: Be
     assert ids(bench.take(5, owner=1)) == ["a"]
 
 
-def test_t12_accepted_is_gone_and_its_owner_forgets_it(bench: Bench) -> None:
+def test_accepted_is_gone_and_its_owner_forgets_it(bench: Bench) -> None:
     bench.add("a", "b")
     taken = bench.take(2)
     bench.queue.accept(taken[:1])
@@ -180,7 +180,7 @@ def test_if_33_expired_messages_are_never_taken(bench: Bench) -> None:
     assert (ids(granted), ids(expired)) == (["lives"], ["dies"])
 
 
-def test_t16_the_scan_finds_visible_delayed_and_unborn_and_leaves_received(bench: Bench) -> None:
+def test_the_scan_finds_visible_delayed_and_unborn_and_leaves_received(bench: Bench) -> None:
     bench.add("received", "delayed", "visible", expiration=WALL + 1)
     bench.add("unborn", expiration=WALL + 1, delivery_time=WALL + 5)  # IF-32: it expires unseen
     bench.add("stays")
@@ -195,7 +195,7 @@ def test_t16_the_scan_finds_visible_delayed_and_unborn_and_leaves_received(bench
     assert bench.queue.expiring == 0
 
 
-def test_t4_t5_what_is_being_stored_is_pending_and_not_received_yet(bench: Bench) -> None:
+def test_what_is_being_stored_is_pending_and_not_received_yet(bench: Bench) -> None:
     stored, failed = bench.entries("stored"), bench.entries("failed")
     bench.queue.begin_send(stored)
     bench.queue.begin_send(failed)

@@ -59,7 +59,7 @@ def consume(client: Client, number: int = 1, queue: str = "q") -> None:
 # -- through the public API -----------------------------------------------------------------------------------------
 
 
-def test_o07_a_a_send_without_room_raises_at_its_time_out_and_is_invisible(
+def test_a_a_send_without_room_raises_at_its_time_out_and_is_invisible(
     client: Client, connection: Connection, maximum: dict[str, Any]
 ) -> None:
     connection.administration.create_queue("q", **maximum)
@@ -79,7 +79,7 @@ def test_o07_a_a_send_without_room_raises_at_its_time_out_and_is_invisible(
     assert client.stats().blocked_senders == 0
 
 
-def test_o07_b_first_come_first_served(client: Client, connection: Connection, url: str, maximum: dict[str, Any]) -> None:
+def test_b_first_come_first_served(client: Client, connection: Connection, url: str, maximum: dict[str, Any]) -> None:
     client.admin.create_queue("q", **maximum)
     fill(client)
     with connection.create_session() as session, connect(url) as other, other.create_session() as second:
@@ -95,7 +95,7 @@ def test_o07_b_first_come_first_served(client: Client, connection: Connection, u
 
 
 @pytest.mark.parametrize("what", ["connection", "session"])
-def test_o07_c_close_from_another_thread_ends_a_send_that_waits(
+def test_c_close_from_another_thread_ends_a_send_that_waits(
     client: Client, connection: Connection, maximum: dict[str, Any], what: str
 ) -> None:
     client.admin.create_queue("q", **maximum)
@@ -114,7 +114,7 @@ def test_o07_c_close_from_another_thread_ends_a_send_that_waits(
     assert client.numbers() == (4, 0)
 
 
-def test_o07_d_what_can_never_fit_is_refused_at_once(client: Client, connection: Connection) -> None:
+def test_d_what_can_never_fit_is_refused_at_once(client: Client, connection: Connection) -> None:
     client.admin.create_queue("q", bytes_maximum=500)
     client.admin.create_queue("nothing", messages_maximum=0)
     client.admin.create_queue("no bytes", bytes_maximum=0)
@@ -128,7 +128,7 @@ def test_o07_d_what_can_never_fit_is_refused_at_once(client: Client, connection:
         session.create_producer("q").send("x" * 500)
 
 
-def test_o07_e_a_transaction_reserves_room_and_a_rollback_frees_it(
+def test_e_a_transaction_reserves_room_and_a_rollback_frees_it(
     client: Client, connection: Connection, maximum: dict[str, Any]
 ) -> None:
     client.admin.create_queue("q", **maximum)
@@ -346,7 +346,7 @@ def test_if_31_what_comes_back_needs_no_room(client: Client) -> None:
     assert client.bodies() == ["a", "b"]
 
 
-def test_t2_an_insertion_pause_keeps_waiters_and_lets_them_in_afterwards(client: Client, connect: Connect) -> None:
+def test_an_insertion_pause_keeps_waiters_and_lets_them_in_afterwards(client: Client, connect: Connect) -> None:
     client.admin.create_queue("q", messages_maximum=1)
     client.send("a")
     sending = Background(lambda: connect().send("b"))

@@ -98,7 +98,7 @@ def test_if_31_a_shared_quota_bounds_its_members_together(client: Client, connec
     assert (client.bodies("q1"), client.bodies("q2")) == (["a", "c"], [])
 
 
-def test_t2_room_that_is_freed_while_senders_are_admitted_is_given_too(client: Client, connect: Connect) -> None:
+def test_room_that_is_freed_while_senders_are_admitted_is_given_too(client: Client, connect: Connect) -> None:
     """T2: a consumer of settled messages empties the queue while a sender of ten is admitted; all ten get through."""
     client.admin.create_queue("q", messages_maximum=2)
     client.send("a", "b")
@@ -113,7 +113,7 @@ def test_t2_room_that_is_freed_while_senders_are_admitted_is_given_too(client: C
 # -- what ends a wait ----------------------------------------------------------------------------------------------------
 
 
-def test_t3_by_the_clock_the_message_is_not_stored_later(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
+def test_by_the_clock_the_message_is_not_stored_later(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
     timed.admin.create_queue("q", messages_maximum=1)
     timed.send("a")
     other = connect(url, clock)
@@ -130,7 +130,7 @@ def test_t3_by_the_clock_the_message_is_not_stored_later(timed: Client, connect:
 
 
 @pytest.mark.parametrize("way", ["time", "close", "lost"])
-def test_t3_who_gives_up_lets_the_next_one_in(timed: Client, connect: Connect, url: str, clock: ManualClock, way: str) -> None:
+def test_who_gives_up_lets_the_next_one_in(timed: Client, connect: Connect, url: str, clock: ManualClock, way: str) -> None:
     """FIFO: a large one at the head that goes away holds nobody up any more."""
     timed.admin.create_queue("q", bytes_maximum=500)
     timed.send(sized("a"))
@@ -270,7 +270,7 @@ def test_if_31_a_paused_queue_holds_up_nobody_at_another_queue_of_its_quota(clie
     assert (client.bodies("q"), client.bodies("other")) == (["b"], [])
 
 
-def test_o07_a_lost_connection_ends_a_send_that_waits_and_says_so(client: Client, connect: Connect) -> None:
+def test_a_lost_connection_ends_a_send_that_waits_and_says_so(client: Client, connect: Connect) -> None:
     client.admin.create_queue("q", messages_maximum=1)
     client.send("a")
     other = connect()

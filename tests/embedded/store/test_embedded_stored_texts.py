@@ -106,7 +106,7 @@ class Side:
 
 @settings(max_examples=tries(300))
 @given(st.data())
-def test_t4_t6_texts_and_entries_are_stored_and_taken_alike(data: st.DataObject) -> None:
+def test_texts_and_entries_are_stored_and_taken_alike(data: st.DataObject) -> None:
     how: dict[str, Any] = data.draw(st.sampled_from(HOW))
     sides = [Side(together=True, **how), Side(together=False, **how)]
     open_sends, paused = 0, False
@@ -137,7 +137,7 @@ def test_t4_t6_texts_and_entries_are_stored_and_taken_alike(data: st.DataObject)
     assert sides[0].look() == sides[1].look()
 
 
-def test_t5_texts_that_nobody_looked_at_are_not_made_before_they_are_taken() -> None:
+def test_texts_that_nobody_looked_at_are_not_made_before_they_are_taken() -> None:
     side = Side(together=True)
     sent = texts("a", "b", "c")
     side.queue.begin_texts(sent, lambda count: 7)
@@ -208,7 +208,7 @@ def sending(client: Client, *bodies: str) -> tuple[threading.Thread, list[JmsCli
 
 
 @pytest.mark.parametrize("looked_at", [False, True])
-def test_t5_they_are_visible_when_they_are_stored_in_their_place(client: Client, disk: Disk, looked_at: bool) -> None:
+def test_they_are_visible_when_they_are_stored_in_their_place(client: Client, disk: Disk, looked_at: bool) -> None:
     thread, errors = sending(client, "a", "b", "c")
     disk.begun()
     client.send(content("later", persistent=False))
@@ -222,7 +222,7 @@ def test_t5_they_are_visible_when_they_are_stored_in_their_place(client: Client,
 
 
 @pytest.mark.parametrize("looked_at", [False, True])
-def test_t6_they_are_not_there_if_they_could_not_be_stored(client: Client, disk: Disk, looked_at: bool) -> None:
+def test_they_are_not_there_if_they_could_not_be_stored(client: Client, disk: Disk, looked_at: bool) -> None:
     thread, errors = sending(client, "a", "b")
     disk.begun()
     if looked_at:

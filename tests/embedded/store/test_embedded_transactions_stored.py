@@ -126,9 +126,7 @@ def test_if_28_while_it_is_written_it_belongs_to_the_commit(connect: Connect, fi
     assert rows(file) == ["out"]
 
 
-def test_s08_a_commit_that_is_not_answered_in_time_is_in_doubt(
-    connect: Connect, file: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_commit_that_is_not_answered_in_time_is_in_doubt(connect: Connect, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """IF-28: neither success nor rolled back; the next transaction starts empty."""
     url = f"embedded:?store={file}"
     client, tx = connect(url), connect(url, transacted=True)
@@ -160,7 +158,7 @@ def test_if_11_a_rollback_is_stored_with_its_count(connect: Connect, file: Path)
     assert connect(url).shown() == [("visible", 1)]
 
 
-def test_t4_uncommitted_sends_are_not_in_the_store(connect: Connect, file: Path) -> None:
+def test_uncommitted_sends_are_not_in_the_store(connect: Connect, file: Path) -> None:
     url = f"embedded:?store={file}"
     tx = connect(url, transacted=True)
     tx.send("a")
@@ -174,7 +172,7 @@ def test_t4_uncommitted_sends_are_not_in_the_store(connect: Connect, file: Path)
 
 
 @pytest.mark.parametrize("prefetch", [0, 1, 10])
-def test_r04_first_run_through_a_transacted_session(client: Client, connection: Connection, prefetch: int) -> None:
+def test_first_run_through_a_transacted_session(client: Client, connection: Connection, prefetch: int) -> None:
     client.send(*map(str, range(1, 13)))
     with connection.create_session(AcknowledgeMode.TRANSACTED) as session:
         consumer = session.create_consumer("q", prefetch=prefetch)
@@ -194,7 +192,7 @@ def test_r04_first_run_through_a_transacted_session(client: Client, connection: 
 
 
 @pytest.mark.parametrize("prefetch", [0, 10])
-def test_r04_second_run_priority_beats_redelivery(client: Client, connection: Connection, prefetch: int) -> None:
+def test_second_run_priority_beats_redelivery(client: Client, connection: Connection, prefetch: int) -> None:
     client.send("a", "b")
     with connection.create_session(AcknowledgeMode.TRANSACTED) as session:
         consumer = session.create_consumer("q", prefetch=prefetch)
@@ -213,7 +211,7 @@ def test_r04_second_run_priority_beats_redelivery(client: Client, connection: Co
         session.commit()
 
 
-def test_s10_through_sessions(client: Client, connection: Connection) -> None:
+def test_through_sessions(client: Client, connection: Connection) -> None:
     """With the public API: both calls succeed, the receive finds nothing, after the resume all four are there once."""
     admin = connection.administration
     client.send("m4")

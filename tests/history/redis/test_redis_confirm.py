@@ -29,7 +29,8 @@ def pair(start_redis: Start) -> tuple[RedisProgram, RedisProgram]:
     return primary, replica
 
 
-def test_tr51_what_a_replica_confirmed_is_there(pair: tuple[RedisProgram, RedisProgram]) -> None:
+@pytest.mark.rule("TR-51")
+def test_what_a_replica_confirmed_is_there(pair: tuple[RedisProgram, RedisProgram]) -> None:
     primary, replica = pair
     with open_history(f"{primary.url}?confirm=replicas(1)") as history:
         claim = history.claim(T, "1")
@@ -37,7 +38,8 @@ def test_tr51_what_a_replica_confirmed_is_there(pair: tuple[RedisProgram, RedisP
     assert len([key for key in replica.ask("KEYS", "*") if b"entry" in key]) == 1
 
 
-def test_tr51_too_few_replicas_is_a_history_that_does_not_answer(pair: tuple[RedisProgram, RedisProgram]) -> None:
+@pytest.mark.rule("TR-51")
+def test_too_few_replicas_is_a_history_that_does_not_answer(pair: tuple[RedisProgram, RedisProgram]) -> None:
     primary, replica = pair
     with open_history(f"{primary.url}?confirm=replicas(1)") as history, open_history(f"{primary.url}?confirm=replicas(1)") as other:
         claim = history.claim(T, "1", token="a")
@@ -59,14 +61,16 @@ def test_tr51_too_few_replicas_is_a_history_that_does_not_answer(pair: tuple[Red
         assert refused.entry.state is State.COMPLETED
 
 
-def test_tr51_a_server_without_replicas_says_so_at_once_or_in_time(start_redis: Start) -> None:
+@pytest.mark.rule("TR-51")
+def test_a_server_without_replicas_says_so_at_once_or_in_time(start_redis: Start) -> None:
     with open_history(f"{start_redis().url}?confirm=replicas(2)") as history:
         history.check()  # it may get replicas later
         with pytest.raises(HistoryUnavailableError, match="0 of 2 replicas"):
             history.claim(T, "1")
 
 
-def test_tr51_fsync_needs_redis_7_2_and_the_error_names_the_version(start_redis: Start) -> None:
+@pytest.mark.rule("TR-51")
+def test_fsync_needs_redis_7_2_and_the_error_names_the_version(start_redis: Start) -> None:
     server = start_redis()
     (version,) = re.findall(rb"redis_version:(\S+)", server.ask("INFO", "server"))
     with open_history(f"{server.url}?confirm=fsync") as history:
@@ -81,6 +85,7 @@ def test_tr51_fsync_needs_redis_7_2_and_the_error_names_the_version(start_redis:
         assert server.ask("DBSIZE") == 0  # nothing was claimed without what was asked for
 
 
+@pytest.mark.rule("TR-51")
 @pytest.mark.parametrize(
     ("product", "version", "can"),
     [
@@ -92,13 +97,14 @@ def test_tr51_fsync_needs_redis_7_2_and_the_error_names_the_version(start_redis:
         ("", "", True),
     ],
 )
-def test_tr51_which_servers_can_wait_for_their_disk(product: str, version: str, can: bool) -> None:
+def test_which_servers_can_wait_for_their_disk(product: str, version: str, can: bool) -> None:
     server = {"server_name": product, "redis_version": version}
     assert (Confirming(Confirm(fsync=True), "redis").refusal(server) is None) is can
     assert Confirming(Confirm(replicas=1), "redis").refusal(server) is None
 
 
-def test_tr51_fsync_on_valkey_is_on_its_disk(start_redis: Start) -> None:
+@pytest.mark.rule("TR-51")
+def test_fsync_on_valkey_is_on_its_disk(start_redis: Start) -> None:
     server = start_redis("--appendonly", "yes", "--appendfsync", "everysec", program="valkey-server")
     with open_history(f"{server.url}?confirm=fsync") as history:
         history.check(strict=True)
@@ -111,15 +117,17 @@ def test_tr51_fsync_on_valkey_is_on_its_disk(start_redis: Start) -> None:
         assert entry.state is State.COMPLETED
 
 
-def test_tr51_fsync_without_a_log_is_a_history_that_does_not_answer(start_redis: Start) -> None:
+@pytest.mark.rule("TR-51")
+def test_fsync_without_a_log_is_a_history_that_does_not_answer(start_redis: Start) -> None:
     with open_history(f"{start_redis(program='valkey-server').url}?confirm=fsync") as history:
         history.check()
         with pytest.raises(HistoryUnavailableError, match=r"confirm=fsync: .*appendonly"):
             history.claim(T, "1")
 
 
+@pytest.mark.rule("TR-51")
 @pytest.mark.parametrize("wrong", ["replicas", "replicas(0)", "replicas(-1)", "replicas()", "disk", "", "replicas(1)x"])
-def test_tr51_what_confirm_may_say(wrong: str) -> None:
+def test_what_confirm_may_say(wrong: str) -> None:
     with pytest.raises(ConfigurationError, match=r"confirm='.*': expected none, fsync or replicas\(N\) with N >= 1"):
         open_history(f"redis://localhost?confirm={wrong}")
     with open_history("redis://localhost?confirm=none") as history:

@@ -91,7 +91,7 @@ def trusted(server: RedisProgram) -> str:
     return server.url
 
 
-def test_d06_a_stopped_and_started_it_runs_what_came_meanwhile_once(shop: Shop, start_redis: Start, events: list[Event]) -> None:
+def test_a_stopped_and_started_it_runs_what_came_meanwhile_once(shop: Shop, start_redis: Start, events: list[Event]) -> None:
     server = start_redis()
     shop.url = trusted(server)
     with shop.open() as worker:
@@ -112,7 +112,8 @@ def test_d06_a_stopped_and_started_it_runs_what_came_meanwhile_once(shop: Shop, 
     assert shop.checked().findings == []
 
 
-def test_tr50_what_ran_is_recorded_when_redis_is_back_even_without_its_entry(
+@pytest.mark.rule("TR-50")
+def test_what_ran_is_recorded_when_redis_is_back_even_without_its_entry(
     shop: Shop, start_redis: Start, events: list[Event]
 ) -> None:
     server = start_redis()
@@ -129,8 +130,9 @@ def test_tr50_what_ran_is_recorded_when_redis_is_back_even_without_its_entry(
     assert shop.checked().findings == []
 
 
+@pytest.mark.rule("TR-50")
 @pytest.mark.parametrize("settings", [{}, {"concurrency": 2}, {"transacted": True}], ids=str)
-def test_tr50_paused_for_longer_than_the_lease_nothing_runs_twice(
+def test_paused_for_longer_than_the_lease_nothing_runs_twice(
     shop: Shop, start_redis: Start, events: list[Event], settings: dict[str, Any]
 ) -> None:
     server = start_redis()
@@ -149,7 +151,8 @@ def test_tr50_paused_for_longer_than_the_lease_nothing_runs_twice(
     assert shop.checked().findings == []
 
 
-def test_tr49_paused_for_a_moment_it_waits_and_goes_on(shop: Shop, start_redis: Start) -> None:
+@pytest.mark.rule("TR-49")
+def test_paused_for_a_moment_it_waits_and_goes_on(shop: Shop, start_redis: Start) -> None:
     server = start_redis()
     shop.url = trusted(server)
     with shop.open(lease=30.0) as worker:
@@ -259,7 +262,8 @@ def lagging(start_redis: Start) -> Iterator[tuple[Address, RedisProgram, RedisPr
     address.close()
 
 
-def test_tr53_failed_over_to_a_replica_that_lags(
+@pytest.mark.rule("TR-53")
+def test_failed_over_to_a_replica_that_lags(
     shop: Shop, lagging: tuple[Address, RedisProgram, RedisProgram], events: list[Event]
 ) -> None:
     address, primary, replica = lagging
@@ -291,7 +295,8 @@ def test_tr53_failed_over_to_a_replica_that_lags(
     assert "the history had lost it" in found.text
 
 
-def test_tr51_with_confirm_nothing_runs_that_the_replica_does_not_know(
+@pytest.mark.rule("TR-51")
+def test_with_confirm_nothing_runs_that_the_replica_does_not_know(
     shop: Shop, lagging: tuple[Address, RedisProgram, RedisProgram]
 ) -> None:
     address, primary, replica = lagging
@@ -322,7 +327,8 @@ def start_beside(primary: RedisProgram) -> RedisProgram:
     return RedisProgram(primary.folder.parent, "--replicaof", f"127.0.0.1 {primary.port}", program="redis-server")
 
 
-def test_tr51_too_few_after_the_handler_is_not_acknowledged_until_it_is_confirmed(
+@pytest.mark.rule("TR-51")
+def test_too_few_after_the_handler_is_not_acknowledged_until_it_is_confirmed(
     shop: Shop, lagging: tuple[Address, RedisProgram, RedisProgram]
 ) -> None:
     _, primary, replica = lagging

@@ -40,7 +40,8 @@ def keys(history: RedisHistory) -> list[bytes]:
     return [key for key in history._servers._client.keys("*") if history.namespace.encode() in key]
 
 
-def test_tr33_one_key_a_message_and_one_hash_tag_a_trigger(history: RedisHistory) -> None:
+@pytest.mark.rule("TR-33")
+def test_one_key_a_message_and_one_hash_tag_a_trigger(history: RedisHistory) -> None:
     history.claim(T, "1", source="uuid")
     history.park(T, "2", token="a", envelope=b"x", reason="r")
     tag = f"{{{history.namespace}:queue%3A///orders}}"
@@ -52,7 +53,8 @@ def test_tr33_one_key_a_message_and_one_hash_tag_a_trigger(history: RedisHistory
     ]
 
 
-def test_tr42_the_time_to_live_is_the_history_ttl_and_a_parked_copy_has_none(history: RedisHistory) -> None:
+@pytest.mark.rule("TR-42")
+def test_the_time_to_live_is_the_history_ttl_and_a_parked_copy_has_none(history: RedisHistory) -> None:
     def left(id_: str) -> int:
         return int(history._servers._client.pttl(history._keys.entry(T, "JMSMessageID", id_)))
 
@@ -66,7 +68,7 @@ def test_tr42_the_time_to_live_is_the_history_ttl_and_a_parked_copy_has_none(his
     assert 290_000 < left("1") <= 300_000
 
 
-def test_d09_nothing_is_left_of_what_is_settled_or_over(history: RedisHistory) -> None:
+def test_nothing_is_left_of_what_is_settled_or_over(history: RedisHistory) -> None:
     for id_ in ("1", "2"):
         history.park(T, id_, token="a", envelope=b"x" * 100, reason="r")
     history.complete(T, "1", token="a", history_ttl=0.5)
@@ -86,7 +88,8 @@ def test_a_finished_entry_keeps_nothing_of_what_it_was_made_over(history: RedisH
     assert not history._servers._client.hexists(history._keys.entry(T, "JMSMessageID", "1"), "bs")
 
 
-def test_tr38_a_group_is_one_call_whatever_is_in_it(history: RedisHistory, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.rule("TR-38")
+def test_a_group_is_one_call_whatever_is_in_it(history: RedisHistory, monkeypatch: pytest.MonkeyPatch) -> None:
     history.claim(T, "warm")
     calls: list[str] = []
     send = scripts.send
@@ -153,7 +156,8 @@ def silent_server() -> Iterator[int]:
             connection.close()
 
 
-def test_tr49_a_server_that_does_not_answer_is_given_up_after_two_seconds(silent_server: int) -> None:
+@pytest.mark.rule("TR-49")
+def test_a_server_that_does_not_answer_is_given_up_after_two_seconds(silent_server: int) -> None:
     with open_history(f"redis://:s3cret@127.0.0.1:{silent_server}/1?socket_timeout=60") as history:
         start = time.monotonic()
         with pytest.raises(HistoryUnavailableError) as raised:
@@ -163,7 +167,8 @@ def test_tr49_a_server_that_does_not_answer_is_given_up_after_two_seconds(silent
     assert f"127.0.0.1:{silent_server}/1" in str(raised.value)
 
 
-def test_tr49_a_trigger_says_how_long_a_call_may_take(silent_server: int) -> None:
+@pytest.mark.rule("TR-49")
+def test_a_trigger_says_how_long_a_call_may_take(silent_server: int) -> None:
     took: list[float] = []
     for _ in range(3):  # a busy machine may take its time, but hardly each time
         with ScriptedBackend() as backend:
@@ -181,7 +186,8 @@ def print_body(body: str) -> None:
     """Takes anything."""
 
 
-def test_tr49_a_server_that_is_not_there_is_told_at_once(silent_server: int) -> None:
+@pytest.mark.rule("TR-49")
+def test_a_server_that_is_not_there_is_told_at_once(silent_server: int) -> None:
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))  # not listening
         with open_history(f"redis://127.0.0.1:{unused.getsockname()[1]}") as history:
@@ -191,7 +197,7 @@ def test_tr49_a_server_that_is_not_there_is_told_at_once(silent_server: int) -> 
 
 
 @pytest.mark.real
-def test_o09_a_refused_password_is_not_in_the_error(redis_url: str) -> None:
+def test_a_refused_password_is_not_in_the_error(redis_url: str) -> None:
     with (
         open_history(redis_url.replace("redis://", "redis://user:s3cret@")) as history,
         pytest.raises(HistoryUnavailableError) as raised,
@@ -212,7 +218,7 @@ def test_o09_a_refused_password_is_not_in_the_error(redis_url: str) -> None:
         "rediss://:s3cret@[::1/0",
     ],
 )
-def test_o09_a_url_that_cannot_be_read_says_what_is_expected_and_no_secret(url: str) -> None:
+def test_a_url_that_cannot_be_read_says_what_is_expected_and_no_secret(url: str) -> None:
     with pytest.raises(ConfigurationError, match=r"expected rediss?://\[USER:PASSWORD@\]HOST") as raised:
         open_history(url)
     assert "s3" not in str(raised.value)
@@ -221,7 +227,8 @@ def test_o09_a_url_that_cannot_be_read_says_what_is_expected_and_no_secret(url: 
     assert raised.value.__suppress_context__
 
 
-def test_tr39_redis_py_repeats_nothing_by_itself() -> None:
+@pytest.mark.rule("TR-39")
+def test_redis_py_repeats_nothing_by_itself() -> None:
     with open_history("redis://host:1?decode_responses=true&retry_on_timeout=true&protocol=3") as history:
         assert isinstance(history, RedisHistory)
         settings = history._servers._client.connection_pool.connection_kwargs
@@ -229,7 +236,8 @@ def test_tr39_redis_py_repeats_nothing_by_itself() -> None:
         assert repr(history) == "RedisHistory('redis host:1/0', namespace='default')"
 
 
-def test_tr38_groups_that_are_on_their_way_together_are_answered_each_for_itself(history: RedisHistory) -> None:
+@pytest.mark.rule("TR-38")
+def test_groups_that_are_on_their_way_together_are_answered_each_for_itself(history: RedisHistory) -> None:
     like = Claim(trigger=T, id="", token="")
     names = [[f"{group}-{one}" for one in range(40)] for group in range(3)]
     waiting = [history.begin([Alike(like, of_group, of_group)]) for of_group in names]
@@ -242,7 +250,8 @@ def test_tr38_groups_that_are_on_their_way_together_are_answered_each_for_itself
     assert [reply.done for (reply,) in history.begin([Alike.of(one) for one in asked]).replies()] == [False, True]
 
 
-def test_tr39_an_answer_that_was_abandoned_is_not_taken_for_another(history: RedisHistory) -> None:
+@pytest.mark.rule("TR-39")
+def test_an_answer_that_was_abandoned_is_not_taken_for_another(history: RedisHistory) -> None:
     history.begin([Alike.of(Claim(trigger=T, id="1", token="1"))]).abandon()
     claimed = history.claim(T, "2", token="2")
     assert (claimed.claimed, claimed.token) == (True, "2")
@@ -251,21 +260,24 @@ def test_tr39_an_answer_that_was_abandoned_is_not_taken_for_another(history: Red
     )
 
 
-def test_tr38_a_script_that_the_server_forgot_is_sent_with_each_group(history: RedisHistory) -> None:
+@pytest.mark.rule("TR-38")
+def test_a_script_that_the_server_forgot_is_sent_with_each_group(history: RedisHistory) -> None:
     history.claim(T, "first")
     history._servers._client.script_flush()
     waiting = [history.begin([Alike.of(Claim(trigger=T, id=str(one), token=str(one)))]) for one in range(3)]
     assert [sent.replies()[0][0].done for sent in waiting] == [True] * 3
 
 
+@pytest.mark.rule("TR-38")
 @pytest.mark.real
-def test_tr38_no_more_connections_are_taken_than_the_url_allows(redis_url: str) -> None:
+def test_no_more_connections_are_taken_than_the_url_allows(redis_url: str) -> None:
     with open_history(f"{redis_url}?max_connections=2", namespace=uuid4().hex) as history:
         waiting = [history.begin([Alike.of(Claim(trigger=T, id=str(one), token=str(one)))]) for one in range(5)]
         assert [sent.replies()[0][0].done for sent in waiting] == [True] * 5
 
 
-def test_tr49_a_group_sent_to_a_server_that_is_gone_says_so_where_its_replies_are_asked_for() -> None:
+@pytest.mark.rule("TR-49")
+def test_a_group_sent_to_a_server_that_is_gone_says_so_where_its_replies_are_asked_for() -> None:
     with (
         socket.create_server(("127.0.0.1", 0)) as listening,
         open_history(f"redis://127.0.0.1:{listening.getsockname()[1]}/0") as gone,

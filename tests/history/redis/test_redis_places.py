@@ -140,7 +140,8 @@ def sentinel_port(url: str) -> int:
     return int(url.rpartition(":")[2].partition("/")[0])
 
 
-def test_tr53_after_a_fail_over_the_history_goes_on_and_is_cautious(watched: tuple[str, RedisProgram, RedisProgram]) -> None:
+@pytest.mark.rule("TR-53")
+def test_after_a_fail_over_the_history_goes_on_and_is_cautious(watched: tuple[str, RedisProgram, RedisProgram]) -> None:
     url, primary, replica = watched
     with redis.Redis(port=sentinel_port(url)) as sentinel:
         until(lambda: sentinel.sentinel_slaves("shop"))
@@ -240,7 +241,8 @@ def test_resharding_is_reported_as_the_reason(cluster: list[RedisProgram]) -> No
         assert history.claim(T, "2").claimed
 
 
-def test_tr33_a_group_is_one_call_a_slot_written_before_any_answer_is_read(
+@pytest.mark.rule("TR-33")
+def test_a_group_is_one_call_a_slot_written_before_any_answer_is_read(
     cluster: list[RedisProgram], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with open_history(cluster_url(cluster), namespace="group") as history:
@@ -259,7 +261,8 @@ def test_tr33_a_group_is_one_call_a_slot_written_before_any_answer_is_read(
     assert all(held), f"the triggers' slots are not spread: {held}"
 
 
-def test_tr34_what_is_parked_on_any_node_is_listed(cluster: list[RedisProgram]) -> None:
+@pytest.mark.rule("TR-34")
+def test_what_is_parked_on_any_node_is_listed(cluster: list[RedisProgram]) -> None:
     with open_history(cluster_url(cluster), namespace="parked") as history:
         for trigger in TRIGGERS:
             history.exchange([Park(trigger=trigger, id="1", token="a", envelope=b"x", reason="r")])
@@ -328,7 +331,8 @@ def test_a_group_that_reaches_some_servers_only_leaves_no_answer_to_the_next(
         assert [reply.done for reply in replies] == [True] * len(TRIGGERS)
 
 
-def test_tr49_a_node_that_is_gone_is_a_history_that_does_not_answer_until_it_is_back(cluster: list[RedisProgram]) -> None:
+@pytest.mark.rule("TR-49")
+def test_a_node_that_is_gone_is_a_history_that_does_not_answer_until_it_is_back(cluster: list[RedisProgram]) -> None:
     with open_history(cluster_url(cluster), namespace="gone") as history:
         assert isinstance(history, RedisHistory)
         history.claim(T, "1", token="a")
@@ -344,7 +348,8 @@ def test_tr49_a_node_that_is_gone_is_a_history_that_does_not_answer_until_it_is_
     until(lambda: all(b"cluster_state:ok" in one.ask("CLUSTER", "INFO") for one in cluster))
 
 
-def test_tr49_a_cluster_that_is_not_there_is_a_history_that_does_not_answer() -> None:
+@pytest.mark.rule("TR-49")
+def test_a_cluster_that_is_not_there_is_a_history_that_does_not_answer() -> None:
     with open_history("redis+cluster://:s3cret@127.0.0.1:1,127.0.0.1:2") as history:
         for call in (lambda: history.claim(T, "1"), lambda: history.lookup(T, "1"), history.in_doubt, history.statistics):
             with pytest.raises(HistoryUnavailableError) as raised:
@@ -353,7 +358,8 @@ def test_tr49_a_cluster_that_is_not_there_is_a_history_that_does_not_answer() ->
         history.check(strict=True)
 
 
-def test_tr53_a_cluster_remembers_its_losses_once_a_trigger(cluster: list[RedisProgram], events: list[Event]) -> None:
+@pytest.mark.rule("TR-53")
+def test_a_cluster_remembers_its_losses_once_a_trigger(cluster: list[RedisProgram], events: list[Event]) -> None:
     with open_history(cluster_url(cluster), namespace="lost") as history:
         for trigger in TRIGGERS[:2]:
             assert not history.exchange([Claim(trigger=trigger, id="1", token="a", delivery_count=2)])[0].done
@@ -377,7 +383,7 @@ def test_tr53_a_cluster_remembers_its_losses_once_a_trigger(cluster: list[RedisP
         ("redis+mesh://:s3cret@host", "unsupported scheme"),
     ],
 )
-def test_o09_a_wrong_place_says_what_is_expected_and_no_secret(url: str, expects: str) -> None:
+def test_a_wrong_place_says_what_is_expected_and_no_secret(url: str, expects: str) -> None:
     with pytest.raises(ConfigurationError, match=expects) as raised:
         open_history(url)
     assert "s3cret" not in str(raised.value)

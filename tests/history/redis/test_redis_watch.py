@@ -29,7 +29,7 @@ EVICTING = ("--maxmemory-policy", "allkeys-lru")
 # -- eviction (TR-52) -------------------------------------------------------------------------------------------------
 
 
-def test_d06_c_one_warning_at_the_start_names_the_policy(start_redis: Start, events: list[Event]) -> None:
+def test_c_one_warning_at_the_start_names_the_policy(start_redis: Start, events: list[Event]) -> None:
     url = start_redis(*EVICTING).url
     with ScriptedBackend() as backend:
         worker = Worker(backend.url, history=url)
@@ -49,7 +49,7 @@ def test_d06_c_one_warning_at_the_start_names_the_policy(start_redis: Start, eve
     assert "noeviction" in warning.text
 
 
-def test_d06_c_strict_refuses_to_start(start_redis: Start) -> None:
+def test_c_strict_refuses_to_start(start_redis: Start) -> None:
     url = start_redis(*EVICTING).url
     with ScriptedBackend() as backend:
         worker = Worker(backend.url, history=url)
@@ -62,14 +62,16 @@ def print_body(body: str) -> None:
     """Takes anything."""
 
 
-def test_tr52_noeviction_is_fine_and_strict_takes_it(start_redis: Start, events: list[Event]) -> None:
+@pytest.mark.rule("TR-52")
+def test_noeviction_is_fine_and_strict_takes_it(start_redis: Start, events: list[Event]) -> None:
     with open_history(start_redis("--appendonly", "yes").url) as history:
         history.check(strict=True)
         history.claim(T, "1")
     assert [event.name for event in events if event.name.startswith("history_") and event.name != "history_lost"] == []
 
 
-def test_tr52_a_policy_that_changes_is_noticed_within_a_minute_of_use_and_said_once(
+@pytest.mark.rule("TR-52")
+def test_a_policy_that_changes_is_noticed_within_a_minute_of_use_and_said_once(
     start_redis: Start, events: list[Event], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server = start_redis()
@@ -94,7 +96,8 @@ def test_tr52_a_policy_that_changes_is_noticed_within_a_minute_of_use_and_said_o
         assert len(named(events, "history_evicts")) == 2
 
 
-def test_tr52_a_policy_that_cannot_be_read_is_said_once_and_is_no_error(start_redis: Start, events: list[Event]) -> None:
+@pytest.mark.rule("TR-52")
+def test_a_policy_that_cannot_be_read_is_said_once_and_is_no_error(start_redis: Start, events: list[Event]) -> None:
     server = start_redis()
     rights = ("~jmsclient:*", "+evalsha", "+eval", "+time", "+hmget", "+pttl", "+hset", "+hdel", "+del", "+pexpire", "+exists")
     server.ask("ACL", "SETUSER", "worker", "on", ">s3cret", *rights, "+persist", "+zadd", "+zrem", "+sadd", "+srem")
@@ -110,7 +113,8 @@ def test_tr52_a_policy_that_cannot_be_read_is_said_once_and_is_no_error(start_re
     assert "s3cret" not in said.text
 
 
-def test_tr49_a_server_that_is_down_at_the_start_is_no_configuration_error(start_redis: Start) -> None:
+@pytest.mark.rule("TR-49")
+def test_a_server_that_is_down_at_the_start_is_no_configuration_error(start_redis: Start) -> None:
     server = start_redis()
     server.stop()
     with open_history(server.url) as history:
@@ -150,8 +154,9 @@ LOSSES = {
 }
 
 
+@pytest.mark.rule("TR-53")
 @pytest.mark.parametrize("how", LOSSES)
-def test_tr53_a_server_that_lost_something_makes_the_history_cautious(how: str, start_redis: Start, events: list[Event]) -> None:
+def test_a_server_that_lost_something_makes_the_history_cautious(how: str, start_redis: Start, events: list[Event]) -> None:
     server = start_redis()
     with known(server.url) as history, known(server.url) as other:
         assert not claim(history, "1", 2).cautious
@@ -171,7 +176,8 @@ def test_tr53_a_server_that_lost_something_makes_the_history_cautious(how: str, 
     assert reported == [logging.WARNING] * 2  # by each history that knew the server before
 
 
-def test_tr53_a_restart_counts_as_a_loss_whatever_was_kept(start_redis: Start) -> None:
+@pytest.mark.rule("TR-53")
+def test_a_restart_counts_as_a_loss_whatever_was_kept(start_redis: Start) -> None:
     server = start_redis("--appendonly", "yes", "--appendfsync", "always")
     with known(server.url) as history:
         claim(history, "1", 1)
@@ -182,7 +188,8 @@ def test_tr53_a_restart_counts_as_a_loss_whatever_was_kept(start_redis: Start) -
         assert (absent.done, absent.cautious) == (False, True)
 
 
-def test_tr53_a_server_that_somebody_trusts_has_lost_nothing(start_redis: Start, events: list[Event]) -> None:
+@pytest.mark.rule("TR-53")
+def test_a_server_that_somebody_trusts_has_lost_nothing(start_redis: Start, events: list[Event]) -> None:
     """Before it is used, and after it was; until it is lost the next time. How to say so is told when a worker starts."""
     server = start_redis()
     with open_history(server.url) as history:
@@ -203,7 +210,8 @@ def test_tr53_a_server_that_somebody_trusts_has_lost_nothing(start_redis: Start,
     assert all("jmsclient history trust URL" in event.text for event in named(events, "history_lost"))
 
 
-def test_tr53_it_is_over_after_history_ttl(start_redis: Start) -> None:
+@pytest.mark.rule("TR-53")
+def test_it_is_over_after_history_ttl(start_redis: Start) -> None:
     server = start_redis()
     with open_history(server.url) as history:
         assert not claim(history, "1", 2, history_ttl=0.3).done
@@ -212,7 +220,8 @@ def test_tr53_it_is_over_after_history_ttl(start_redis: Start) -> None:
         assert not claim(history, "2", 2, history_ttl=60.0).done  # another trigger remembers for longer
 
 
-def test_tr53_the_mark_has_no_time_to_live_and_holds_the_run_id(start_redis: Start) -> None:
+@pytest.mark.rule("TR-53")
+def test_the_mark_has_no_time_to_live_and_holds_the_run_id(start_redis: Start) -> None:
     server = start_redis()
     with open_history(server.url) as history:
         claim(history, "1", 1)
@@ -221,7 +230,8 @@ def test_tr53_the_mark_has_no_time_to_live_and_holds_the_run_id(start_redis: Sta
     assert server.ask("HGET", "jmsclient:mark", "r") == run_id.partition(b":")[2]
 
 
-def test_tr53_a_trigger_parks_what_came_again_and_marks_what_came_first(start_redis: Start, events: list[Event]) -> None:
+@pytest.mark.rule("TR-53")
+def test_a_trigger_parks_what_came_again_and_marks_what_came_first(start_redis: Start, events: list[Event]) -> None:
     server = start_redis()
     with ScriptedBackend() as backend:
         worker = Worker(backend.url, history=server.url)

@@ -87,7 +87,8 @@ def history(source: Any) -> Iterator[SqlHistory]:
 # -- by itself --------------------------------------------------------------------------------------------------------
 
 
-def test_tr36_the_entry_commits_with_the_applications_own_transaction(source: Any, history: SqlHistory) -> None:
+@pytest.mark.rule("TR-36")
+def test_the_entry_commits_with_the_applications_own_transaction(source: Any, history: SqlHistory) -> None:
     name = uuid4().hex
     claim = history.claim(Q, "1")
     with closing(connection(source)) as mine:
@@ -104,7 +105,8 @@ def test_tr36_the_entry_commits_with_the_applications_own_transaction(source: An
     assert history.lookup(Q, "1").state is State.COMPLETED  # type: ignore[union-attr]
 
 
-def test_tr36_the_effects_of_a_late_owner_roll_back(source: Any, history: SqlHistory) -> None:
+@pytest.mark.rule("TR-36")
+def test_the_effects_of_a_late_owner_roll_back(source: Any, history: SqlHistory) -> None:
     late, winner = uuid4().hex, uuid4().hex
     history.claim(Q, "1", token="late", lease=0.0)
     take_over = history.claim(Q, "1", token="winner", take_over=True)
@@ -119,7 +121,8 @@ def test_tr36_the_effects_of_a_late_owner_roll_back(source: Any, history: SqlHis
     assert (effects(source, late), effects(source, winner)) == (0, 1)
 
 
-def test_tr36_what_a_handler_raises_rolls_back_and_passes(source: Any, history: SqlHistory) -> None:
+@pytest.mark.rule("TR-36")
+def test_what_a_handler_raises_rolls_back_and_passes(source: Any, history: SqlHistory) -> None:
     name = uuid4().hex
     history.claim(Q, "1", token="a")
     with (
@@ -131,14 +134,16 @@ def test_tr36_what_a_handler_raises_rolls_back_and_passes(source: Any, history: 
     assert history.lookup(Q, "1").state is State.PROCESSING  # type: ignore[union-attr]
 
 
-def test_tr36_the_tables_are_made_in_the_applications_transaction_where_nothing_was_asked_before(source: Any) -> None:
+@pytest.mark.rule("TR-36")
+def test_the_tables_are_made_in_the_applications_transaction_where_nothing_was_asked_before(source: Any) -> None:
     with SqlHistory(source, namespace=uuid4().hex) as history, closing(connection(source)) as mine:
         history.complete_in(mine, Q, "1", token="a")
         mine.commit()
         assert history.lookup(Q, "1").state is State.COMPLETED  # type: ignore[union-attr]
 
 
-def test_tr39_an_entry_that_is_gone_is_written_anew_in_the_transaction(source: Any, history: SqlHistory) -> None:
+@pytest.mark.rule("TR-39")
+def test_an_entry_that_is_gone_is_written_anew_in_the_transaction(source: Any, history: SqlHistory) -> None:
     with history.transaction(Complete(trigger=Q, id="1", token="a")):
         pass
     assert history.lookup(Q, "1").state is State.COMPLETED  # type: ignore[union-attr]
@@ -213,8 +218,9 @@ def test_a_database_in_memory_that_all_connections_share_serves() -> None:
     static.dispose()
 
 
+@pytest.mark.rule("TR-53")
 @pytest.mark.parametrize("dialect", ["sqlite", pytest.param("postgresql", marks=pytest.mark.real)])
-def test_tr53_tables_that_were_dropped_are_not_made_anew_while_it_runs_and_it_says_what_to_do(
+def test_tables_that_were_dropped_are_not_made_anew_while_it_runs_and_it_says_what_to_do(
     request: pytest.FixtureRequest, tmp_path: Path, dialect: str
 ) -> None:
     """What they knew is lost: what is delivered again would be New without a word, so somebody has to look first."""
@@ -263,7 +269,8 @@ def test_other_histories_have_no_transaction() -> None:
         history.transaction(None)
 
 
-def test_tr49_a_sqlite_database_that_another_holds_is_given_up_after_two_seconds(tmp_path: Path) -> None:
+@pytest.mark.rule("TR-49")
+def test_a_sqlite_database_that_another_holds_is_given_up_after_two_seconds(tmp_path: Path) -> None:
     file = tmp_path / "shop.db"
     with SqlHistory(lambda: sqlite3.connect(file, timeout=60)) as history, closing(sqlite3.connect(file)) as other:
         history.claim(Q, "1")
@@ -276,8 +283,9 @@ def test_tr49_a_sqlite_database_that_another_holds_is_given_up_after_two_seconds
         assert history.claim(Q, "2").claimed
 
 
+@pytest.mark.rule("TR-49")
 @pytest.mark.real
-def test_tr49_a_server_that_stands_still_is_given_up_in_time_and_used_again(postgresql: PostgresqlProgram) -> None:
+def test_a_server_that_stands_still_is_given_up_in_time_and_used_again(postgresql: PostgresqlProgram) -> None:
     with open_history(postgresql.url, namespace=uuid4().hex) as history:
         history.claim(Q, "1", token="a")
         postgresql.pause()
@@ -293,7 +301,7 @@ def test_tr49_a_server_that_stands_still_is_given_up_in_time_and_used_again(post
 
 
 @pytest.mark.parametrize("url", ["postgresql://u:s3cret@host:port/db", "postgres://:s3cret@host/db?unheard_of=1"])
-def test_o09_a_postgresql_url_that_cannot_be_read_is_told_without_secrets(url: str) -> None:
+def test_a_postgresql_url_that_cannot_be_read_is_told_without_secrets(url: str) -> None:
     with pytest.raises((ConfigurationError, HistoryUnavailableError)) as raised, open_history(url) as history:
         history.claim(Q, "1")
     assert "s3cret" not in str(raised.value)
@@ -309,7 +317,8 @@ def backend() -> Iterator[ScriptedBackend]:
         assert scripted.violations == []
 
 
-def test_tr36_a_handler_takes_the_transaction_by_annotation(backend: ScriptedBackend, source: Any, history: SqlHistory) -> None:
+@pytest.mark.rule("TR-36")
+def test_a_handler_takes_the_transaction_by_annotation(backend: ScriptedBackend, source: Any, history: SqlHistory) -> None:
     name = uuid4().hex
     worker = Worker(backend.url, history=history)
     attempts: list[int] = []
@@ -333,9 +342,10 @@ def test_tr36_a_handler_takes_the_transaction_by_annotation(backend: ScriptedBac
     assert [content.body() for content in backend.waiting("queue:///bills")] == ["one", "two"]
 
 
+@pytest.mark.rule("TR-36")
 @pytest.mark.parametrize("how", ["commit", "rollback"])
 @pytest.mark.parametrize("goes_on", [False, True])
-def test_tr36_a_handler_that_ends_the_transaction_has_failed(
+def test_a_handler_that_ends_the_transaction_has_failed(
     backend: ScriptedBackend, source: Any, history: SqlHistory, events: list[Event], how: str, goes_on: bool
 ) -> None:
     """Called completed, what it rolled back would be lost without a word."""
@@ -367,7 +377,8 @@ def test_tr36_a_handler_that_ends_the_transaction_has_failed(
     assert effects(source, name) == (how == "commit")
 
 
-def test_tr36_a_handler_may_have_savepoints(backend: ScriptedBackend, source: Any, history: SqlHistory) -> None:
+@pytest.mark.rule("TR-36")
+def test_a_handler_may_have_savepoints(backend: ScriptedBackend, source: Any, history: SqlHistory) -> None:
     name = uuid4().hex
     worker = Worker(backend.url, history=history)
 
@@ -387,7 +398,8 @@ def test_tr36_a_handler_may_have_savepoints(backend: ScriptedBackend, source: An
     assert (effects(source, name), effects(source, f"{name}/not")) == (1, 0)
 
 
-def test_tr36_an_abandoned_message_is_new(backend: ScriptedBackend, source: Any, history: SqlHistory, events: list[Event]) -> None:
+@pytest.mark.rule("TR-36")
+def test_an_abandoned_message_is_new(backend: ScriptedBackend, source: Any, history: SqlHistory, events: list[Event]) -> None:
     name = uuid4().hex
     worker = Worker(backend.url, history=history)
 
@@ -439,7 +451,8 @@ class Unreachable(SqlHistory):
         super()._complete(connection, completion, *first)
 
 
-def test_tr36_tr39_a_message_that_was_taken_over_is_rolled_back_and_not_acknowledged(
+@pytest.mark.rule("TR-36", "TR-39")
+def test_a_message_that_was_taken_over_is_rolled_back_and_not_acknowledged(
     backend: ScriptedBackend, source: Any, events: list[Event]
 ) -> None:
     name = uuid4().hex
@@ -459,7 +472,8 @@ def test_tr36_tr39_a_message_that_was_taken_over_is_rolled_back_and_not_acknowle
     assert effects(source, name) == 0
 
 
-def test_tr36_a_commit_that_fails_is_reported_and_the_handler_runs_again_without_a_redelivery(
+@pytest.mark.rule("TR-36")
+def test_a_commit_that_fails_is_reported_and_the_handler_runs_again_without_a_redelivery(
     backend: ScriptedBackend, source: Any, events: list[Event]
 ) -> None:
     name = uuid4().hex
@@ -479,8 +493,9 @@ def test_tr36_a_commit_that_fails_is_reported_and_the_handler_runs_again_without
     assert told.fields["error_type"] == "HistoryUnavailableError"
 
 
+@pytest.mark.rule("TR-40")
 @pytest.mark.real
-def test_tr40_a_handler_on_postgresql_may_outlast_its_lease_because_it_is_renewed_meanwhile(
+def test_a_handler_on_postgresql_may_outlast_its_lease_because_it_is_renewed_meanwhile(
     backend: ScriptedBackend, postgresql_url: str
 ) -> None:
     name = uuid4().hex
@@ -512,6 +527,7 @@ def plain(body: str, transaction: HistoryTransaction) -> None:
     """Not async."""
 
 
+@pytest.mark.rule("TR-36")
 @pytest.mark.parametrize(
     ("function", "history", "says"),
     [
@@ -520,7 +536,7 @@ def plain(body: str, transaction: HistoryTransaction) -> None:
         (of_the_loop, SqlHistory(lambda: sqlite3.connect(":memory:")), "requires a plain function"),
     ],
 )
-def test_tr36_a_trigger_that_cannot_have_the_transaction_is_refused(
+def test_a_trigger_that_cannot_have_the_transaction_is_refused(
     backend: ScriptedBackend, function: Callable[..., Any], history: Any, says: str
 ) -> None:
     worker = Worker(backend.url, history=history)
@@ -529,7 +545,8 @@ def test_tr36_a_trigger_that_cannot_have_the_transaction_is_refused(
         worker.start()
 
 
-def test_d09_tr44_the_tables_shrink_without_being_asked(source: Any, history: SqlHistory) -> None:
+@pytest.mark.rule("TR-44")
+def test_the_tables_shrink_without_being_asked(source: Any, history: SqlHistory) -> None:
     for number in range(20):
         history.claim(Q, str(number), history_ttl=1.0)
     history.claim(Q, "long", history_ttl=600.0)

@@ -23,8 +23,9 @@ from ..redis_program import until
 PROGRAM = Path(__file__).with_name("sql_late_program.py")
 
 
+@pytest.mark.rule("TR-36")
 @pytest.mark.real
-def test_tr36_the_effects_of_a_process_that_stood_still_roll_back_and_its_message_is_a_duplicate(
+def test_the_effects_of_a_process_that_stood_still_roll_back_and_its_message_is_a_duplicate(
     postgresql_url: str, tmp_path: Path
 ) -> None:
     trigger, store, go_on = f"orders-{uuid4().hex}", tmp_path / "broker.db", tmp_path / "go on"

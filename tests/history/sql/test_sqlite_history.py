@@ -110,7 +110,8 @@ def test_commits_survive_a_power_failure_and_readers_wait_for_nobody(tmp_path: P
         assert history._file._connection.execute("PRAGMA synchronous").fetchone() == (2,)  # FULL
 
 
-def test_tr34_entries_and_copies_are_there_after_reopening(tmp_path: Path) -> None:
+@pytest.mark.rule("TR-34")
+def test_entries_and_copies_are_there_after_reopening(tmp_path: Path) -> None:
     with SqliteHistory(tmp_path / "history.db") as history:
         history.claim(T, "1", token="a")
         history.park(T, "2", token="a", envelope=b"\x00whole", reason="r", delivery_count=2)
@@ -122,7 +123,8 @@ def test_tr34_entries_and_copies_are_there_after_reopening(tmp_path: Path) -> No
 # -- time (TR-43) -----------------------------------------------------------------------------------------------------------
 
 
-def test_tr43_a_lease_ends_with_its_boot_and_the_entry_stays(tmp_path: Path) -> None:
+@pytest.mark.rule("TR-43")
+def test_a_lease_ends_with_its_boot_and_the_entry_stays(tmp_path: Path) -> None:
     with SqliteHistory(tmp_path / "history.db", clock=Machine()) as history:
         first = history.claim(T, "1", token="a", lease=5000.0)
         history.claim(T, "2", token="a", lease=None)
@@ -140,7 +142,8 @@ def test_tr43_a_lease_ends_with_its_boot_and_the_entry_stays(tmp_path: Path) -> 
         assert history.claim(T, "new").fencing_token > first.fencing_token
 
 
-def test_tr43_the_same_boot_keeps_leases_when_the_file_is_opened_again(tmp_path: Path) -> None:
+@pytest.mark.rule("TR-43")
+def test_the_same_boot_keeps_leases_when_the_file_is_opened_again(tmp_path: Path) -> None:
     machine = Machine()
     with SqliteHistory(tmp_path / "history.db", clock=machine) as history:
         history.claim(T, "1", lease=60.0)
@@ -154,15 +157,17 @@ def test_tr43_the_same_boot_keeps_leases_when_the_file_is_opened_again(tmp_path:
         assert history.claim(T, "1", take_over=True).claimed
 
 
+@pytest.mark.rule("TR-43")
 @pytest.mark.parametrize(("off", "there"), [(3600.0, True), (90_000.0, False), (-1e9, True)], ids=["hour", "day", "reset_clock"])
-def test_tr43_between_boots_history_ttl_goes_on_by_the_wall_clock(tmp_path: Path, off: float, there: bool) -> None:
+def test_between_boots_history_ttl_goes_on_by_the_wall_clock(tmp_path: Path, off: float, there: bool) -> None:
     with SqliteHistory(tmp_path / "history.db", clock=Machine()) as history:
         history.complete(T, "1", token="a", history_ttl=86_400.0)
     with SqliteHistory(tmp_path / "history.db", clock=Machine("second", up=5.0, wall=1_700_000_000.0 + off)) as history:
         assert (history.lookup(T, "1") is not None) is there
 
 
-def test_tr44_the_sweep_removes_only_what_is_past_history_ttl(tmp_path: Path) -> None:
+@pytest.mark.rule("TR-44")
+def test_the_sweep_removes_only_what_is_past_history_ttl(tmp_path: Path) -> None:
     machine = Machine()
     with SqliteHistory(tmp_path / "history.db", clock=machine) as history:
         history.exchange([Claim(trigger=T, id=str(number), token="a", history_ttl=10.0) for number in range(1200)])
@@ -174,7 +179,7 @@ def test_tr44_the_sweep_removes_only_what_is_past_history_ttl(tmp_path: Path) ->
         assert history.statistics() == {"processing": 1, "in_doubt": 1}
 
 
-def test_d09_the_file_shrinks_without_being_asked(tmp_path: Path) -> None:
+def test_the_file_shrinks_without_being_asked(tmp_path: Path) -> None:
     path = tmp_path / "history.db"
     with SqliteHistory(path) as history:
         for number in range(20):
@@ -193,7 +198,8 @@ def rows(path: Path) -> int:
 # -- others on the file -----------------------------------------------------------------------------------------------------
 
 
-def test_tr49_a_file_that_another_holds_is_given_up_after_two_seconds(tmp_path: Path) -> None:
+@pytest.mark.rule("TR-49")
+def test_a_file_that_another_holds_is_given_up_after_two_seconds(tmp_path: Path) -> None:
     with (
         SqliteHistory(tmp_path / "history.db") as history,
         closing(sqlite3.connect(tmp_path / "history.db", isolation_level=None)) as other,
@@ -208,7 +214,8 @@ def test_tr49_a_file_that_another_holds_is_given_up_after_two_seconds(tmp_path: 
         assert history.claim(T, "1").claimed
 
 
-def test_tr49_the_time_limit_may_be_shorter(tmp_path: Path) -> None:
+@pytest.mark.rule("TR-49")
+def test_the_time_limit_may_be_shorter(tmp_path: Path) -> None:
     with (
         open_history(f"sqlite:{tmp_path / 'history.db'}", operation_timeout=0.2) as history,
         closing(sqlite3.connect(tmp_path / "history.db", isolation_level=None)) as other,
@@ -289,7 +296,8 @@ def in_another_process(path: Path, call: str) -> str:
     return done.stdout.strip()
 
 
-def test_tr38_a_file_that_one_process_opens_twice_stays_one_file_for_all_others(tmp_path: Path) -> None:
+@pytest.mark.rule("TR-38")
+def test_a_file_that_one_process_opens_twice_stays_one_file_for_all_others(tmp_path: Path) -> None:
     """A file descriptor that was opened and closed beside SQLite's took its locks along: the next process to leave removed the
     write-ahead log, and neither saw what the other wrote from then on."""
     path = tmp_path / "history.db"
@@ -302,8 +310,9 @@ def test_tr38_a_file_that_one_process_opens_twice_stays_one_file_for_all_others(
         assert in_another_process(path, f"print(history.claim({T!r}, 'ours').claimed)") == "False"
 
 
+@pytest.mark.rule("TR-38")
 @pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")  # Python 3.12 warns of a fork beside threads
-def test_tr38_what_a_forks_child_writes_is_kept_when_its_parent_has_closed_the_file(tmp_path: Path) -> None:
+def test_what_a_forks_child_writes_is_kept_when_its_parent_has_closed_the_file(tmp_path: Path) -> None:
     path = tmp_path / "history.db"
     to_child, from_child = os.pipe(), os.pipe()
     history = SqliteHistory(path)

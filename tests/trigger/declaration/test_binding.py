@@ -254,9 +254,10 @@ def test_what_no_body_can_become_is_refused_when_it_is_declared(annotation: Any)
         taking(annotation)
 
 
+@pytest.mark.rule("TR-45")
 @pytest.mark.parametrize("kind", [Order, StructOrder, ModelOrder])
 @pytest.mark.parametrize("is_async", [False, True])
-def test_tr45_a_body_that_does_not_fit_is_dead_lettered_and_the_trigger_goes_on(until: Until, kind: Any, is_async: bool) -> None:
+def test_a_body_that_does_not_fit_is_dead_lettered_and_the_trigger_goes_on(until: Until, kind: Any, is_async: bool) -> None:
     booked: list[int] = []
     worker = Worker(history="memory:")
 

@@ -32,7 +32,8 @@ def one(body: Any, **properties: Any) -> Message:
     return Message(body, properties={"uuid": "1", **properties})
 
 
-def test_tr47_the_same_id_with_another_body_is_parked_under_a_key_of_its_own(
+@pytest.mark.rule("TR-47")
+def test_the_same_id_with_another_body_is_parked_under_a_key_of_its_own(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(parked, "LOOK_INTERVAL", 0.03)
@@ -63,7 +64,8 @@ def test_tr47_the_same_id_with_another_body_is_parked_under_a_key_of_its_own(
     assert entry.state is State.COMPLETED
 
 
-def test_tr47_parts_of_a_message_chosen_by_a_function(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
+@pytest.mark.rule("TR-47")
+def test_parts_of_a_message_chosen_by_a_function(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
 
@@ -105,7 +107,8 @@ def test_an_entry_of_an_unknown_version_is_left_alone_and_its_copy_parked_withou
     assert verbs(backend) == [Verb.ACCEPT] * 2
 
 
-def test_tr34_redeliver_counts_so_that_the_providers_limit_ends_it(backend: ScriptedBackend, until: Until) -> None:
+@pytest.mark.rule("TR-34")
+def test_redeliver_counts_so_that_the_providers_limit_ends_it(backend: ScriptedBackend, until: Until) -> None:
     history = open_history("memory:")
     history.exchange([Claim(trigger=Q, id="1", source="uuid", token="gone", lease=0.0)])
     worker = Worker(backend.url, history=history)

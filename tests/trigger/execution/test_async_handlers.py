@@ -73,7 +73,8 @@ def test_async_handlers_of_a_trigger_run_together_on_one_thread_up_to_its_concur
     assert not any(thread.name == f"jmsclient-{Q}-loop" for thread in set(threading.enumerate()) - before)
 
 
-def test_tr62_a_serial_async_trigger_runs_one_after_the_other_in_order(backend: ScriptedBackend, until: Until) -> None:
+@pytest.mark.rule("TR-62")
+def test_a_serial_async_trigger_runs_one_after_the_other_in_order(backend: ScriptedBackend, until: Until) -> None:
     log: list[str] = []
     worker = Worker(backend.url)
 
@@ -89,9 +90,8 @@ def test_tr62_a_serial_async_trigger_runs_one_after_the_other_in_order(backend: 
     assert log == [f"{what} {number}" for number in (1, 2, 3) for what in ("begin", "end")]
 
 
-def test_tr45_an_async_handler_fails_and_retries_as_any_other(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until
-) -> None:
+@pytest.mark.rule("TR-45")
+def test_an_async_handler_fails_and_retries_as_any_other(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
     attempts: list[int] = []
     worker = Worker(backend.url, history=history)
 
@@ -126,9 +126,10 @@ def test_a_body_that_does_not_fit_an_async_handler_is_an_error(backend: Scripted
     assert backend.settlements[0].outcome.properties["JMS_jmsclient_error_type"] == "MessageFormatError"
 
 
+@pytest.mark.rule("TR-55")
 @pytest.mark.parametrize("handler_is_async", [True, False])
 @pytest.mark.parametrize("resolver_is_async", [True, False])
-def test_tr55_resolvers_and_handlers_may_be_async_or_not(
+def test_resolvers_and_handlers_may_be_async_or_not(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, handler_is_async: bool, resolver_is_async: bool
 ) -> None:
     history.claim(Q, "1", source="uuid", lease=0.0)
@@ -157,7 +158,8 @@ def test_tr55_resolvers_and_handlers_may_be_async_or_not(
     assert sorted(ran) == ["abandoned", "new"]
 
 
-def test_tr56_an_async_resolver_that_takes_too_long_is_ended_and_the_message_is_in_doubt(
+@pytest.mark.rule("TR-56")
+def test_an_async_resolver_that_takes_too_long_is_ended_and_the_message_is_in_doubt(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jmsclient.trigger.execution.executor.LAST_MOMENT", 0.05)
@@ -187,7 +189,7 @@ def test_tr56_an_async_resolver_that_takes_too_long_is_ended_and_the_message_is_
         until(lambda: ran == ["b"])
 
 
-def test_o01_async_handlers_may_finish_within_the_grace(
+def test_async_handlers_may_finish_within_the_grace(
     backend: ScriptedBackend, history: DocumentHistory, when: Callable[..., None]
 ) -> None:
     started, go_on = threading.Event(), threading.Event()
@@ -210,7 +212,7 @@ def test_o01_async_handlers_may_finish_within_the_grace(
     assert state(history, "1") is State.COMPLETED
 
 
-def test_o01_what_outlasts_the_grace_is_cancelled_not_acknowledged_and_in_doubt_later(
+def test_what_outlasts_the_grace_is_cancelled_not_acknowledged_and_in_doubt_later(
     backend: ScriptedBackend, history: DocumentHistory, events: list[Event], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jmsclient.trigger.pipeline.shutdown.LAST_MOMENT", 20.0)  # they need none of it, unless the machine is busy
@@ -244,7 +246,7 @@ def test_o01_what_outlasts_the_grace_is_cancelled_not_acknowledged_and_in_doubt_
     assert [one.fields["id"] for one in events if one.name == "cancelled"] == ["1"]
 
 
-def test_o01_a_handler_that_ignores_its_cancellation_does_not_keep_the_worker(
+def test_a_handler_that_ignores_its_cancellation_does_not_keep_the_worker(
     backend: ScriptedBackend, until: Until, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jmsclient.trigger.pipeline.shutdown.LAST_MOMENT", 0.1)
@@ -289,7 +291,8 @@ def test_a_loop_that_is_stopped_as_its_last_handler_ends_has_nothing_left_to_wai
     loop.stop(20)
 
 
-def test_tr37_work_is_not_handed_back_while_its_rollback_runs_even_after_the_grace(until: Until) -> None:
+@pytest.mark.rule("TR-37")
+def test_work_is_not_handed_back_while_its_rollback_runs_even_after_the_grace(until: Until) -> None:
     steps: list[str] = []
     turned = threading.Event()
 

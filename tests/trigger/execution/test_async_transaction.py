@@ -35,8 +35,9 @@ def handle(jms: Jms, handler: Any, bodies: list[str], **settings: Any) -> tuple[
     return sorted(one.body for one in jms.messages("invoices")), dead
 
 
+@pytest.mark.rule("TR-72")
 @pytest.mark.parametrize("concurrency", [1, 3])
-def test_tr72_every_way_to_send_is_committed_or_undone_with_the_message(jms: Jms, concurrency: int) -> None:
+def test_every_way_to_send_is_committed_or_undone_with_the_message(jms: Jms, concurrency: int) -> None:
     rolled_back: list[str] = []
 
     async def book(body: str, session: aio.Session, delivery: Delivery) -> None:
@@ -58,7 +59,8 @@ def test_tr72_every_way_to_send_is_committed_or_undone_with_the_message(jms: Jms
     assert handle(jms, book, ["bad", "again", "good"], concurrency=concurrency) == (["again"] * 5 + ["good"] * 5, ["bad"])
 
 
-def test_tr72_what_a_handler_receives_comes_back_when_it_raises(jms: Jms) -> None:
+@pytest.mark.rule("TR-72")
+def test_what_a_handler_receives_comes_back_when_it_raises(jms: Jms) -> None:
     async def book(body: str, session: aio.Session, delivery: Delivery) -> None:
         async with session.create_consumer("stock") as stock:
             delivery.send("invoices", await stock.receive_body(str, 20))
@@ -70,7 +72,8 @@ def test_tr72_what_a_handler_receives_comes_back_when_it_raises(jms: Jms) -> Non
     assert jms.messages("stock") == []
 
 
-def test_tr72_a_batch_has_one_session_which_it_can_neither_commit_nor_close(jms: Jms) -> None:
+@pytest.mark.rule("TR-72")
+def test_a_batch_has_one_session_which_it_can_neither_commit_nor_close(jms: Jms) -> None:
     async def book(bodies: list[str], session: aio.Session) -> None:
         for call in (session.commit, session.close):
             with pytest.raises(IllegalStateError, match="the trigger does this"):
@@ -81,7 +84,8 @@ def test_tr72_a_batch_has_one_session_which_it_can_neither_commit_nor_close(jms:
     assert handle(jms, book, ["a", "b", "c"], batch=3) == (["a", "b", "c"], [])
 
 
-def test_tr62_producers_that_handlers_leave_open_do_not_pile_up(jms: Jms) -> None:
+@pytest.mark.rule("TR-62")
+def test_producers_that_handlers_leave_open_do_not_pile_up(jms: Jms) -> None:
     left_open = set()
 
     def book(body: str, session: Session) -> None:
@@ -96,7 +100,8 @@ def test_tr62_producers_that_handlers_leave_open_do_not_pile_up(jms: Jms) -> Non
     assert len(left_open) == 3
 
 
-def test_tr72_a_task_that_outlives_its_handler_gets_into_no_transaction(jms: Jms) -> None:
+@pytest.mark.rule("TR-72")
+def test_a_task_that_outlives_its_handler_gets_into_no_transaction(jms: Jms) -> None:
     strays: list[asyncio.Task[None]] = []
     next_runs = asyncio.Event()
 
@@ -117,9 +122,8 @@ def test_tr72_a_task_that_outlives_its_handler_gets_into_no_transaction(jms: Jms
     assert handle(jms, book, ["first", "next"]) == ([], [])
 
 
-def test_tr72_a_send_that_fails_after_the_return_fails_the_handler_on_a_private_loop_too(
-    backend: ScriptedBackend, until: Any
-) -> None:
+@pytest.mark.rule("TR-72")
+def test_a_send_that_fails_after_the_return_fails_the_handler_on_a_private_loop_too(backend: ScriptedBackend, until: Any) -> None:
     worker = Worker(backend.url)
 
     @worker.trigger("orders", transacted=True)

@@ -36,8 +36,9 @@ def state(history: DocumentHistory, number: int) -> State | None:
     return None if entry is None else entry.state
 
 
+@pytest.mark.rule("TR-48")
 @pytest.mark.parametrize("asynchronous", [False, True])
-def test_tr48_those_that_are_there_in_one_call_in_order(backend: ScriptedBackend, until: Until, asynchronous: bool) -> None:
+def test_those_that_are_there_in_one_call_in_order(backend: ScriptedBackend, until: Until, asynchronous: bool) -> None:
     history = open_history("memory:")
     calls: list[list[int]] = []
     worker = Worker(backend.url, history=history)
@@ -65,7 +66,8 @@ def test_tr48_those_that_are_there_in_one_call_in_order(backend: ScriptedBackend
     assert {state(history, number) for number in range(10)} == {State.COMPLETED}
 
 
-def test_tr48_duplicates_and_in_doubt_ones_are_taken_out_first(backend: ScriptedBackend, until: Until, tmp_path: Path) -> None:
+@pytest.mark.rule("TR-48")
+def test_duplicates_and_in_doubt_ones_are_taken_out_first(backend: ScriptedBackend, until: Until, tmp_path: Path) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
     history.complete(Q, "1", source="uuid", token="earlier")
     history.claim(Q, "2", source="uuid", lease=0.0)
@@ -87,7 +89,8 @@ def test_tr48_duplicates_and_in_doubt_ones_are_taken_out_first(backend: Scripted
     history.close()
 
 
-def test_tr48_all_that_remain_are_claimed_or_none(backend: ScriptedBackend, until: Until, switchable: Callable[..., Any]) -> None:
+@pytest.mark.rule("TR-48")
+def test_all_that_remain_are_claimed_or_none(backend: ScriptedBackend, until: Until, switchable: Callable[..., Any]) -> None:
     history = switchable(open_history("memory:"))
     groups: list[int] = []
     calls: list[int] = []
@@ -117,7 +120,8 @@ def test_tr48_all_that_remain_are_claimed_or_none(backend: ScriptedBackend, unti
     assert groups[-len(calls) :] == calls  # a call's messages were claimed together
 
 
-def test_tr45_what_a_call_raises_counts_for_each_and_a_body_that_does_not_fit_fails_alone(
+@pytest.mark.rule("TR-45")
+def test_what_a_call_raises_counts_for_each_and_a_body_that_does_not_fit_fails_alone(
     backend: ScriptedBackend, until: Until
 ) -> None:
     calls: list[list[int]] = []
@@ -143,7 +147,8 @@ def test_tr45_what_a_call_raises_counts_for_each_and_a_body_that_does_not_fit_fa
     assert "'id' of Order" in str(failed[0].properties()["JMS_jmsclient_error_text"])
 
 
-def test_tr57_a_batch_that_fails_for_now_is_tried_again_together(backend: ScriptedBackend, until: Until) -> None:
+@pytest.mark.rule("TR-57")
+def test_a_batch_that_fails_for_now_is_tried_again_together(backend: ScriptedBackend, until: Until) -> None:
     history = open_history("memory:")
     calls: list[list[int]] = []
     worker = Worker(backend.url, history=history)
@@ -160,7 +165,8 @@ def test_tr57_a_batch_that_fails_for_now_is_tried_again_together(backend: Script
     assert calls == [[1, 1, 1], [2, 2, 2]]
 
 
-def test_tr62_a_batch_is_taken_only_for_a_handler_that_is_free(backend: ScriptedBackend, until: Until) -> None:
+@pytest.mark.rule("TR-62")
+def test_a_batch_is_taken_only_for_a_handler_that_is_free(backend: ScriptedBackend, until: Until) -> None:
     history = open_history("memory:")
     go_on, calls = threading.Event(), list[int]()
     worker = Worker(backend.url, history=history)

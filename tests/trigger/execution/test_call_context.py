@@ -43,9 +43,10 @@ async def through_a_thread(message: Message) -> None:
     await asyncio.to_thread(plain, message)
 
 
+@pytest.mark.rule("TR-74")
 @pytest.mark.parametrize("settings", [{}, {"concurrency": 3}, {"transacted": True}], ids=str)
 @pytest.mark.parametrize("handler", [plain, through_a_thread])
-def test_tr74_each_record_names_its_own_message(jms: Jms, lines: list[str], handler: Any, settings: dict[str, Any]) -> None:
+def test_each_record_names_its_own_message(jms: Jms, lines: list[str], handler: Any, settings: dict[str, Any]) -> None:
     worker = Worker()
     worker.trigger("orders", name="book", retry=Retry(1, first=0.001), **settings)(handler)
     jms.run(worker)
@@ -55,7 +56,8 @@ def test_tr74_each_record_names_its_own_message(jms: Jms, lines: list[str], hand
     assert sorted(lines) == [*(f"{one} book {one} {attempt}" for one in ids for attempt in (1, 2)), "elsewhere - - -"]
 
 
-def test_tr74_a_batch_names_all_its_messages(jms: Jms, lines: list[str]) -> None:
+@pytest.mark.rule("TR-74")
+def test_a_batch_names_all_its_messages(jms: Jms, lines: list[str]) -> None:
     worker = Worker()
 
     @worker.trigger("orders", name="book", batch=3)
@@ -68,7 +70,8 @@ def test_tr74_a_batch_names_all_its_messages(jms: Jms, lines: list[str]) -> None
     assert ",".join(line.split()[2] for line in lines) == ",".join(ids)
 
 
-def test_tr74_a_resolver_is_served_too_and_an_id_forges_no_line(backend: ScriptedBackend, lines: list[str], until: Any) -> None:
+@pytest.mark.rule("TR-74")
+def test_a_resolver_is_served_too_and_an_id_forges_no_line(backend: ScriptedBackend, lines: list[str], until: Any) -> None:
     def ask(request: ResolverRequest) -> Status:
         log.warning("asked")
         return Status.DUPLICATE
@@ -94,8 +97,9 @@ def book() -> None:
 """
 
 
+@pytest.mark.rule("TR-74")
 @pytest.mark.parametrize("form", ["text", "json"])
-def test_tr74_the_command_line_needs_no_line_of_code_for_it(tmp_path: Path, form: str) -> None:
+def test_the_command_line_needs_no_line_of_code_for_it(tmp_path: Path, form: str) -> None:
     (tmp_path / "app.py").write_text(APP)
     done = run_python("-m", "jmsclient", "run", "app:worker", "--log-format", form, folder=tmp_path)
     (line,) = [line for line in done.stderr.splitlines() if "booked" in line]

@@ -66,7 +66,8 @@ def full() -> Iterator[TestBroker]:
 # -- what goes on meanwhile -------------------------------------------------------------------------------------------
 
 
-def test_tr45_while_a_copy_waits_for_room_others_run_complete_and_keep_their_leases(full: TestBroker, until: Until) -> None:
+@pytest.mark.rule("TR-45")
+def test_while_a_copy_waits_for_room_others_run_complete_and_keep_their_leases(full: TestBroker, until: Until) -> None:
     history = Noting()
     go_on = threading.Event()
     ran: list[str] = []
@@ -105,7 +106,8 @@ def test_tr45_while_a_copy_waits_for_room_others_run_complete_and_keep_their_lea
     assert Counter(ran) == {"good": 3, "bad": 1, "long": 1}
 
 
-def test_tr37_a_copy_that_is_sent_commits_nothing_of_the_handler_that_runs_meanwhile(full: TestBroker, until: Until) -> None:
+@pytest.mark.rule("TR-37")
+def test_a_copy_that_is_sent_commits_nothing_of_the_handler_that_runs_meanwhile(full: TestBroker, until: Until) -> None:
     """Both are in the lane's one transaction: what the handler sent would be there although it raises."""
     holds, sends, raises, hold = (threading.Event() for _ in range(4))
     worker = Worker(full.url, history="memory:")
@@ -144,7 +146,8 @@ def test_tr37_a_copy_that_is_sent_commits_nothing_of_the_handler_that_runs_meanw
         assert full.messages("queue:///invoices") == []
 
 
-def test_tr62_a_serial_trigger_waits_behind_a_message_whose_copy_is_on_its_way(full: TestBroker, until: Until) -> None:
+@pytest.mark.rule("TR-62")
+def test_a_serial_trigger_waits_behind_a_message_whose_copy_is_on_its_way(full: TestBroker, until: Until) -> None:
     """It may go back, and would then come after those behind it."""
     ran: list[str] = []
     history = Noting()
@@ -170,7 +173,8 @@ def test_tr62_a_serial_trigger_waits_behind_a_message_whose_copy_is_on_its_way(f
         until(lambda: trigger.counters["completed"] == 2)
 
 
-def test_tr45_an_error_destination_that_is_paused_keeps_its_own_messages_waiting_and_no_others(until: Until) -> None:
+@pytest.mark.rule("TR-45")
+def test_an_error_destination_that_is_paused_keeps_its_own_messages_waiting_and_no_others(until: Until) -> None:
     """The embedded broker refuses such a send at once: it is tried again after a while, not in a circle."""
     worker = Worker(history="memory:")
 
@@ -196,8 +200,9 @@ def test_tr45_an_error_destination_that_is_paused_keeps_its_own_messages_waiting
         assert trigger.counters["failed"] == 1
 
 
+@pytest.mark.rule("TR-67")
 @pytest.mark.parametrize("concurrency", [1, 2])
-def test_tr67_a_copy_that_is_refused_is_tried_again_after_a_while(
+def test_a_copy_that_is_refused_is_tried_again_after_a_while(
     backend: ScriptedBackend,
     history: Noting,
     by_hand: ByHand,
@@ -230,7 +235,8 @@ def test_tr67_a_copy_that_is_refused_is_tried_again_after_a_while(
     assert history.lookup(Q, "1", source="uuid").state is State.COMPLETED  # type: ignore[union-attr]
 
 
-def test_tr45_a_second_delivery_meanwhile_waits_and_is_a_duplicate(
+@pytest.mark.rule("TR-45")
+def test_a_second_delivery_meanwhile_waits_and_is_a_duplicate(
     backend: ScriptedBackend, history: Noting, by_hand: ByHand, until: Until
 ) -> None:
     """It finds `failed`, as after a kill; but the copy is on its way, and must not be sent twice."""
@@ -254,7 +260,8 @@ def test_tr45_a_second_delivery_meanwhile_waits_and_is_a_duplicate(
     assert len(backend.waiting(ERRORS)) == 1
 
 
-def test_tr56_a_resolver_that_has_answered_does_not_time_out_while_its_copy_is_sent(
+@pytest.mark.rule("TR-56")
+def test_a_resolver_that_has_answered_does_not_time_out_while_its_copy_is_sent(
     backend: ScriptedBackend, history: Noting, by_hand: ByHand, clock: ManualClock, until: Until, events: list[Event]
 ) -> None:
     history.claim(Q, "1", source="uuid", lease=0.0)
@@ -290,7 +297,7 @@ def test_tr56_a_resolver_that_has_answered_does_not_time_out_while_its_copy_is_s
 
 
 @pytest.mark.parametrize("concurrency", [1, 2])
-def test_o01_a_copy_that_outlasts_the_grace_loses_nothing(full: TestBroker, until: Until, concurrency: int) -> None:
+def test_a_copy_that_outlasts_the_grace_loses_nothing(full: TestBroker, until: Until, concurrency: int) -> None:
     """Its original comes back, is not run again, and its copy is sent by whoever gets it: once."""
     history = Noting()
     ran: list[int] = []
@@ -319,7 +326,7 @@ def test_o01_a_copy_that_outlasts_the_grace_loses_nothing(full: TestBroker, unti
     assert ran == [1]
 
 
-def test_o01_a_copy_has_the_grace_to_be_confirmed(
+def test_a_copy_has_the_grace_to_be_confirmed(
     backend: ScriptedBackend, history: Noting, by_hand: ByHand, until: Until, clock: ManualClock
 ) -> None:
     worker = by_hand(Worker(backend.url, history=history))
@@ -342,7 +349,8 @@ def test_o01_a_copy_has_the_grace_to_be_confirmed(
     assert history.lookup(Q, "1", source="uuid").state is State.COMPLETED  # type: ignore[union-attr]
 
 
-def test_tr61_a_copy_that_outlasts_a_disable_is_completed_all_the_same(
+@pytest.mark.rule("TR-61")
+def test_a_copy_that_outlasts_a_disable_is_completed_all_the_same(
     backend: ScriptedBackend, history: Noting, by_hand: ByHand, until: Until, events: list[Event]
 ) -> None:
     worker = by_hand(Worker(backend.url, history=history))
@@ -390,7 +398,8 @@ def sent() -> Sent:
     return Sent()
 
 
-def test_tr45_those_behind_a_blocked_one_wait_no_longer_than_it_and_answers_come_in_order(
+@pytest.mark.rule("TR-45")
+def test_those_behind_a_blocked_one_wait_no_longer_than_it_and_answers_come_in_order(
     sent: Sent, clock: ManualClock, until: Until
 ) -> None:
     rings: list[int] = []
@@ -417,9 +426,8 @@ def test_tr45_those_behind_a_blocked_one_wait_no_longer_than_it_and_answers_come
     assert answers[-1] == ("f", True)
 
 
-def test_tr66_what_is_no_error_of_a_send_ends_the_pipeline_and_not_a_thread_unseen(
-    sent: Sent, clock: ManualClock, until: Until
-) -> None:
+@pytest.mark.rule("TR-66")
+def test_what_is_no_error_of_a_send_ends_the_pipeline_and_not_a_thread_unseen(sent: Sent, clock: ManualClock, until: Until) -> None:
     rings: list[int] = []
     copies = DeadLetters("t", clock, sent, lambda: rings.append(1))
     sent.error = TypeError("a fault of ours")
@@ -430,7 +438,7 @@ def test_tr66_what_is_no_error_of_a_send_ends_the_pipeline_and_not_a_thread_unse
         copies.watch()
 
 
-def test_o01_a_stopped_trigger_begins_with_no_further_copy(sent: Sent, clock: ManualClock, until: Until) -> None:
+def test_a_stopped_trigger_begins_with_no_further_copy(sent: Sent, clock: ManualClock, until: Until) -> None:
     rings: list[int] = []
     copies = DeadLetters("t", clock, sent, lambda: rings.append(1))
     for body in ("a", "b"):

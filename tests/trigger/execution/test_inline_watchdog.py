@@ -7,6 +7,8 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+import pytest
+
 from jmsclient import Worker
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.history import State, open_history
@@ -40,7 +42,7 @@ def test_a_serial_handler_runs_on_the_pipeline_thread_and_a_resolver_gets_thread
     assert not [one for one in set(threading.enumerate()) - before if one.name.endswith("watchdog")]
 
 
-def test_o01_a_stop_ends_at_its_grace_though_an_inline_handler_hangs_and_what_it_does_later_changes_nothing(
+def test_a_stop_ends_at_its_grace_though_an_inline_handler_hangs_and_what_it_does_later_changes_nothing(
     backend: ScriptedBackend, until: Until
 ) -> None:
     history = open_history("memory:")
@@ -71,7 +73,7 @@ def test_o01_a_stop_ends_at_its_grace_though_an_inline_handler_hangs_and_what_it
     assert history.statistics() == {"processing": 1}
 
 
-def test_o01_what_waits_goes_back_as_soon_as_a_stop_is_asked_for(backend: ScriptedBackend, until: Until) -> None:
+def test_what_waits_goes_back_as_soon_as_a_stop_is_asked_for(backend: ScriptedBackend, until: Until) -> None:
     started, go_on = threading.Event(), threading.Event()
     worker = Worker(backend.url, history="memory:")
 
@@ -90,7 +92,8 @@ def test_o01_what_waits_goes_back_as_soon_as_a_stop_is_asked_for(backend: Script
     assert [one.outcome.verb for one in backend.settlements] == [Verb.RELEASE, Verb.RELEASE, Verb.ACCEPT]
 
 
-def test_tr40_the_stand_in_keeps_the_lease_and_the_history_is_told_of_a_loss(
+@pytest.mark.rule("TR-40")
+def test_the_stand_in_keeps_the_lease_and_the_history_is_told_of_a_loss(
     backend: ScriptedBackend, until: Until, by_hand: Callable[[Worker], Worker], leased: Any
 ) -> None:
     started, go_on = threading.Event(), threading.Event()

@@ -65,9 +65,10 @@ def handler(mode: str, error: BaseException) -> Callable[..., Any]:
     return functions.get(mode, plain)
 
 
+@pytest.mark.rule("TR-45")
 @pytest.mark.parametrize("mode", ["serial", "threads", "async", "batch", "transacted"])
 @pytest.mark.parametrize("error", ODD, ids=lambda one: type(one).__name__)
-def test_tr45_whatever_a_handler_raises_its_message_is_dead_lettered_and_the_trigger_goes_on(
+def test_whatever_a_handler_raises_its_message_is_dead_lettered_and_the_trigger_goes_on(
     backend: ScriptedBackend, until: Until, events: list[Event], error: BaseException, mode: str
 ) -> None:
     worker = Worker(backend.url, history="memory:")
@@ -84,8 +85,9 @@ def test_tr45_whatever_a_handler_raises_its_message_is_dead_lettered_and_the_tri
     assert all(one.isprintable() and type(error).__name__ in one and len(one) < 3000 for one in said)
 
 
+@pytest.mark.rule("TR-57")
 @pytest.mark.parametrize("after", [None, 0, "soon", float("nan"), float("inf"), -1, True, timedelta(milliseconds=1)], ids=repr)
-def test_tr57_a_transient_error_of_an_applications_own_kind_is_retried(backend: ScriptedBackend, until: Until, after: Any) -> None:
+def test_a_transient_error_of_an_applications_own_kind_is_retried(backend: ScriptedBackend, until: Until, after: Any) -> None:
     attempts: list[int] = []
     worker = Worker(backend.url, history="memory:")
 
@@ -103,8 +105,9 @@ def test_tr57_a_transient_error_of_an_applications_own_kind_is_retried(backend: 
     assert str(BusyError()) == ""
 
 
+@pytest.mark.rule("TR-60")
 @pytest.mark.parametrize("error", [SystemExit(1), KeyboardInterrupt(), SpeechlessError()], ids=lambda one: type(one).__name__)
-def test_tr60_whatever_a_monitor_raises_is_false_and_it_is_asked_again(
+def test_whatever_a_monitor_raises_is_false_and_it_is_asked_again(
     backend: ScriptedBackend, until: Until, events: list[Event], error: BaseException
 ) -> None:
     asked: list[int] = []
@@ -129,7 +132,8 @@ def test_tr60_whatever_a_monitor_raises_is_false_and_it_is_asked_again(
     assert [one.name for one in events].count("monitor_failed") == 2
 
 
-def test_tr48_one_body_that_raises_what_is_no_exception_fails_alone(
+@pytest.mark.rule("TR-48")
+def test_one_body_that_raises_what_is_no_exception_fails_alone(
     backend: ScriptedBackend, until: Until, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def converter(hint: Any) -> Callable[[Any], Any]:
@@ -155,7 +159,8 @@ def test_tr48_one_body_that_raises_what_is_no_exception_fails_alone(
     assert len(backend.dead_letters) == 1
 
 
-def test_tr63_an_activation_function_that_raises_what_is_no_exception_fails_its_message_only(
+@pytest.mark.rule("TR-63")
+def test_an_activation_function_that_raises_what_is_no_exception_fails_its_message_only(
     backend: ScriptedBackend, until: Until, tmp_path: Path
 ) -> None:
     def activation(message: Message) -> str:
@@ -185,9 +190,10 @@ async def async_generator() -> AsyncGenerator[int]:
     yield 1
 
 
+@pytest.mark.rule("TR-37")
 @pytest.mark.parametrize("concurrency", [1, 2])
 @pytest.mark.parametrize("make", [lambda: coroutine(), generator, async_generator])
-def test_tr37_a_plain_function_that_returns_what_has_not_run_has_failed(
+def test_a_plain_function_that_returns_what_has_not_run_has_failed(
     backend: ScriptedBackend, until: Until, make: Callable[[], Any], concurrency: int
 ) -> None:
     worker = Worker(backend.url, history="memory:")
@@ -217,7 +223,8 @@ def test_tr37_a_plain_function_that_returns_what_has_not_run_has_failed(
     assert all("declare it and any decorator's wrapper `async def`" in str(one) for one in texts)
 
 
-def test_tr55_a_resolver_that_returns_a_coroutine_or_what_has_no_repr_leaves_its_message_in_doubt(
+@pytest.mark.rule("TR-55")
+def test_a_resolver_that_returns_a_coroutine_or_what_has_no_repr_leaves_its_message_in_doubt(
     backend: ScriptedBackend, until: Until, events: list[Event]
 ) -> None:
     class Unspeakable:
@@ -294,15 +301,17 @@ def test_a_setting_of_a_wrong_kind_is_refused_by_its_name(setting: str, value: A
         declare_and_start()
 
 
+@pytest.mark.rule("TR-33")
 @pytest.mark.parametrize("name", [5, b"shop", "\ud800"], ids=repr)
-def test_tr33_a_name_that_no_history_can_keep_is_refused(name: Any) -> None:
+def test_a_name_that_no_history_can_keep_is_refused(name: Any) -> None:
     with pytest.raises(ConfigurationError, match=r"^name="):
         Worker("embedded:", name=name)
     with pytest.raises(ConfigurationError, match=r"^namespace="):
         open_history("memory:", namespace=name)
 
 
-def test_tr47_a_body_check_that_raises_what_is_no_exception_fails_its_message_only(backend: ScriptedBackend, until: Until) -> None:
+@pytest.mark.rule("TR-47")
+def test_a_body_check_that_raises_what_is_no_exception_fails_its_message_only(backend: ScriptedBackend, until: Until) -> None:
     def parts(message: Message) -> bytes:
         raise SystemExit(1)
 
@@ -322,6 +331,7 @@ def test_a_worker_of_a_wrong_kind_of_history_or_options_is_refused() -> None:
         Worker("embedded:", options=wrong)
 
 
+@pytest.mark.rule("TR-45")
 @pytest.mark.parametrize(
     "wrong",
     [
@@ -334,7 +344,7 @@ def test_a_worker_of_a_wrong_kind_of_history_or_options_is_refused() -> None:
     ],
     ids=repr,
 )
-def test_tr45_what_cannot_be_sent_is_refused_in_the_handler_and_not_when_its_work_is_done(
+def test_what_cannot_be_sent_is_refused_in_the_handler_and_not_when_its_work_is_done(
     backend: ScriptedBackend, until: Until, wrong: dict[str, Any]
 ) -> None:
     told: list[str] = []

@@ -109,8 +109,9 @@ def calls(number: int) -> list[Callable[[], None]]:
     return [lambda one=one: None for one in range(number)]  # type: ignore[misc]
 
 
+@pytest.mark.rule("TR-62")
 @pytest.mark.usefixtures("threads_before")
-def test_tr62_after_some_quick_groups_the_next_ones_are_run_by_the_thread_that_has_them() -> None:
+def test_after_some_quick_groups_the_next_ones_are_run_by_the_thread_that_has_them() -> None:
     groups = [calls(3) for _ in range(IN_A_ROW + 5)]
     giver = Giver(2, groups)
     giver.begin()
@@ -121,8 +122,9 @@ def test_tr62_after_some_quick_groups_the_next_ones_are_run_by_the_thread_that_h
     assert giver.where[3 * IN_A_ROW :] == ["giver"] * 15
 
 
+@pytest.mark.rule("TR-62")
 @pytest.mark.usefixtures("threads_before")
-def test_tr62_a_call_that_is_not_quick_keeps_nobody_waiting_and_no_more_run_at_once_than_may() -> None:
+def test_a_call_that_is_not_quick_keeps_nobody_waiting_and_no_more_run_at_once_than_may() -> None:
     go_on, behind, later = threading.Event(), threading.Event(), threading.Event()
     slow = [*calls(1), lambda: _waited(go_on), behind.set]
     groups = [*[calls(3) for _ in range(IN_A_ROW)], slow, [lambda: _waited(later), go_on.set]]
@@ -139,8 +141,9 @@ def test_tr62_a_call_that_is_not_quick_keeps_nobody_waiting_and_no_more_run_at_o
     assert not giver.first.is_alive(), "it was a handler thread, and ended with them"
 
 
+@pytest.mark.rule("TR-62")
 @pytest.mark.usefixtures("threads_before")
-def test_tr62_whoever_changed_places_as_many_run_at_once_as_before() -> None:
+def test_whoever_changed_places_as_many_run_at_once_as_before() -> None:
     go_on, behind, both = threading.Event(), threading.Event(), threading.Barrier(2, timeout=LONG)
     groups = [*[calls(2) for _ in range(IN_A_ROW)], [lambda: _waited(go_on), behind.set]]
     meet = [lambda: bool(both.wait()), lambda: bool(both.wait())]
@@ -163,8 +166,9 @@ def test_calls_of_which_each_is_quick_are_left_to_the_thread_that_runs_them(monk
     assert giver.taken_over == 0
 
 
+@pytest.mark.rule("TR-62")
 @pytest.mark.usefixtures("threads_before")
-def test_tr62_whoever_is_slow_and_however_often_each_call_is_made_once() -> None:
+def test_whoever_is_slow_and_however_often_each_call_is_made_once() -> None:
     chance = random.Random(62)
     slow: list[Callable[[], None]] = []
 
@@ -185,7 +189,7 @@ def test_tr62_whoever_is_slow_and_however_often_each_call_is_made_once() -> None
 
 
 @pytest.mark.usefixtures("threads_before")
-def test_o01_a_thread_whose_place_was_taken_and_that_comes_back_after_the_end_ends_too() -> None:
+def test_a_thread_whose_place_was_taken_and_that_comes_back_after_the_end_ends_too() -> None:
     go_on, stopped = threading.Event(), threading.Event()
     threads: HandlerThreads
 
@@ -212,8 +216,9 @@ def test_o01_a_thread_whose_place_was_taken_and_that_comes_back_after_the_end_en
     assert result == [False]
 
 
+@pytest.mark.rule("TR-62")
 @pytest.mark.usefixtures("threads_before")
-def test_tr62_a_handler_thread_that_has_not_looked_since_its_last_call_takes_nothing_from_the_pipelines_group() -> None:
+def test_a_handler_thread_that_has_not_looked_since_its_last_call_takes_nothing_from_the_pipelines_group() -> None:
     """It would be one call at once too many, with all who could watch inside calls."""
     number, go_on, late = 2, threading.Event(), threading.Event()
     inside, lock, most = [0], threading.Lock(), [0]
@@ -270,8 +275,9 @@ def test_tr62_a_handler_thread_that_has_not_looked_since_its_last_call_takes_not
     assert most == [number]
 
 
+@pytest.mark.rule("TR-40")
 @pytest.mark.usefixtures("threads_before")
-def test_tr40_a_group_that_takes_long_is_shared_though_each_of_its_calls_is_quick(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_group_that_takes_long_is_shared_though_each_of_its_calls_is_quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(handler_threads, "LOOKS", 1)
     shared = threading.Event()
     giver: Giver
@@ -290,7 +296,7 @@ def test_tr40_a_group_that_takes_long_is_shared_though_each_of_its_calls_is_quic
 
 
 @pytest.mark.usefixtures("threads_before")
-def test_o01_what_waits_behind_handlers_that_outlast_the_end_is_not_begun_after_it() -> None:
+def test_what_waits_behind_handlers_that_outlast_the_end_is_not_begun_after_it() -> None:
     begun, go_on, behind = threading.Semaphore(0), threading.Event(), threading.Event()
     finished: deque[Any] = deque()
     threads = HandlerThreads("test", 2, chain_of(), finished, lambda: None)
@@ -405,7 +411,8 @@ def book() -> Iterator[Book]:
     made.go_on.set()
 
 
-def test_tr62_a_trigger_runs_and_acknowledges_others_while_a_handler_hangs_on_its_pipelines_thread(
+@pytest.mark.rule("TR-62")
+def test_a_trigger_runs_and_acknowledges_others_while_a_handler_hangs_on_its_pipelines_thread(
     backend: ScriptedBackend, until: Until, book: Book
 ) -> None:
     worker = Worker(backend.url, history=open_history("memory:"))
@@ -422,7 +429,8 @@ def test_tr62_a_trigger_runs_and_acknowledges_others_while_a_handler_hangs_on_it
     assert set(Counter(book.bodies).values()) == {1}
 
 
-def test_tr40_the_lease_of_a_handler_that_hangs_on_its_pipelines_thread_is_kept(
+@pytest.mark.rule("TR-40")
+def test_the_lease_of_a_handler_that_hangs_on_its_pipelines_thread_is_kept(
     backend: ScriptedBackend, until: Until, by_hand: Callable[[Worker], Worker], leased: Any, book: Book
 ) -> None:
     worker = by_hand(Worker(backend.url, history=leased))
@@ -436,7 +444,7 @@ def test_tr40_the_lease_of_a_handler_that_hangs_on_its_pipelines_thread_is_kept(
         until(lambda: leased.lookup(Q, book.hung).state is State.COMPLETED)
 
 
-def test_o01_a_stop_ends_at_its_grace_though_a_handler_hangs_on_the_pipelines_thread(
+def test_a_stop_ends_at_its_grace_though_a_handler_hangs_on_the_pipelines_thread(
     backend: ScriptedBackend, until: Until, book: Book
 ) -> None:
     worker = Worker(backend.url, history=open_history("memory:"))
@@ -456,9 +464,8 @@ def test_o01_a_stop_ends_at_its_grace_though_a_handler_hangs_on_the_pipelines_th
     assert backend.settlements == before
 
 
-def test_tr59_a_handler_on_the_pipelines_thread_may_wait_until_its_trigger_is_suspended(
-    backend: ScriptedBackend, until: Until
-) -> None:
+@pytest.mark.rule("TR-59")
+def test_a_handler_on_the_pipelines_thread_may_wait_until_its_trigger_is_suspended(backend: ScriptedBackend, until: Until) -> None:
     worker = Worker(backend.url, history=open_history("memory:"))
     disabled = threading.Event()
 
@@ -478,7 +485,8 @@ def test_tr59_a_handler_on_the_pipelines_thread_may_wait_until_its_trigger_is_su
         until(lambda: worker.triggers[Q].state == "suspended" and not backend.unsettled(Q))
 
 
-def test_tr62_where_messages_come_one_by_one_each_has_a_handler_thread(backend: ScriptedBackend, until: Until) -> None:
+@pytest.mark.rule("TR-62")
+def test_where_messages_come_one_by_one_each_has_a_handler_thread(backend: ScriptedBackend, until: Until) -> None:
     names: list[str] = []
     worker = Worker(backend.url, history=open_history("memory:"))
 

@@ -29,7 +29,8 @@ def bodies(broker: TestBroker, queue: str) -> list[Any]:
     return [message.body for message in broker.messages(queue)]
 
 
-def test_tr62_what_a_handler_sends_and_its_acknowledge_are_one_transaction(until: Until) -> None:
+@pytest.mark.rule("TR-62")
+def test_what_a_handler_sends_and_its_acknowledge_are_one_transaction(until: Until) -> None:
     history = open_history("memory:")
     inside: list[tuple[list[Any], State | None]] = []
     worker = Worker(history=history)
@@ -53,7 +54,8 @@ def test_tr62_what_a_handler_sends_and_its_acknowledge_are_one_transaction(until
         assert bodies(broker, Q) == []
 
 
-def test_tr46_a_handler_that_raised_leaves_nothing_of_what_it_sent(until: Until) -> None:
+@pytest.mark.rule("TR-46")
+def test_a_handler_that_raised_leaves_nothing_of_what_it_sent(until: Until) -> None:
     history = open_history("memory:")
     attempts: list[int] = []
     worker = Worker(history=history)
@@ -75,7 +77,8 @@ def test_tr46_a_handler_that_raised_leaves_nothing_of_what_it_sent(until: Until)
     assert attempts == [1, 2, 3]
 
 
-def test_tr57_retries_in_place_are_transactions_of_their_own(until: Until) -> None:
+@pytest.mark.rule("TR-57")
+def test_retries_in_place_are_transactions_of_their_own(until: Until) -> None:
     worker = Worker(history="memory:")
 
     @worker.trigger(Q, transacted=True, retry=Retry(1, first=0.01, factor=1))
@@ -90,7 +93,8 @@ def test_tr57_retries_in_place_are_transactions_of_their_own(until: Until) -> No
         assert bodies(broker, OUT) == ["attempt 2"]
 
 
-def test_tr45_duplicates_and_dead_letters_are_committed_too(until: Until, tmp_path: Path) -> None:
+@pytest.mark.rule("TR-45")
+def test_duplicates_and_dead_letters_are_committed_too(until: Until, tmp_path: Path) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
     history.complete(Q, "done", source="uuid", token="earlier")
     history.claim(Q, "doubt", source="uuid", lease=0.0)
@@ -115,7 +119,8 @@ def test_tr45_duplicates_and_dead_letters_are_committed_too(until: Until, tmp_pa
     history.close()
 
 
-def test_tr62_each_handler_has_a_session_and_a_window_of_its_own(backend: ScriptedBackend, until: Until) -> None:
+@pytest.mark.rule("TR-62")
+def test_each_handler_has_a_session_and_a_window_of_its_own(backend: ScriptedBackend, until: Until) -> None:
     sessions: set[int] = set()
     together = threading.Barrier(3)
     worker = Worker(backend.url, history="memory:")
@@ -134,8 +139,9 @@ def test_tr62_each_handler_has_a_session_and_a_window_of_its_own(backend: Script
     assert len(sessions) == 3
 
 
+@pytest.mark.rule("TR-59")
 @pytest.mark.parametrize("concurrency", [1, 3])
-def test_tr59_used_up_retries_suspend_all_of_it_and_a_disable_closes_all(
+def test_used_up_retries_suspend_all_of_it_and_a_disable_closes_all(
     backend: ScriptedBackend, until: Until, concurrency: int
 ) -> None:
     ready = threading.Event()
@@ -162,6 +168,7 @@ def test_tr59_used_up_retries_suspend_all_of_it_and_a_disable_closes_all(
         until(lambda: backend.demand(Q) == 2 * concurrency)
 
 
+@pytest.mark.rule("TR-37")
 @pytest.mark.parametrize(
     ("error", "state", "event"),
     [
@@ -169,7 +176,7 @@ def test_tr59_used_up_retries_suspend_all_of_it_and_a_disable_closes_all(
         (TransactionRolledBackError("undone"), State.RETRYING, "commit_rolled_back"),
     ],
 )
-def test_tr37_a_commit_in_doubt_stays_processing_and_one_undone_is_planned_again(
+def test_a_commit_in_doubt_stays_processing_and_one_undone_is_planned_again(
     until: Until, events: list[Event], monkeypatch: pytest.MonkeyPatch, error: Exception, state: State, event: str
 ) -> None:
     history = open_history("memory:")
@@ -220,8 +227,9 @@ def test_a_handlers_session_is_the_triggers(until: Until) -> None:
     assert refused == ["commit", "close"]
 
 
+@pytest.mark.rule("TR-48")
 @pytest.mark.parametrize("asynchronous", [False, True])
-def test_tr48_a_batch_is_one_transaction(until: Until, asynchronous: bool) -> None:
+def test_a_batch_is_one_transaction(until: Until, asynchronous: bool) -> None:
     worker = Worker(history="memory:")
     sizes: list[int] = []
 
@@ -245,7 +253,8 @@ def test_tr48_a_batch_is_one_transaction(until: Until, asynchronous: bool) -> No
         assert bodies(broker, Q) == []
 
 
-def test_tr62_a_session_without_a_transaction_and_a_provider_without_them_are_refused() -> None:
+@pytest.mark.rule("TR-62")
+def test_a_session_without_a_transaction_and_a_provider_without_them_are_refused() -> None:
     worker = Worker()
 
     def book(session: Session) -> None: ...
@@ -259,9 +268,8 @@ def test_tr62_a_session_without_a_transaction_and_a_provider_without_them_are_re
             worker.start()
 
 
-def test_tr37_of_a_commit_that_happened_unseen_a_second_copy_is_in_doubt(
-    backend: ScriptedBackend, until: Until, tmp_path: Path
-) -> None:
+@pytest.mark.rule("TR-37")
+def test_of_a_commit_that_happened_unseen_a_second_copy_is_in_doubt(backend: ScriptedBackend, until: Until, tmp_path: Path) -> None:
     """As after a kill between commit and `completed`: the message is gone, its effects are there."""
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
     worker = Worker(backend.url, history=history)
@@ -283,7 +291,8 @@ def test_tr37_of_a_commit_that_happened_unseen_a_second_copy_is_in_doubt(
     history.close()
 
 
-def test_tr37_a_rollback_of_the_handlers_other_transaction_does_not_acknowledge_its_message(until: Until) -> None:
+@pytest.mark.rule("TR-37")
+def test_a_rollback_of_the_handlers_other_transaction_does_not_acknowledge_its_message(until: Until) -> None:
     worker = Worker(history="memory:")
 
     @worker.trigger(Q, transacted=True)

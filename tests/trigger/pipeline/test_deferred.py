@@ -44,9 +44,10 @@ def limited() -> Any:
         assert backend.violations == []
 
 
+@pytest.mark.rule("TR-67")
 @pytest.mark.parametrize("settings", [{"micro_batch": 4}, {"batch": 4}, {"concurrency": 4}], ids=str)
 @pytest.mark.parametrize("fails", [False, True])
-def test_tr67_copies_of_what_runs_here_are_decided_when_it_has_ended(
+def test_copies_of_what_runs_here_are_decided_when_it_has_ended(
     backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, until: Until, settings: dict[str, int], fails: bool
 ) -> None:
     """At once, though no time passes: nobody waits for the five seconds of TR-35."""
@@ -71,7 +72,8 @@ def test_tr67_copies_of_what_runs_here_are_decided_when_it_has_ended(
     assert verbs(backend) == [Verb.ACCEPT] * 3
 
 
-def test_tr67_a_copy_whose_original_went_back_runs_as_its_next_attempt(
+@pytest.mark.rule("TR-67")
+def test_a_copy_whose_original_went_back_runs_as_its_next_attempt(
     backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, until: Until
 ) -> None:
     """TR-46: `retrying` says so. What went back is then a Duplicate."""
@@ -96,8 +98,9 @@ def test_tr67_a_copy_whose_original_went_back_runs_as_its_next_attempt(
     assert Counter(verbs(backend)) == {Verb.RETRY: 1, Verb.ACCEPT: 2}
 
 
+@pytest.mark.rule("TR-67")
 @pytest.mark.parametrize("settings", [{"concurrency": 2}, {"micro_batch": 2}], ids=str)  # threads; inline, with the watchdog
-def test_tr67_a_copy_that_is_due_while_no_handler_is_free_keeps_nobody_busy(
+def test_a_copy_that_is_due_while_no_handler_is_free_keeps_nobody_busy(
     backend: ScriptedBackend,
     history: DocumentHistory,
     by_hand: ByHand,
@@ -123,7 +126,8 @@ def test_tr67_a_copy_that_is_due_while_no_handler_is_free_keeps_nobody_busy(
         until(lambda: worker.triggers[Q].counters["in_doubt"] == 1)
 
 
-def test_ra15_what_is_held_goes_back_at_half_the_limit_and_is_held_anew(
+@pytest.mark.rule("RA-15")
+def test_what_is_held_goes_back_at_half_the_limit_and_is_held_anew(
     limited: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, until: Until, events: list[Event]
 ) -> None:
     claim = history.claim(Q, "1", source="uuid", lease=1000.0)
@@ -158,7 +162,8 @@ def test_ra15_what_is_held_goes_back_at_half_the_limit_and_is_held_anew(
     assert verbs(limited) == [Verb.RELEASE, Verb.RELEASE, Verb.ACCEPT]
 
 
-def test_ra15_the_time_in_the_buffer_counts_and_a_serial_trigger_keeps_its_order(
+@pytest.mark.rule("RA-15")
+def test_the_time_in_the_buffer_counts_and_a_serial_trigger_keeps_its_order(
     limited: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, until: Until, events: list[Event]
 ) -> None:
     claim = history.claim(Q, "2", source="uuid", lease=1000.0)
@@ -194,7 +199,8 @@ def test_ra15_the_time_in_the_buffer_counts_and_a_serial_trigger_keeps_its_order
     assert ran == [("a", 1), ("c", 1), ("d", 1)]
 
 
-def test_ra15_a_handler_that_outlasts_the_limit_goes_on_and_its_copy_is_a_duplicate(
+@pytest.mark.rule("RA-15")
+def test_a_handler_that_outlasts_the_limit_goes_on_and_its_copy_is_a_duplicate(
     limited: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, until: Until, events: list[Event]
 ) -> None:
     """The provider ends its hold by closing the receiver, as RabbitMQ does at its delivery timeout."""
@@ -229,7 +235,8 @@ def test_ra15_a_handler_that_outlasts_the_limit_goes_on_and_its_copy_is_a_duplic
     assert len(named(events, "stale_settlement")) == 1
 
 
-def test_tr67_a_suspended_trigger_holds_nothing(
+@pytest.mark.rule("TR-67")
+def test_a_suspended_trigger_holds_nothing(
     backend: ScriptedBackend,
     history: DocumentHistory,
     by_hand: ByHand,
@@ -266,9 +273,10 @@ def test_tr67_a_suspended_trigger_holds_nothing(
     assert Counter(verbs(backend)) == {Verb.RELEASE: 2, Verb.ACCEPT: 2}
 
 
+@pytest.mark.rule("TR-67")
 @pytest.mark.parametrize("way", ["stop", "disable"])
 @pytest.mark.parametrize("settings", [{}, {"concurrency": 2}, {"transacted": True}], ids=str)
-def test_tr67_stop_and_disable_release_what_is_held(
+def test_stop_and_disable_release_what_is_held(
     backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, until: Until, way: str, settings: dict[str, Any]
 ) -> None:
     history.claim(Q, "1", source="uuid", lease=1000.0)
@@ -296,7 +304,8 @@ def test_tr67_stop_and_disable_release_what_is_held(
         until(lambda: counts == [1])  # nobody saw it: not counted
 
 
-def test_tr67_at_most_half_the_window_is_held_and_demand_withheld_until_one_is_due(
+@pytest.mark.rule("TR-67")
+def test_at_most_half_the_window_is_held_and_demand_withheld_until_one_is_due(
     backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, until: Until
 ) -> None:
     claims = [history.claim(Q, str(number), source="uuid", lease=1000.0) for number in range(4)]

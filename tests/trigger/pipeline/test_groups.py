@@ -71,7 +71,8 @@ def messages(*uuids: str) -> list[Message]:
     return [Message(uuid, properties={"uuid": uuid}) for uuid in uuids]
 
 
-def test_tr38_of_claims_made_together_one_is_refused_one_known_and_the_others_run_once(
+@pytest.mark.rule("TR-38")
+def test_of_claims_made_together_one_is_refused_one_known_and_the_others_run_once(
     backend: ScriptedBackend, until: Until, gated: Callable[[type[Command]], Gated]
 ) -> None:
     history = gated(Claim)
@@ -105,7 +106,8 @@ def test_tr38_of_claims_made_together_one_is_refused_one_known_and_the_others_ru
     assert (counters.new, counters.completed) == (NUMBER + 1, NUMBER + 1)
 
 
-def test_tr39_of_completions_made_together_one_has_lost_its_lease_and_goes_back_alone(
+@pytest.mark.rule("TR-39")
+def test_of_completions_made_together_one_has_lost_its_lease_and_goes_back_alone(
     backend: ScriptedBackend, until: Until, gated: Callable[[type[Command]], Gated], events: list[Event]
 ) -> None:
     history = gated(Complete)
@@ -134,7 +136,8 @@ def test_tr39_of_completions_made_together_one_has_lost_its_lease_and_goes_back_
     assert [event.fields["id"] for event in named(events, "lease_lost")] == ["5"]
 
 
-def test_tr61_what_completes_together_after_its_trigger_was_disabled_is_recorded_and_not_acknowledged(
+@pytest.mark.rule("TR-61")
+def test_what_completes_together_after_its_trigger_was_disabled_is_recorded_and_not_acknowledged(
     backend: ScriptedBackend, until: Until, events: list[Event]
 ) -> None:
     history, go_on = MemoryHistory(), threading.Event()
@@ -162,7 +165,8 @@ def test_tr61_what_completes_together_after_its_trigger_was_disabled_is_recorded
     assert len(named(events, "stale_acknowledge")) == 4
 
 
-def test_tr67_copies_held_of_some_that_complete_together_are_decided_then_and_the_others_stay_held(
+@pytest.mark.rule("TR-67")
+def test_copies_held_of_some_that_complete_together_are_decided_then_and_the_others_stay_held(
     backend: ScriptedBackend, until: Until, by_hand: Callable[[Worker], Worker], clock: ManualClock
 ) -> None:
     """At once: no time passes."""

@@ -117,9 +117,10 @@ def put(url: str, clock: ManualClock) -> Iterator[Callable[[list[str]], None]]:
         yield lambda texts: producer.send_many(map(order, texts)) and None
 
 
+@pytest.mark.rule("TR-71")
 @pytest.mark.parametrize("settings", [{}, {"batch": 3}, {"micro_batch": 3}, {"concurrency": 1}, {"prefetch": 9}], ids=str)
 @pytest.mark.parametrize("seed", range(tries(3)))
-def test_tr71_whatever_fails_each_key_stays_in_order(
+def test_whatever_fails_each_key_stays_in_order(
     url: str,
     put: Callable[[list[str]], None],
     ran: Ran,
@@ -149,7 +150,8 @@ def test_tr71_whatever_fails_each_key_stays_in_order(
     assert ran.most <= settings.get("concurrency", 4)
 
 
-def test_tr71_a_busy_key_keeps_no_other_waiting(backend: ScriptedBackend, ran: Ran, until: Until) -> None:
+@pytest.mark.rule("TR-71")
+def test_a_busy_key_keeps_no_other_waiting(backend: ScriptedBackend, ran: Ran, until: Until) -> None:
     """Not even behind more messages than handlers would be given in a second."""
     ran.gates = {"a0": threading.Event(), "b0": threading.Event()}
     worker = Worker(backend.url, history="memory:")
@@ -165,7 +167,8 @@ def test_tr71_a_busy_key_keeps_no_other_waiting(backend: ScriptedBackend, ran: R
     assert ran.of("a") == [f"a{number}" for number in range(60)]
 
 
-def test_tr71_async_handlers_keep_the_order_of_a_key_too(backend: ScriptedBackend, until: Until) -> None:
+@pytest.mark.rule("TR-71")
+def test_async_handlers_keep_the_order_of_a_key_too(backend: ScriptedBackend, until: Until) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history="memory:")
 
@@ -181,12 +184,13 @@ def test_tr71_async_handlers_keep_the_order_of_a_key_too(backend: ScriptedBacken
     assert [body for body in ran if body[0] == "b"] == ["b0", "b1", "b2"]
 
 
+@pytest.mark.rule("TR-62")
 @pytest.mark.parametrize(
     ("settings", "passed"),
     [({"concurrency": 2, "order_by": "customer"}, ["b0"]), ({"ordered": False}, ["a1", "b0"]), ({}, [])],
     ids=["a key", "none", "all"],
 )
-def test_tr62_whom_a_message_in_progress_elsewhere_keeps_waiting(
+def test_whom_a_message_in_progress_elsewhere_keeps_waiting(
     backend: ScriptedBackend,
     ran: Ran,
     by_hand: ByHand,
@@ -218,7 +222,8 @@ def test_tr62_whom_a_message_in_progress_elsewhere_keeps_waiting(
     assert Verb.RELEASE not in [one.outcome.verb for one in backend.settlements]
 
 
-def test_tr71_a_parked_message_lets_the_next_pass_and_waits_for_its_key_when_it_is_decided(
+@pytest.mark.rule("TR-71")
+def test_a_parked_message_lets_the_next_pass_and_waits_for_its_key_when_it_is_decided(
     backend: ScriptedBackend, ran: Ran, until: Until, tmp_path: Any
 ) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
@@ -245,7 +250,8 @@ def test_tr71_a_parked_message_lets_the_next_pass_and_waits_for_its_key_when_it_
     history.close()
 
 
-def test_tr71_a_dead_letter_keeps_its_key_busy_until_its_copy_is_there(backend: ScriptedBackend, ran: Ran, until: Until) -> None:
+@pytest.mark.rule("TR-71")
+def test_a_dead_letter_keeps_its_key_busy_until_its_copy_is_there(backend: ScriptedBackend, ran: Ran, until: Until) -> None:
     ran.fails = lambda body, run: ValueError("no") if body == "a0" else None
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, concurrency=4, order_by="customer", error_destination="queue:///errors")(ran)
@@ -259,7 +265,8 @@ def test_tr71_a_dead_letter_keeps_its_key_busy_until_its_copy_is_there(backend: 
         until(lambda: ran.done == ["b0", "a1"])
 
 
-def test_tr71_what_a_stop_or_a_suspension_gives_back_comes_again_in_order(
+@pytest.mark.rule("TR-71")
+def test_what_a_stop_or_a_suspension_gives_back_comes_again_in_order(
     url: str, put: Callable[[list[str]], None], ran: Ran, clock: ManualClock, by_hand: ByHand, until: Until
 ) -> None:
     """Retries are used up, the trigger is suspended, and later its worker is started anew."""
@@ -276,7 +283,8 @@ def test_tr71_what_a_stop_or_a_suspension_gives_back_comes_again_in_order(
     assert (ran.of("a"), ran.of("b")) == (["a0", "a1", "a2", "a3"], ["b0", "b1", "b2", "b3"])
 
 
-def test_tr71_after_a_lost_link_what_runs_still_keeps_its_key_busy(backend: ScriptedBackend, ran: Ran, until: Until) -> None:
+@pytest.mark.rule("TR-71")
+def test_after_a_lost_link_what_runs_still_keeps_its_key_busy(backend: ScriptedBackend, ran: Ran, until: Until) -> None:
     ran.gates = {"a0": threading.Event()}
     worker = Worker(f"failover:({backend.url})?initial_reconnect_delay=0.001", history="memory:")
     worker.trigger(Q, concurrency=4, order_by="customer")(ran)
@@ -293,8 +301,9 @@ def test_tr71_after_a_lost_link_what_runs_still_keeps_its_key_busy(backend: Scri
     assert ran.of("a") == ["a0", "a1", "a2"]
 
 
+@pytest.mark.rule("RA-15")
 @pytest.mark.parametrize("settings", [{"concurrency": 2, "order_by": "customer"}, {"prefetch": 10}], ids=str)
-def test_ra15_what_is_held_too_long_goes_back_in_order(
+def test_what_is_held_too_long_goes_back_in_order(
     ran: Ran, by_hand: ByHand, clock: ManualClock, until: Until, settings: dict[str, Any]
 ) -> None:
     """The younger ones go back too, or would be run before it."""
@@ -317,7 +326,8 @@ def test_ra15_what_is_held_too_long_goes_back_in_order(
         assert ran.done == ["a0", "a1", "a2"]
 
 
-def test_tr71_messages_without_the_key_pass_freely_and_that_is_said_once(
+@pytest.mark.rule("TR-71")
+def test_messages_without_the_key_pass_freely_and_that_is_said_once(
     backend: ScriptedBackend, ran: Ran, until: Until, events: list[Event]
 ) -> None:
     ran.gates = {"-0": threading.Event()}
@@ -331,7 +341,8 @@ def test_tr71_messages_without_the_key_pass_freely_and_that_is_said_once(
     assert told == ["order_within_worker", "no_order_key"]
 
 
-def test_tr62_with_ordered_false_others_pass_a_message_that_waits_for_its_retry(
+@pytest.mark.rule("TR-62")
+def test_with_ordered_false_others_pass_a_message_that_waits_for_its_retry(
     backend: ScriptedBackend, ran: Ran, until: Until
 ) -> None:
     ran.fails = lambda body, run: TransientError("busy") if body == "a0" and run == 1 else None
@@ -343,6 +354,7 @@ def test_tr62_with_ordered_false_others_pass_a_message_that_waits_for_its_retry(
     assert (ran.begun, ran.most) == (["a0", "a1", "a0"], 1)
 
 
+@pytest.mark.rule("TR-71")
 @pytest.mark.parametrize(
     ("settings", "said"),
     [
@@ -354,7 +366,7 @@ def test_tr62_with_ordered_false_others_pass_a_message_that_waits_for_its_retry(
         ({"ordered": "no"}, "expected True or False"),
     ],
 )
-def test_tr71_an_order_that_cannot_be_is_refused_by_name(
+def test_an_order_that_cannot_be_is_refused_by_name(
     backend: ScriptedBackend, ran: Ran, settings: dict[str, Any], said: str
 ) -> None:
     worker = Worker(backend.url)
@@ -363,7 +375,8 @@ def test_tr71_an_order_that_cannot_be_is_refused_by_name(
         worker.start()
 
 
-def test_tr71_a_join_has_no_order_by_key(backend: ScriptedBackend) -> None:
+@pytest.mark.rule("TR-71")
+def test_a_join_has_no_order_by_key(backend: ScriptedBackend) -> None:
     worker = Worker(backend.url)
 
     @worker.join([Q, "queue:///payments"], "or", "id", order_by="customer")

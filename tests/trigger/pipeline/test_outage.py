@@ -45,7 +45,7 @@ def marked(events: list[Event]) -> list[Any]:
     return [one.fields["id"] for one in events if one.name == "history_unavailable"]
 
 
-def test_d06_a_the_handler_does_not_run_while_the_history_is_away_and_runs_once_as_new_when_it_is_back(
+def test_a_the_handler_does_not_run_while_the_history_is_away_and_runs_once_as_new_when_it_is_back(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, switchable: Switchable
 ) -> None:
     away = switchable(history)
@@ -70,7 +70,7 @@ def test_d06_a_the_handler_does_not_run_while_the_history_is_away_and_runs_once_
         assert worker.triggers[Q].pipeline.suspended is None
 
 
-def test_d06_a_fail_open_runs_at_once_with_a_mark_on_each_message(
+def test_a_fail_open_runs_at_once_with_a_mark_on_each_message(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event], switchable: Switchable
 ) -> None:
     away = switchable(history)
@@ -98,7 +98,8 @@ def test_d06_a_fail_open_runs_at_once_with_a_mark_on_each_message(
     assert names == ["history_outage", "history_back"]
 
 
-def test_tr50_a_trigger_that_runs_on_acknowledges_the_message_and_records_it_later(
+@pytest.mark.rule("TR-50")
+def test_a_trigger_that_runs_on_acknowledges_the_message_and_records_it_later(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event], switchable: Switchable
 ) -> None:
     away = switchable(history)
@@ -119,7 +120,8 @@ def test_tr50_a_trigger_that_runs_on_acknowledges_the_message_and_records_it_lat
     assert [one.name for one in events].count("completed_not_recorded") == 1
 
 
-def test_tr50_what_was_committed_is_recorded_when_the_history_is_back(
+@pytest.mark.rule("TR-50")
+def test_what_was_committed_is_recorded_when_the_history_is_back(
     history: DocumentHistory, until: Until, events: list[Event], switchable: Switchable
 ) -> None:
     """TR-37: the message was committed with what its handler sent; a further copy of it is a Duplicate."""
@@ -147,7 +149,8 @@ def test_tr50_what_was_committed_is_recorded_when_the_history_is_back(
     assert not {"completed_not_recorded", "taken_message_gone", "given_back"} & {one.name for one in events}
 
 
-def test_tr49_in_doubt_carries_out_the_in_doubt_policy(
+@pytest.mark.rule("TR-49")
+def test_in_doubt_carries_out_the_in_doubt_policy(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event], switchable: Switchable
 ) -> None:
     away = switchable(history)
@@ -167,7 +170,8 @@ def test_tr49_in_doubt_carries_out_the_in_doubt_policy(
     assert marked(events) == ["1", "2"]
 
 
-def test_tr49_in_doubt_parks_and_acknowledges_only_when_the_history_is_back(
+@pytest.mark.rule("TR-49")
+def test_in_doubt_parks_and_acknowledges_only_when_the_history_is_back(
     backend: ScriptedBackend, until: Until, tmp_path: Path, switchable: Switchable
 ) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
@@ -191,8 +195,9 @@ def test_tr49_in_doubt_parks_and_acknowledges_only_when_the_history_is_back(
     assert (parked.id, parked.reason) == ("1", "history_unavailable")
 
 
+@pytest.mark.rule("TR-49")
 @pytest.mark.parametrize("answer", [Status.NEW, Status.DUPLICATE])
-def test_tr49_resolver_asks_the_resolver_about_each_message(
+def test_resolver_asks_the_resolver_about_each_message(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, switchable: Switchable, answer: Status
 ) -> None:
     away = switchable(history)
@@ -218,7 +223,8 @@ def test_tr49_resolver_asks_the_resolver_about_each_message(
     assert ran == (["a", "b"] if answer is Status.NEW else [])
 
 
-def test_tr56_a_resolver_that_answered_is_not_asked_again_when_its_claim_finds_no_history(
+@pytest.mark.rule("TR-56")
+def test_a_resolver_that_answered_is_not_asked_again_when_its_claim_finds_no_history(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, switchable: Switchable
 ) -> None:
     away = switchable(history)
@@ -261,7 +267,7 @@ def test_a_stop_does_not_wait_for_a_history_that_is_only_to_be_noted_in(
     assert time.monotonic() - begun < 30.0
 
 
-def test_d05_messages_without_an_id_all_run_with_one_warning_and_no_record(
+def test_messages_without_an_id_all_run_with_one_warning_and_no_record(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event]
 ) -> None:
     ran: list[str] = []
@@ -295,7 +301,7 @@ def test_d05_messages_without_an_id_all_run_with_one_warning_and_no_record(
     assert entry.state is State.COMPLETED
 
 
-def test_d05_strict_refuses_messages_without_an_id_with_a_named_reason(
+def test_strict_refuses_messages_without_an_id_with_a_named_reason(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event]
 ) -> None:
     ran: list[str] = []
@@ -321,7 +327,8 @@ def test_d05_strict_refuses_messages_without_an_id_with_a_named_reason(
     assert history.statistics() == {"completed": 1}
 
 
-def test_tr49_resolver_needs_one(backend: ScriptedBackend) -> None:
+@pytest.mark.rule("TR-49")
+def test_resolver_needs_one(backend: ScriptedBackend) -> None:
     worker = Worker(backend.url, history="memory:")
 
     @worker.trigger(Q, history_unavailable="resolver")

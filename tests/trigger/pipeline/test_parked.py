@@ -49,7 +49,8 @@ def state(history: DocumentHistory, id: str = "1") -> State | None:  # noqa: A00
     return None if entry is None else entry.state
 
 
-def test_tr34_new_runs_the_stored_copy_with_its_own_id(
+@pytest.mark.rule("TR-34")
+def test_new_runs_the_stored_copy_with_its_own_id(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event]
 ) -> None:
     ran: list[Any] = []
@@ -82,7 +83,8 @@ def test_tr34_new_runs_the_stored_copy_with_its_own_id(
     assert worker.triggers == {}
 
 
-def test_tr34_duplicate_settles_it_and_nothing_runs(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
+@pytest.mark.rule("TR-34")
+def test_duplicate_settles_it_and_nothing_runs(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
     worker = Worker(backend.url, history=history)
 
     @worker.trigger(Q)
@@ -99,7 +101,8 @@ def test_tr34_duplicate_settles_it_and_nothing_runs(backend: ScriptedBackend, hi
     assert history.decided(Q) == []
 
 
-def test_tr34_of_two_workers_one_runs_it(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
+@pytest.mark.rule("TR-34")
+def test_of_two_workers_one_runs_it(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
     ran: list[str] = []
 
     def make() -> Worker:
@@ -122,7 +125,8 @@ def test_tr34_of_two_workers_one_runs_it(backend: ScriptedBackend, history: Docu
     assert history.decided(Q) == []
 
 
-def test_tr34_a_decided_copy_is_retried_like_any_other(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
+@pytest.mark.rule("TR-34")
+def test_a_decided_copy_is_retried_like_any_other(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
     attempts: list[int] = []
     worker = Worker(backend.url, history=history)
 
@@ -139,7 +143,8 @@ def test_tr34_a_decided_copy_is_retried_like_any_other(backend: ScriptedBackend,
     assert attempts == [2, 3]
 
 
-def test_tr34_a_stop_during_its_retry_leaves_it_to_the_next_worker(
+@pytest.mark.rule("TR-34")
+def test_a_stop_during_its_retry_leaves_it_to_the_next_worker(
     backend: ScriptedBackend, history: DocumentHistory, until: Until
 ) -> None:
     ran: list[int] = []
@@ -165,8 +170,9 @@ def test_tr34_a_stop_during_its_retry_leaves_it_to_the_next_worker(
     assert ran == [2, 3]
 
 
+@pytest.mark.rule("TR-34", "TR-45")
 @pytest.mark.parametrize("on_error", ["redeliver", "dead_letter"])
-def test_tr34_tr45_what_fails_again_and_has_nowhere_to_go_is_parked_again(
+def test_what_fails_again_and_has_nowhere_to_go_is_parked_again(
     history: DocumentHistory, until: Until, on_error: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     worker = Worker(history=history)
@@ -187,9 +193,8 @@ def test_tr34_tr45_what_fails_again_and_has_nowhere_to_go_is_parked_again(
             until(lambda: f"(failed). Review it with `jmsclient in-doubt show 1 --trigger {Q}" in caplog.text)
 
 
-def test_tr45_an_error_destination_gets_it_and_it_is_completed(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until
-) -> None:
+@pytest.mark.rule("TR-45")
+def test_an_error_destination_gets_it_and_it_is_completed(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
     worker = Worker(backend.url, history=history)
 
     @worker.trigger(Q, error_destination="queue:///errors")
@@ -204,7 +209,8 @@ def test_tr45_an_error_destination_gets_it_and_it_is_completed(
     assert (copy.body(), copy.properties()["JMS_jmsclient_error_type"]) == ("tea", "ValueError")
 
 
-def test_tr58_a_person_that_says_new_outranks_the_delivery_limit(
+@pytest.mark.rule("TR-58")
+def test_a_person_that_says_new_outranks_the_delivery_limit(
     backend: ScriptedBackend, history: DocumentHistory, until: Until
 ) -> None:
     worker = Worker(backend.url, history=history)
@@ -215,7 +221,8 @@ def test_tr58_a_person_that_says_new_outranks_the_delivery_limit(
         until(lambda: state(history) is State.COMPLETED)
 
 
-def test_tr36_a_run_that_was_abandoned_is_parked_again_or_the_resolvers(
+@pytest.mark.rule("TR-36")
+def test_a_run_that_was_abandoned_is_parked_again_or_the_resolvers(
     backend: ScriptedBackend, history: DocumentHistory, until: Until
 ) -> None:
     def die_with_it() -> None:
@@ -246,7 +253,8 @@ def test_tr36_a_run_that_was_abandoned_is_parked_again_or_the_resolvers(
     assert ran == [4]
 
 
-def test_tr34_it_waits_while_no_handler_is_free_and_while_suspended(
+@pytest.mark.rule("TR-34")
+def test_it_waits_while_no_handler_is_free_and_while_suspended(
     backend: ScriptedBackend, history: DocumentHistory, until: Until
 ) -> None:
     go_on, ran = threading.Event(), list[str]()
@@ -270,7 +278,8 @@ def test_tr34_it_waits_while_no_handler_is_free_and_while_suspended(
     assert [one.outcome.verb for one in backend.settlements] == [Verb.ACCEPT]
 
 
-def test_tr49_without_its_history_a_copy_stays_where_it_is(
+@pytest.mark.rule("TR-49")
+def test_without_its_history_a_copy_stays_where_it_is(
     backend: ScriptedBackend, until: Until, switchable: Callable[..., Any]
 ) -> None:
     history = open_history("memory:")
@@ -309,7 +318,8 @@ def test_a_copy_that_cannot_be_read_is_told_once_and_left(
     assert [one.id for one in history.decided(Q)] == ["broken"]
 
 
-def test_tr32_each_copy_without_an_id_is_parked_under_one_of_its_own_and_can_be_decided(
+@pytest.mark.rule("TR-32")
+def test_each_copy_without_an_id_is_parked_under_one_of_its_own_and_can_be_decided(
     backend: ScriptedBackend, history: DocumentHistory, until: Until
 ) -> None:
     ran: list[str] = []

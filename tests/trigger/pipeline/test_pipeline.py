@@ -37,7 +37,8 @@ def counters(worker: Worker) -> Any:
     return worker.triggers[Q].pipeline.counters
 
 
-def test_tr34_new_is_run_completed_and_accepted_and_its_copy_is_not_run(
+@pytest.mark.rule("TR-34")
+def test_new_is_run_completed_and_accepted_and_its_copy_is_not_run(
     backend: ScriptedBackend, history: DocumentHistory, until: Until
 ) -> None:
     ran: list[str] = []
@@ -61,7 +62,8 @@ def test_tr34_new_is_run_completed_and_accepted_and_its_copy_is_not_run(
     assert entry.state is State.COMPLETED
 
 
-def test_tr37_completed_is_in_the_history_before_the_message_is_accepted(backend: ScriptedBackend, until: Until) -> None:
+@pytest.mark.rule("TR-37")
+def test_completed_is_in_the_history_before_the_message_is_accepted(backend: ScriptedBackend, until: Until) -> None:
     log: list[str] = []
     inner = open_history("memory:")
 
@@ -88,7 +90,8 @@ def test_tr37_completed_is_in_the_history_before_the_message_is_accepted(backend
     assert log == ["Claim:0", "handler", "Complete:0"]
 
 
-def test_tr28_a_handler_cannot_acknowledge(backend: ScriptedBackend, until: Until) -> None:
+@pytest.mark.rule("TR-28")
+def test_a_handler_cannot_acknowledge(backend: ScriptedBackend, until: Until) -> None:
     refused: list[Exception] = []
     worker = Worker(backend.url)
 
@@ -105,11 +108,12 @@ def test_tr28_a_handler_cannot_acknowledge(backend: ScriptedBackend, until: Unti
     assert "the trigger acknowledges" in str(refused[0])
 
 
+@pytest.mark.rule("TR-45")
 @pytest.mark.parametrize(
     ("on_error", "verb"), [("dead_letter", Verb.DEAD_LETTER), ("redeliver", Verb.RETRY), ("acknowledge", Verb.ACCEPT)]
 )
 @pytest.mark.parametrize("with_history", [True, False])
-def test_tr45_a_failed_handler_ends_as_on_error_says(
+def test_a_failed_handler_ends_as_on_error_says(
     backend: ScriptedBackend, until: Until, on_error: Any, verb: Verb, with_history: bool
 ) -> None:
     history = open_history("memory:") if with_history else None
@@ -141,7 +145,8 @@ def test_tr45_a_failed_handler_ends_as_on_error_says(
         assert entry.state is wanted[on_error]
 
 
-def test_tr45_an_error_destination_gets_a_full_copy_and_the_entry_is_completed(
+@pytest.mark.rule("TR-45")
+def test_an_error_destination_gets_a_full_copy_and_the_entry_is_completed(
     backend: ScriptedBackend, history: DocumentHistory, until: Until
 ) -> None:
     worker = Worker(backend.url, history=history)
@@ -164,8 +169,9 @@ def test_tr45_an_error_destination_gets_a_full_copy_and_the_entry_is_completed(
     assert (entry.state, entry.outcome) == (State.COMPLETED, "dead_lettered")
 
 
+@pytest.mark.rule("TR-55")
 @pytest.mark.parametrize("answer", list(Status))
-def test_tr55_the_resolver_decides_about_an_abandoned_message(
+def test_the_resolver_decides_about_an_abandoned_message(
     backend: ScriptedBackend, until: Until, answer: Status, tmp_path: Any
 ) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
@@ -202,7 +208,8 @@ def test_tr55_the_resolver_decides_about_an_abandoned_message(
         assert parked == []
 
 
-def test_tr34_in_doubt_is_parked_once_with_a_full_copy(backend: ScriptedBackend, until: Until, tmp_path: Any) -> None:
+@pytest.mark.rule("TR-34")
+def test_in_doubt_is_parked_once_with_a_full_copy(backend: ScriptedBackend, until: Until, tmp_path: Any) -> None:
     from jmsclient.message.envelope import decode
 
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
@@ -224,9 +231,8 @@ def test_tr34_in_doubt_is_parked_once_with_a_full_copy(backend: ScriptedBackend,
     assert (parked.reason, parked.copies) == ("abandoned", 2)
 
 
-def test_tr35_a_copy_in_progress_is_held_and_then_a_duplicate(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until
-) -> None:
+@pytest.mark.rule("TR-35")
+def test_a_copy_in_progress_is_held_and_then_a_duplicate(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
     """TR-67: the scripted backend cannot delay a release, so the client holds it, unsettled."""
     claim = history.claim(Q, "1", source="uuid", lease=2.0)
     ran: list[str] = []
@@ -246,7 +252,8 @@ def test_tr35_a_copy_in_progress_is_held_and_then_a_duplicate(
     assert verbs(backend) == [Verb.ACCEPT] * 2
 
 
-def test_tr62_a_serial_trigger_waits_behind_its_held_head(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
+@pytest.mark.rule("TR-62")
+def test_a_serial_trigger_waits_behind_its_held_head(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
     history.claim(Q, "1", source="uuid", token="other", lease=0.3)
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
@@ -261,7 +268,8 @@ def test_tr62_a_serial_trigger_waits_behind_its_held_head(backend: ScriptedBacke
     assert ran == ["first", "second"]
 
 
-def test_tr39_a_lost_lease_is_neither_completed_nor_accepted(
+@pytest.mark.rule("TR-39")
+def test_a_lost_lease_is_neither_completed_nor_accepted(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event]
 ) -> None:
     worker = Worker(backend.url, history=history)
@@ -284,7 +292,8 @@ def test_tr39_a_lost_lease_is_neither_completed_nor_accepted(
     assert [one.name for one in events if one.name == "lease_lost"] == ["lease_lost"]
 
 
-def test_tr40_a_lease_is_renewed_while_the_handler_runs(
+@pytest.mark.rule("TR-40")
+def test_a_lease_is_renewed_while_the_handler_runs(
     backend: ScriptedBackend, until: Until, by_hand: Callable[[Worker], Worker], leased: Any
 ) -> None:
     started, release = threading.Event(), threading.Event()
@@ -305,7 +314,8 @@ def test_tr40_a_lease_is_renewed_while_the_handler_runs(
     assert verbs(backend) == [Verb.ACCEPT]
 
 
-def test_tr49_without_its_history_a_trigger_suspends_and_resumes_by_itself(
+@pytest.mark.rule("TR-49")
+def test_without_its_history_a_trigger_suspends_and_resumes_by_itself(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event], switchable: Callable[..., Any]
 ) -> None:
     failing = switchable(history)
@@ -329,7 +339,8 @@ def test_tr49_without_its_history_a_trigger_suspends_and_resumes_by_itself(
     assert [one.name for one in events if one.name in ("suspended", "resumed")] == ["suspended", "resumed"]
 
 
-def test_tr50_a_completion_that_cannot_be_written_waits_for_the_history(
+@pytest.mark.rule("TR-50")
+def test_a_completion_that_cannot_be_written_waits_for_the_history(
     backend: ScriptedBackend,
     history: DocumentHistory,
     until: Until,
@@ -356,7 +367,8 @@ def test_tr50_a_completion_that_cannot_be_written_waits_for_the_history(
     assert "completed_not_recorded" not in [one.name for one in events]
 
 
-def test_tr32_the_id_is_the_uuid_property_or_the_message_id() -> None:
+@pytest.mark.rule("TR-32")
+def test_the_id_is_the_uuid_property_or_the_message_id() -> None:
     def of(**properties: Any) -> Any:
         message = Message("x", properties=properties)
         message.content.message_id = "ID:1"
@@ -389,7 +401,7 @@ def test_a_handler_sends_after_it_returned_and_nothing_when_it_raises(backend: S
     assert invoice.body() == '{"order":"good"}'
 
 
-def test_o01_stopping_runs_nothing_new_and_gives_back_what_is_buffered(backend: ScriptedBackend, until: Until) -> None:
+def test_stopping_runs_nothing_new_and_gives_back_what_is_buffered(backend: ScriptedBackend, until: Until) -> None:
     started, go_on = threading.Event(), threading.Event()
     ran: list[str] = []
     worker = Worker(backend.url)
@@ -414,7 +426,7 @@ def test_o01_stopping_runs_nothing_new_and_gives_back_what_is_buffered(backend: 
     assert [content.body() for content in backend.waiting(Q)] == ["2", "3", "4"]
 
 
-def test_o01_a_handler_that_outlasts_the_grace_is_not_acknowledged(backend: ScriptedBackend) -> None:
+def test_a_handler_that_outlasts_the_grace_is_not_acknowledged(backend: ScriptedBackend) -> None:
     started, go_on = threading.Event(), threading.Event()
     worker = Worker(backend.url)
 
@@ -482,7 +494,7 @@ def test_bad_handlers_and_destinations_are_refused_when_declared(backend: Script
         worker.start()
 
 
-def test_o02_a_second_request_shortens_the_grace_and_nothing_lengthens_it(backend: ScriptedBackend) -> None:
+def test_a_second_request_shortens_the_grace_and_nothing_lengthens_it(backend: ScriptedBackend) -> None:
     started, go_on = threading.Event(), threading.Event()
     worker = Worker(backend.url)
 
@@ -500,7 +512,8 @@ def test_o02_a_second_request_shortens_the_grace_and_nothing_lengthens_it(backen
     assert report.triggers[0].unfinished == 1
 
 
-def test_tr58_beyond_the_delivery_limit_a_message_is_dead_lettered_unrun_and_a_duplicate_stays_one(
+@pytest.mark.rule("TR-58")
+def test_beyond_the_delivery_limit_a_message_is_dead_lettered_unrun_and_a_duplicate_stays_one(
     backend: ScriptedBackend, history: DocumentHistory, until: Until
 ) -> None:
     """TR-58."""

@@ -36,8 +36,9 @@ def suspended(worker: Worker, name: str = Q) -> str | None:
     return worker.triggers[name].pipeline.suspended
 
 
+@pytest.mark.rule("TR-57")
 @pytest.mark.parametrize("max_retries", [0, 1])
-def test_tr57_suspend_gives_back_in_order_and_the_monitor_resumes(
+def test_suspend_gives_back_in_order_and_the_monitor_resumes(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event], max_retries: int
 ) -> None:
     ran: list[tuple[str, int]] = []
@@ -71,7 +72,8 @@ def test_tr57_suspend_gives_back_in_order_and_the_monitor_resumes(
     assert told == [("suspended", "retry_failure"), ("resumed", "retry_failure")]
 
 
-def test_tr60_one_true_resumes_every_trigger_that_shares_the_monitor(backend: ScriptedBackend, until: Until) -> None:
+@pytest.mark.rule("TR-60")
+def test_one_true_resumes_every_trigger_that_shares_the_monitor(backend: ScriptedBackend, until: Until) -> None:
     ran: list[str] = []
     ready = threading.Event()
     asked: list[int] = []
@@ -98,9 +100,8 @@ def test_tr60_one_true_resumes_every_trigger_that_shares_the_monitor(backend: Sc
         until(lambda: "b" in ran)
 
 
-def test_tr60_an_exception_counts_as_false_and_tries_may_be_limited(
-    backend: ScriptedBackend, until: Until, events: list[Event]
-) -> None:
+@pytest.mark.rule("TR-60")
+def test_an_exception_counts_as_false_and_tries_may_be_limited(backend: ScriptedBackend, until: Until, events: list[Event]) -> None:
     asked: list[int] = []
 
     def monitor() -> bool:
@@ -123,7 +124,8 @@ def test_tr60_an_exception_counts_as_false_and_tries_may_be_limited(
     assert [one.name for one in events].count("monitor_failed") == 2
 
 
-def test_tr59_the_application_resumes_and_so_does_a_restart(
+@pytest.mark.rule("TR-59")
+def test_the_application_resumes_and_so_does_a_restart(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event]
 ) -> None:
     attempts: list[int] = []
@@ -146,7 +148,8 @@ def test_tr59_the_application_resumes_and_so_does_a_restart(
     assert attempts == [1, 2, 3]
 
 
-def test_tr56_a_transient_error_of_the_resolver_suspends_where_that_is_configured(
+@pytest.mark.rule("TR-56")
+def test_a_transient_error_of_the_resolver_suspends_where_that_is_configured(
     backend: ScriptedBackend, history: DocumentHistory, until: Until
 ) -> None:
     history.claim(Q, "1", source="uuid", lease=0.0)
@@ -181,7 +184,8 @@ def test_a_monitor_that_would_never_be_asked_is_refused(backend: ScriptedBackend
         worker.start()
 
 
-def test_ra16_a_stop_while_suspended_still_runs_what_was_taken(until: Until) -> None:
+@pytest.mark.rule("RA-16")
+def test_a_stop_while_suspended_still_runs_what_was_taken(until: Until) -> None:
     """Taken messages are acknowledged already: under DELIVER_ALL only a handler can save them."""
     ran: list[str] = []
     worker = Worker()

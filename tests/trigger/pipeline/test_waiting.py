@@ -18,8 +18,9 @@ Q = "queue:///orders"
 Until = Callable[..., None]
 
 
+@pytest.mark.rule("RA-13")
 @pytest.mark.parametrize("concurrency", [1, 2])  # one is inline: the watchdog looks
-def test_ra13_what_no_handler_takes_goes_to_others_and_demand_comes_back(
+def test_what_no_handler_takes_goes_to_others_and_demand_comes_back(
     until: Until, events: list[Event], monkeypatch: pytest.MonkeyPatch, concurrency: int
 ) -> None:
     monkeypatch.setattr("jmsclient.jms.settings.destinations.ConsumerOptions", partial(ConsumerOptions, idle_timeout=0.2))
@@ -51,7 +52,8 @@ def test_ra13_what_no_handler_takes_goes_to_others_and_demand_comes_back(
     assert [one.name for one in events].count("idle") >= 1
 
 
-def test_ra15_nothing_waits_longer_than_half_of_what_the_provider_allows(until: Until, events: list[Event]) -> None:
+@pytest.mark.rule("RA-15")
+def test_nothing_waits_longer_than_half_of_what_the_provider_allows(until: Until, events: list[Event]) -> None:
     go_on = threading.Event()
     worker = Worker(history="memory:")
 
@@ -71,7 +73,8 @@ def test_ra15_nothing_waits_longer_than_half_of_what_the_provider_allows(until: 
         assert backend.violations == []
 
 
-def test_ra9_slow_handlers_hold_no_more_than_they_can_do_soon(until: Until) -> None:
+@pytest.mark.rule("RA-9")
+def test_slow_handlers_hold_no_more_than_they_can_do_soon(until: Until) -> None:
     """Of twelve slow messages one worker took ten, while the other had nothing to do."""
     go_on = threading.Event()
     done: list[str] = []
@@ -96,7 +99,8 @@ def test_ra9_slow_handlers_hold_no_more_than_they_can_do_soon(until: Until) -> N
                 go_on.set()
 
 
-def test_ra9_quick_handlers_are_given_the_whole_window(until: Until) -> None:
+@pytest.mark.rule("RA-9")
+def test_quick_handlers_are_given_the_whole_window(until: Until) -> None:
     go_on, all_there = threading.Event(), threading.Event()
     ran: list[str] = []
     worker = Worker(history="memory:")

@@ -81,8 +81,9 @@ def until_next(ran: Ran, clock: ManualClock, wait: float) -> tuple[str, int]:
     return ran.next()
 
 
+@pytest.mark.rule("IF-12")
 @pytest.mark.parametrize("settings", [{}, {"concurrency": 2}, {"transacted": True}], ids=str)
-def test_if12_what_on_error_gives_back_waits_from_the_second_failure_on(
+def test_what_on_error_gives_back_waits_from_the_second_failure_on(
     url: str, put: Callable[..., None], by_hand: ByHand, clock: ManualClock, settings: dict[str, Any]
 ) -> None:
     ran = Ran()
@@ -95,10 +96,11 @@ def test_if12_what_on_error_gives_back_waits_from_the_second_failure_on(
             assert until_next(ran, clock, wait) == ("!", count)
 
 
+@pytest.mark.rule("TR-62")
 @pytest.mark.parametrize(
     ("settings", "others_wait"), [({}, True), ({"concurrency": 2, "prefetch": 1}, True), ({"concurrency": 2}, False)]
 )
-def test_tr62_where_order_was_asked_for_others_wait_behind_it(
+def test_where_order_was_asked_for_others_wait_behind_it(
     url: str, put: Callable[..., None], by_hand: ByHand, clock: ManualClock, settings: dict[str, Any], others_wait: bool
 ) -> None:
     """A serial trigger, or a window of one; else the others go on."""
@@ -116,7 +118,8 @@ def test_tr62_where_order_was_asked_for_others_wait_behind_it(
             assert ran.next() == ("b", 1)
 
 
-def test_tr67_at_most_half_the_window_waits_in_the_client(
+@pytest.mark.rule("TR-67")
+def test_at_most_half_the_window_waits_in_the_client(
     backend: ScriptedBackend, by_hand: ByHand, clock: ManualClock, until: Until
 ) -> None:
     """Beyond that a message goes back at once, counted, and no more is asked for before one is due."""
@@ -133,8 +136,9 @@ def test_tr67_at_most_half_the_window_waits_in_the_client(
         assert ran.next()
 
 
+@pytest.mark.rule("TR-57")
 @pytest.mark.parametrize("how", ["a suspension", "a stop"])
-def test_tr57_what_a_suspended_or_stopping_trigger_gives_back_uses_up_no_limit(how: str, until: Until) -> None:
+def test_what_a_suspended_or_stopping_trigger_gives_back_uses_up_no_limit(how: str, until: Until) -> None:
     """The fault is not the message's: its queue would have it on the error destination after one failure."""
     url = f"embedded:uncounted-{secrets.token_hex(6)}?redelivery_limit=0"
     ran = Ran()
@@ -169,7 +173,7 @@ def test_tr57_what_a_suspended_or_stopping_trigger_gives_back_uses_up_no_limit(h
 
 
 @pytest.mark.parametrize("with_history", [True, False])
-def test_t15_a_trigger_on_its_own_error_destination_leaves_its_messages_there(
+def test_a_trigger_on_its_own_error_destination_leaves_its_messages_there(
     by_hand: ByHand, clock: ManualClock, until: Until, with_history: bool
 ) -> None:
     """It copied them to where they were: without an end, or until the copy was taken for a Duplicate and was gone."""

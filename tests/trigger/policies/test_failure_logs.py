@@ -19,7 +19,8 @@ class Order:
             raise ValueError("a negative count")
 
 
-def test_tr57_a_retry_that_succeeds_is_told(jms: Jms, caplog: pytest.LogCaptureFixture) -> None:
+@pytest.mark.rule("TR-57")
+def test_a_retry_that_succeeds_is_told(jms: Jms, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO", "jmsclient")
     worker = Worker()
 
@@ -35,8 +36,9 @@ def test_tr57_a_retry_that_succeeds_is_told(jms: Jms, caplog: pytest.LogCaptureF
     assert (caplog.text.count("succeeded in"), caplog.text.count("succeeded in attempt 3")) == (1, 1)
 
 
+@pytest.mark.rule("TR-45")
 @pytest.mark.parametrize(("body", "traced"), [("{", False), ({"count": "x"}, False), ({"count": -1}, True), ({"count": 1}, True)])
-def test_tr45_a_bad_body_has_a_traceback_only_where_that_leads_to_the_application(
+def test_a_bad_body_has_a_traceback_only_where_that_leads_to_the_application(
     jms: Jms, caplog: pytest.LogCaptureFixture, body: object, traced: bool
 ) -> None:
     worker = Worker()

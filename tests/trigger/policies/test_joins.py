@@ -47,7 +47,8 @@ class Paid:
     amount: int
 
 
-def test_tr63_and_runs_the_complete_set_once_in_the_order_declared(
+@pytest.mark.rule("TR-63")
+def test_and_runs_the_complete_set_once_in_the_order_declared(
     backend: ScriptedBackend, history: DocumentHistory, until: Until
 ) -> None:
     ran: list[Any] = []
@@ -77,7 +78,8 @@ def test_tr63_and_runs_the_complete_set_once_in_the_order_declared(
     assert history.in_doubt(J) == []
 
 
-def test_tr63_sets_survive_a_restart_and_a_handler_that_fails_for_now(
+@pytest.mark.rule("TR-63")
+def test_sets_survive_a_restart_and_a_handler_that_fails_for_now(
     backend: ScriptedBackend, history: DocumentHistory, until: Until
 ) -> None:
     attempts: list[int] = []
@@ -104,9 +106,8 @@ def test_tr63_sets_survive_a_restart_and_a_handler_that_fails_for_now(
     assert attempts == [1, 2]
 
 
-def test_tr63_an_expired_set_is_parked_and_can_be_run_as_it_is(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until
-) -> None:
+@pytest.mark.rule("TR-63")
+def test_an_expired_set_is_parked_and_can_be_run_as_it_is(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
     ran: list[list[str]] = []
     worker = Worker(backend.url, history=history)
 
@@ -126,7 +127,8 @@ def test_tr63_an_expired_set_is_parked_and_can_be_run_as_it_is(
     assert ran == [["alone"]]
 
 
-def test_tr63_a_second_message_for_a_taken_place_is_parked(
+@pytest.mark.rule("TR-63")
+def test_a_second_message_for_a_taken_place_is_parked(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event]
 ) -> None:
     ran: list[list[str]] = []
@@ -143,7 +145,8 @@ def test_tr63_a_second_message_for_a_taken_place_is_parked(
         until(lambda: ran == [["first", "b"]])
 
 
-def test_tr63_xor_runs_the_first_only(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
+@pytest.mark.rule("TR-63")
+def test_xor_runs_the_first_only(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
 
@@ -161,7 +164,8 @@ def test_tr63_xor_runs_the_first_only(backend: ScriptedBackend, history: Documen
     assert history.in_doubt(J) == []
 
 
-def test_tr63_or_runs_each(backend: ScriptedBackend, until: Until) -> None:
+@pytest.mark.rule("TR-63")
+def test_or_runs_each(backend: ScriptedBackend, until: Until) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history="memory:")
 
@@ -179,8 +183,9 @@ def test_tr63_or_runs_each(backend: ScriptedBackend, until: Until) -> None:
     assert sorted(ran) in (["a", "b"], ["again", "b"])
 
 
+@pytest.mark.rule("TR-63")
 @pytest.mark.parametrize("kind", ["and", "xor"])
-def test_tr63_a_message_without_activation_is_refused(
+def test_a_message_without_activation_is_refused(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event], kind: Any
 ) -> None:
     worker = Worker(backend.url, history=history)
@@ -197,9 +202,8 @@ def test_tr63_a_message_without_activation_is_refused(
     assert [one.name for one in events].count("no_activation") == 1
 
 
-def test_tr36_a_worker_that_died_before_it_joined_joins_again(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until
-) -> None:
+@pytest.mark.rule("TR-36")
+def test_a_worker_that_died_before_it_joined_joins_again(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
     ran: list[list[str]] = []
     worker = Worker(backend.url, history=history)
 
@@ -214,6 +218,7 @@ def test_tr36_a_worker_that_died_before_it_joined_joins_again(
         until(lambda: ran == [["a", "b"]])
 
 
+@pytest.mark.rule("TR-63")
 @pytest.mark.parametrize(
     ("settings", "text"),
     [
@@ -224,7 +229,7 @@ def test_tr36_a_worker_that_died_before_it_joined_joins_again(
     ],
 )
 @pytest.mark.parametrize("kind", ["and", "xor"])
-def test_tr63_what_cannot_be_joined_is_refused(
+def test_what_cannot_be_joined_is_refused(
     backend: ScriptedBackend, tmp_path: Path, kind: Any, settings: dict[str, Any], text: str
 ) -> None:
     worker = Worker(backend.url, history=f"sqlite:{tmp_path / 'history.db'}")
@@ -239,7 +244,8 @@ def test_tr63_what_cannot_be_joined_is_refused(
     worker.stop()
 
 
-def test_tr63_a_join_is_checked_when_it_is_declared() -> None:
+@pytest.mark.rule("TR-63")
+def test_a_join_is_checked_when_it_is_declared() -> None:
     worker = Worker()
     for destinations, kind, activation in (([A], "and", "x"), ([A, A], "or", "x"), ([A, B], "nor", "x"), ([A, B], "and", "")):
         with pytest.raises(ConfigurationError):
@@ -248,8 +254,9 @@ def test_tr63_a_join_is_checked_when_it_is_declared() -> None:
         worker.join([A, B], "and", "x")(lambda body: None)
 
 
+@pytest.mark.rule("TR-70")
 @pytest.mark.parametrize("kind", ["and", "xor"])
-def test_tr70_a_set_that_was_dead_lettered_runs_once_when_its_members_are_put_back(
+def test_a_set_that_was_dead_lettered_runs_once_when_its_members_are_put_back(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, kind: Any
 ) -> None:
     ran: list[list[str]] = []
@@ -296,7 +303,8 @@ def test_tr70_a_set_that_was_dead_lettered_runs_once_when_its_members_are_put_ba
     assert history.in_doubt(J) == []
 
 
-def test_tr70_a_requeued_member_begins_its_set_anew_over_an_abandoned_claim(backend, history, until):
+@pytest.mark.rule("TR-70")
+def test_a_requeued_member_begins_its_set_anew_over_an_abandoned_claim(backend, history, until):
     ran, errors = [], "queue:///errors"
     worker = Worker(backend.url, history=history)
 
@@ -315,7 +323,8 @@ def test_tr70_a_requeued_member_begins_its_set_anew_over_an_abandoned_claim(back
         until(lambda: len(ran) == 2)
 
 
-def test_tr63_a_member_without_a_place_is_parked_although_in_doubt_is_run(backend, history, until):
+@pytest.mark.rule("TR-63")
+def test_a_member_without_a_place_is_parked_although_in_doubt_is_run(backend, history, until):
     worker = Worker(backend.url, history=history)
 
     @worker.join([A, B], "and", "activation", name=J, in_doubt="run")

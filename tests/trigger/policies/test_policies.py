@@ -54,8 +54,9 @@ IN_DOUBT = {
 }
 
 
+@pytest.mark.rule("TR-34")
 @pytest.mark.parametrize("policy", IN_DOUBT)
-def test_tr34_an_abandoned_message_is_treated_as_the_policy_says(
+def test_an_abandoned_message_is_treated_as_the_policy_says(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event], policy: Any
 ) -> None:
     verb, runs, state, copies = IN_DOUBT[policy]
@@ -82,7 +83,8 @@ def test_tr34_an_abandoned_message_is_treated_as_the_policy_says(
     assert all("in_doubt: abandoned" in one.properties().values() for one in left)
 
 
-def test_tr34_park_needs_a_durable_history(backend: ScriptedBackend) -> None:
+@pytest.mark.rule("TR-34")
+def test_park_needs_a_durable_history(backend: ScriptedBackend) -> None:
     for history in (None, "memory:"):
         worker = Worker(backend.url, history=history)
         worker.trigger(Q, in_doubt="park")(lambda: None)
@@ -90,8 +92,9 @@ def test_tr34_park_needs_a_durable_history(backend: ScriptedBackend) -> None:
             worker.start()
 
 
+@pytest.mark.rule("TR-35")
 @pytest.mark.parametrize("durable", [False, True])
-def test_tr35_in_progress_may_be_taken_for_in_doubt_as_the_vendor_does(
+def test_in_progress_may_be_taken_for_in_doubt_as_the_vendor_does(
     backend: ScriptedBackend, until: Until, events: list[Event], tmp_path: Path, durable: bool
 ) -> None:
     """Acknowledged while the first worker still runs: its `complete` then settles the parked copy (TR-34)."""
@@ -113,7 +116,8 @@ def test_tr35_in_progress_may_be_taken_for_in_doubt_as_the_vendor_does(
     history.close()
 
 
-def test_tr36_abandoned_may_be_run_again_and_the_event_says_so(
+@pytest.mark.rule("TR-36")
+def test_abandoned_may_be_run_again_and_the_event_says_so(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event]
 ) -> None:
     history.claim(Q, "1", source="uuid", lease=0.0)
@@ -132,8 +136,9 @@ def test_tr36_abandoned_may_be_run_again_and_the_event_says_so(
     assert [(one.fields["id"], one.fields["over"]) for one in named(events, "new")] == [("1", "processing"), ("2", None)]
 
 
+@pytest.mark.rule("TR-40")
 @pytest.mark.parametrize("taken_over", [False, True])
-def test_tr40_a_lease_is_renewed_for_max_run_time_and_no_longer(
+def test_a_lease_is_renewed_for_max_run_time_and_no_longer(
     backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, until: Until, taken_over: bool
 ) -> None:
     """Past its lease a run still completes with its own token, unless another has the entry now (TR-39)."""
@@ -170,7 +175,8 @@ def test_tr40_a_lease_is_renewed_for_max_run_time_and_no_longer(
     assert (entry.state is State.COMPLETED) is not taken_over
 
 
-def test_tr34_a_late_complete_of_the_first_worker_settles_the_copy_that_a_second_one_parked(
+@pytest.mark.rule("TR-34")
+def test_a_late_complete_of_the_first_worker_settles_the_copy_that_a_second_one_parked(
     backend: ScriptedBackend, until: Until, tmp_path: Path
 ) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
@@ -196,8 +202,9 @@ def test_tr34_a_late_complete_of_the_first_worker_settles_the_copy_that_a_second
     history.close()
 
 
+@pytest.mark.rule("TR-28")
 @pytest.mark.parametrize(("setting", "runs"), [("check", 1), ("bypass", 2)])
-def test_tr28_messages_that_are_not_persistent_are_checked_unless_bypassed(
+def test_messages_that_are_not_persistent_are_checked_unless_bypassed(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, setting: Any, runs: int
 ) -> None:
     ran: list[str] = []
@@ -219,8 +226,9 @@ def test_tr28_messages_that_are_not_persistent_are_checked_unless_bypassed(
     assert (history.lookup(Q, "1", source="uuid") is None) is (setting == "bypass")
 
 
+@pytest.mark.rule("TR-32")
 @pytest.mark.parametrize("with_history", [False, True])
-def test_tr32_without_an_id_the_resolver_is_told_so_and_no_entry_is_made(
+def test_without_an_id_the_resolver_is_told_so_and_no_entry_is_made(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, with_history: bool
 ) -> None:
     asked: list[ResolverRequest] = []
@@ -247,7 +255,8 @@ def test_tr32_without_an_id_the_resolver_is_told_so_and_no_entry_is_made(
     assert history.statistics() == {}
 
 
-def test_tr33_two_triggers_on_one_topic_each_have_a_history_of_their_own(until: Until) -> None:
+@pytest.mark.rule("TR-33")
+def test_two_triggers_on_one_topic_each_have_a_history_of_their_own(until: Until) -> None:
     """And one that keeps its name keeps its history, whatever its function is called."""
     history = open_history("memory:")
     ran: list[str] = []
@@ -291,7 +300,8 @@ class LosesReplies(MemoryHistory):
         return replies
 
 
-def test_tr39_a_claim_that_was_never_confirmed_is_released_by_its_token(
+@pytest.mark.rule("TR-39")
+def test_a_claim_that_was_never_confirmed_is_released_by_its_token(
     backend: ScriptedBackend, by_hand: ByHand, clock: ManualClock, until: Until
 ) -> None:
     """It was made, nobody heard: without the release its message would be in progress for a lease, and then In Doubt."""
@@ -317,8 +327,9 @@ def test_tr39_a_claim_that_was_never_confirmed_is_released_by_its_token(
     assert attempts == [1]
 
 
+@pytest.mark.rule("TR-55")
 @pytest.mark.parametrize("answer", [Status.NEW, Status.DUPLICATE])
-def test_tr55_of_two_whose_resolvers_say_new_one_claims_it_and_runs(
+def test_of_two_whose_resolvers_say_new_one_claims_it_and_runs(
     backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, until: Until, answer: Status
 ) -> None:
     """The claim is what decides, for both were asked about the same abandoned run; and it is counted once a delivery (TR-65)."""
@@ -359,8 +370,9 @@ def test_tr55_of_two_whose_resolvers_say_new_one_claims_it_and_runs(
     assert entry.state is State.COMPLETED
 
 
+@pytest.mark.rule("TR-40")
 @pytest.mark.parametrize("is_async", [False, True])
-def test_tr40_leases_of_services_that_run_long_are_renewed(
+def test_leases_of_services_that_run_long_are_renewed(
     backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, until: Until, is_async: bool
 ) -> None:
     go_on = threading.Event()
@@ -390,7 +402,8 @@ def test_tr40_leases_of_services_that_run_long_are_renewed(
         until(lambda: verbs(backend) == [Verb.ACCEPT] * 2)
 
 
-def test_tr55_what_the_resolver_says_besides_is_told(
+@pytest.mark.rule("TR-55")
+def test_what_the_resolver_says_besides_is_told(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event]
 ) -> None:
     answers: list[Any] = [(Status.DUPLICATE, "booked on Monday"), Status.NEW, (Status.NEW,)]
@@ -410,9 +423,10 @@ def test_tr55_what_the_resolver_says_besides_is_told(
     assert "booked on Monday" in told[0].text
 
 
+@pytest.mark.rule("TR-58")
 @pytest.mark.parametrize("action", ["dead_letter", "acknowledge"])
 @pytest.mark.parametrize("with_history", [False, True])
-def test_tr58_beyond_the_limit_a_message_is_not_run(
+def test_beyond_the_limit_a_message_is_not_run(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event], action: Any, with_history: bool
 ) -> None:
     ran: list[int] = []
@@ -447,6 +461,7 @@ def test_a_transacted_trigger_with_several_handlers_is_refused_on_a_topic(backen
         worker.start()
 
 
+@pytest.mark.rule("TR-45")
 @pytest.mark.parametrize(
     "settings",
     [
@@ -456,7 +471,7 @@ def test_a_transacted_trigger_with_several_handlers_is_refused_on_a_topic(backen
     ],
     ids=["on_error", "in_doubt", "on_max_deliveries"],
 )
-def test_tr45_where_nothing_is_known_to_put_a_message_the_trigger_does_not_start(settings: dict[str, Any]) -> None:
+def test_where_nothing_is_known_to_put_a_message_the_trigger_does_not_start(settings: dict[str, Any]) -> None:
     """Else the first such message would end it."""
     capabilities = Capabilities(drain="yes", reject="requeue", release_without_count=True)
     with ScriptedBackend(capabilities) as backend:
@@ -472,7 +487,8 @@ def test_tr45_where_nothing_is_known_to_put_a_message_the_trigger_does_not_start
     assert DEFAULT_CAPABILITIES.reject == "dead_letter"  # what the other tests of this file rely on
 
 
-def test_tr33_workers_that_share_a_history_handle_each_message_of_a_topic_once(until: Until) -> None:
+@pytest.mark.rule("TR-33")
+def test_workers_that_share_a_history_handle_each_message_of_a_topic_once(until: Until) -> None:
     history = open_history("memory:")
     ran: list[str] = []
     workers = [Worker(history=history) for _ in range(2)]

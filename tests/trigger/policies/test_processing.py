@@ -467,7 +467,8 @@ def test_each_way_from_its_claim_to_its_end(
     assert (life.steps, ended, told) == (steps, end, events)
 
 
-def test_tr69_what_a_dead_process_ran_is_abandoned_five_seconds_after_that_was_seen() -> None:
+@pytest.mark.rule("TR-69")
+def test_what_a_dead_process_ran_is_abandoned_five_seconds_after_that_was_seen() -> None:
     """And not five seconds after it was seen again; a last word that arrives meanwhile counts."""
     life = Life()
     claimed_by(DEAD)(life)
@@ -504,6 +505,7 @@ def test_a_worker_that_dies_at_the_end_of_a_way_leaves_what_the_next_needs(name:
     assert life.entry == state
 
 
+@pytest.mark.rule("TR-49")
 @pytest.mark.parametrize(
     ("policy", "count", "resolver", "steps", "end"),
     [
@@ -513,7 +515,7 @@ def test_a_worker_that_dies_at_the_end_of_a_way_leaves_what_the_next_needs(name:
         ("resolver", 1, Status.NEW, ["resolve"], "run"),
     ],
 )
-def test_tr49_without_its_history_a_message_is_decided_as_the_trigger_says(
+def test_without_its_history_a_message_is_decided_as_the_trigger_says(
     policy: str, count: int, resolver: Any, steps: list[str], end: str
 ) -> None:
     life = Life(history_unavailable=policy, count=count, resolver=resolver, in_doubt="dead_letter")
@@ -526,6 +528,7 @@ def join(kind: str) -> dict[str, Any]:
     return {"join": JoinSpec(kind=kind, destinations=(ORDERS, Queue("payments")), activation="order", expires=60.0)}  # type: ignore[arg-type]
 
 
+@pytest.mark.rule("TR-63")
 @pytest.mark.parametrize(
     ("kind", "properties", "steps", "end", "events"),
     [
@@ -535,14 +538,15 @@ def join(kind: str) -> dict[str, Any]:
         ("or", {"order": "7"}, ["run"], "completed: done", []),
     ],
 )
-def test_tr63_a_message_of_a_join_is_added_to_its_set_instead_of_being_run(
+def test_a_message_of_a_join_is_added_to_its_set_instead_of_being_run(
     kind: str, properties: dict[str, Any], steps: list[str], end: str, events: list[str], told: list[str]
 ) -> None:
     life = Life(properties=properties, **join(kind))
     assert (brief(life.lead()), life.steps, told) == (end, steps, events)
 
 
-def test_tr63_a_second_message_for_a_place_that_is_taken_is_in_doubt(told: list[str]) -> None:
+@pytest.mark.rule("TR-63")
+def test_a_second_message_for_a_place_that_is_taken_is_in_doubt(told: list[str]) -> None:
     first = Life(properties={"order": "7"}, **join("and"))
     first.lead()
     second = Life(properties={"order": "7"}, **join("and"))
@@ -553,6 +557,7 @@ def test_tr63_a_second_message_for_a_place_that_is_taken_is_in_doubt(told: list[
     assert told == ["joined", "in_doubt", "parked"]
 
 
+@pytest.mark.rule("TR-57")
 @pytest.mark.parametrize(
     ("error", "retry", "steps", "said"),
     [
@@ -567,7 +572,7 @@ def test_tr63_a_second_message_for_a_place_that_is_taken_is_in_doubt(told: list[
     ],
     ids=str,
 )
-def test_tr57_what_is_tried_again_and_why_not(
+def test_what_is_tried_again_and_why_not(
     error: Exception, retry: Retry | None, steps: list[str], said: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     life = Life(handler=[error], retry=retry, on_error="acknowledge")
@@ -576,7 +581,8 @@ def test_tr57_what_is_tried_again_and_why_not(
     assert said in caplog.text
 
 
-def test_tr57_a_release_that_arrives_after_its_repeat_does_not_end_the_next_run() -> None:
+@pytest.mark.rule("TR-57")
+def test_a_release_that_arrives_after_its_repeat_does_not_end_the_next_run() -> None:
     life = Life(handler=[BUSY], retry=Retry(1))
     overtaken = life.context.commands.release(life.work, State.RETRYING, 30.0)
     exchange = life.history.exchange

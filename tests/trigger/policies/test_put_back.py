@@ -38,9 +38,10 @@ def put_back(broker: TestBroker, dead: Message, body: str) -> None:
     broker.send(Q, Message(body, properties=properties))
 
 
+@pytest.mark.rule("TR-70")
 @pytest.mark.parametrize("level", [logging.WARNING, logging.INFO])  # a duplicate that nobody hears of is accepted at once
 @pytest.mark.parametrize("mended", ["as it was", "mended"])
-def test_tr70_a_dead_letter_that_is_put_back_runs_once(
+def test_a_dead_letter_that_is_put_back_runs_once(
     history: DocumentHistory, until: Until, caplog: pytest.LogCaptureFixture, level: int, mended: str
 ) -> None:
     caplog.set_level(level, "jmsclient.trigger")
@@ -73,7 +74,8 @@ def test_tr70_a_dead_letter_that_is_put_back_runs_once(
     assert ran == ["as it was", "as it was", mended]
 
 
-def test_tr70_a_dead_letter_that_is_put_back_while_the_history_is_away_runs_when_that_is_back(
+@pytest.mark.rule("TR-70")
+def test_a_dead_letter_that_is_put_back_while_the_history_is_away_runs_when_that_is_back(
     backend: ScriptedBackend, switchable: Any, events: list[Event], until: Until
 ) -> None:
     with switchable(open_history("memory:")) as history:
@@ -94,10 +96,11 @@ def test_tr70_a_dead_letter_that_is_put_back_while_the_history_is_away_runs_when
     assert ran == ["tea"]
 
 
+@pytest.mark.rule("TR-70")
 @pytest.mark.parametrize("policy", ["in_doubt", "run"])
 @pytest.mark.parametrize("known", [True, False], ids=["the entry is there", "the entry has expired"])
 @pytest.mark.parametrize("named_run", [{FAILED_RUN: "failed"}, {}], ids=["with a token", "of an older version"])
-def test_tr70_what_becomes_a_dead_letter_again_while_the_history_is_away_can_still_be_put_back(
+def test_what_becomes_a_dead_letter_again_while_the_history_is_away_can_still_be_put_back(
     switchable: Any, events: list[Event], until: Until, *, policy: Any, known: bool, named_run: dict[str, str]
 ) -> None:
     """The second copy named a run that the history never heard of, and was acknowledged as a Duplicate."""
@@ -123,7 +126,8 @@ def test_tr70_what_becomes_a_dead_letter_again_while_the_history_is_away_can_sti
     assert ran == [7]
 
 
-def test_tr70_it_runs_also_where_the_worker_was_killed_before_it_could_say_that_the_copy_was_sent(
+@pytest.mark.rule("TR-70")
+def test_it_runs_also_where_the_worker_was_killed_before_it_could_say_that_the_copy_was_sent(
     history: DocumentHistory, until: Until
 ) -> None:
     """The original comes again too, and is a Duplicate then."""
@@ -146,8 +150,9 @@ def test_tr70_it_runs_also_where_the_worker_was_killed_before_it_could_say_that_
     assert ran == ["copy"]
 
 
+@pytest.mark.rule("TR-70")
 @pytest.mark.parametrize(("outcome", "runs"), [("failed", 1), ("done", 0)])
-def test_tr70_a_dead_letter_of_an_older_version_runs_once_over_an_entry_that_failed(
+def test_a_dead_letter_of_an_older_version_runs_once_over_an_entry_that_failed(
     history: DocumentHistory, until: Until, outcome: str, runs: int
 ) -> None:
     history.claim(Q, "1", source="uuid", token="older")
@@ -168,8 +173,9 @@ def test_tr70_a_dead_letter_of_an_older_version_runs_once_over_an_entry_that_fai
     assert len(ran) == runs
 
 
+@pytest.mark.rule("TR-70")
 @pytest.mark.parametrize("in_doubt", [False, True])
-def test_tr70_what_the_provider_moved_by_itself_names_no_run_and_is_new_again(
+def test_what_the_provider_moved_by_itself_names_no_run_and_is_new_again(
     backend: ScriptedBackend, until: Until, in_doubt: bool
 ) -> None:
     history = open_history("memory:")
@@ -193,7 +199,8 @@ def test_tr70_what_the_provider_moved_by_itself_names_no_run_and_is_new_again(
     assert ran == (["mended"] if in_doubt else ["bad", "mended"])
 
 
-def test_tr70_the_history_learns_of_a_rejection_after_the_provider(backend: ScriptedBackend, until: Until) -> None:
+@pytest.mark.rule("TR-70")
+def test_the_history_learns_of_a_rejection_after_the_provider(backend: ScriptedBackend, until: Until) -> None:
     """Or a kill between the two would have a failed message run again by itself."""
     settled_before: list[int] = []
 
@@ -215,7 +222,8 @@ def test_tr70_the_history_learns_of_a_rejection_after_the_provider(backend: Scri
     assert settled_before == [1]
 
 
-def test_tr70_a_dead_letter_of_an_in_doubt_message_is_new_when_it_is_put_back(until: Until) -> None:
+@pytest.mark.rule("TR-70")
+def test_a_dead_letter_of_an_in_doubt_message_is_new_when_it_is_put_back(until: Until) -> None:
     """Whoever puts it back has looked, and says so by that."""
     history = open_history("memory:")
     history.claim(Q, "1", source="uuid", token="killed", lease=0.0)
@@ -236,7 +244,8 @@ def test_tr70_a_dead_letter_of_an_in_doubt_message_is_new_when_it_is_put_back(un
     assert ran == ["a"]
 
 
-def test_tr70_it_can_be_moved_back_at_the_broker(tmp_path: Path, until: Until) -> None:
+@pytest.mark.rule("TR-70")
+def test_it_can_be_moved_back_at_the_broker(tmp_path: Path, until: Until) -> None:
     """As a console does it, by administration."""
     history = open_history("memory:")
     ran: list[str] = []
@@ -259,7 +268,8 @@ def test_tr70_it_can_be_moved_back_at_the_broker(tmp_path: Path, until: Until) -
     assert ran == ["a", "a"]
 
 
-def test_tr45_a_dead_letter_says_where_in_the_handler_it_failed_and_no_values(until: Until, events: list[Event]) -> None:
+@pytest.mark.rule("TR-45")
+def test_a_dead_letter_says_where_in_the_handler_it_failed_and_no_values(until: Until, events: list[Event]) -> None:
     worker = Worker(history="memory:")
 
     def price_of(order: str) -> int:
@@ -281,7 +291,8 @@ def test_tr45_a_dead_letter_says_where_in_the_handler_it_failed_and_no_values(un
     assert (told.fields["reason"], told.fields["destination"]) == ("handler_failed", DLQ)
 
 
-def test_tr45_a_stop_does_not_wait_for_a_history_that_cannot_be_told_of_a_rejection(backend: ScriptedBackend, until: Until) -> None:
+@pytest.mark.rule("TR-45")
+def test_a_stop_does_not_wait_for_a_history_that_cannot_be_told_of_a_rejection(backend: ScriptedBackend, until: Until) -> None:
     asked: list[int] = []
 
     class Leaving(type(open_history("memory:"))):  # type: ignore[misc]

@@ -30,8 +30,9 @@ def history() -> DocumentHistory:
     return open_history("memory:")
 
 
+@pytest.mark.rule("TR-57")
 @pytest.mark.parametrize("with_history", [True, False])
-def test_tr57_a_transient_error_is_retried_in_place_before_the_message_is_settled(
+def test_a_transient_error_is_retried_in_place_before_the_message_is_settled(
     backend: ScriptedBackend, until: Until, events: list[Event], with_history: bool
 ) -> None:
     history = open_history("memory:") if with_history else None
@@ -61,7 +62,8 @@ def test_tr57_a_transient_error_is_retried_in_place_before_the_message_is_settle
         assert (entry.state, entry.attempt) == (State.COMPLETED, 3)
 
 
-def test_tr57_while_it_waits_the_entry_is_retrying_and_its_lease_is_kept_alive(
+@pytest.mark.rule("TR-57")
+def test_while_it_waits_the_entry_is_retrying_and_its_lease_is_kept_alive(
     backend: ScriptedBackend, until: Until, by_hand: Callable[[Worker], Worker], leased: Any, clock: ManualClock
 ) -> None:
     attempts: list[int] = []
@@ -88,7 +90,8 @@ def test_tr57_while_it_waits_the_entry_is_retrying_and_its_lease_is_kept_alive(
     assert attempts == [1, 2]
 
 
-def test_tr45_retries_used_up_end_as_on_error_says(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
+@pytest.mark.rule("TR-45")
+def test_retries_used_up_end_as_on_error_says(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
 
@@ -108,7 +111,8 @@ def test_tr45_retries_used_up_end_as_on_error_says(backend: ScriptedBackend, his
     assert (entry.state, entry.outcome) == (State.COMPLETED, "dead_lettered")
 
 
-def test_tr45_any_other_error_is_not_retried(backend: ScriptedBackend, until: Until) -> None:
+@pytest.mark.rule("TR-45")
+def test_any_other_error_is_not_retried(backend: ScriptedBackend, until: Until) -> None:
     ran: list[str] = []
     worker = Worker(backend.url)
 
@@ -124,7 +128,8 @@ def test_tr45_any_other_error_is_not_retried(backend: ScriptedBackend, until: Un
     assert verbs(backend) == [Verb.DEAD_LETTER]
 
 
-def test_tr57_retry_after_wins_over_the_interval(backend: ScriptedBackend, until: Until) -> None:
+@pytest.mark.rule("TR-57")
+def test_retry_after_wins_over_the_interval(backend: ScriptedBackend, until: Until) -> None:
     times: list[float] = []
     worker = Worker(backend.url)
 
@@ -140,8 +145,9 @@ def test_tr57_retry_after_wins_over_the_interval(backend: ScriptedBackend, until
     assert 0.04 <= times[1] - times[0] < 2.0
 
 
+@pytest.mark.rule("TR-62")
 @pytest.mark.parametrize(("concurrency", "order"), [(1, ["first", "first", "second"]), (2, ["first", "second", "first"])])
-def test_tr62_a_serial_trigger_keeps_its_order_while_one_waits_a_concurrent_one_runs_others(
+def test_a_serial_trigger_keeps_its_order_while_one_waits_a_concurrent_one_runs_others(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, concurrency: int, order: list[str]
 ) -> None:
     ran: list[str] = []
@@ -161,7 +167,8 @@ def test_tr62_a_serial_trigger_keeps_its_order_while_one_waits_a_concurrent_one_
     assert ran == order
 
 
-def test_tr57_waiting_retries_leave_every_handler_of_a_concurrent_trigger_free(backend: ScriptedBackend, until: Until) -> None:
+@pytest.mark.rule("TR-57")
+def test_waiting_retries_leave_every_handler_of_a_concurrent_trigger_free(backend: ScriptedBackend, until: Until) -> None:
     ran: list[str] = []
     worker = Worker(backend.url)
 
@@ -177,8 +184,9 @@ def test_tr57_waiting_retries_leave_every_handler_of_a_concurrent_trigger_free(b
         assert sorted(ran) == ["a", "b", "busy 1", "busy 2", "busy 3", "c"]
 
 
+@pytest.mark.rule("TR-57")
 @pytest.mark.parametrize("with_history", [True, False])
-def test_tr57_a_stop_interrupts_the_pause_and_the_message_goes_back_as_a_planned_redelivery(
+def test_a_stop_interrupts_the_pause_and_the_message_goes_back_as_a_planned_redelivery(
     backend: ScriptedBackend, until: Until, with_history: bool
 ) -> None:
     history = open_history("memory:") if with_history else None
@@ -210,7 +218,8 @@ def test_tr57_a_stop_interrupts_the_pause_and_the_message_goes_back_as_a_planned
     assert verbs(backend) == [Verb.RELEASE, Verb.ACCEPT]
 
 
-def test_tr57_a_transient_error_during_the_stop_is_not_waited_for(
+@pytest.mark.rule("TR-57")
+def test_a_transient_error_during_the_stop_is_not_waited_for(
     backend: ScriptedBackend, history: DocumentHistory, until: Until
 ) -> None:
     started, go_on = threading.Event(), threading.Event()
@@ -234,7 +243,8 @@ def test_tr57_a_transient_error_during_the_stop_is_not_waited_for(
     assert entry.state is State.RETRYING
 
 
-def test_tr39_a_retry_that_another_worker_took_over_is_given_back(
+@pytest.mark.rule("TR-39")
+def test_a_retry_that_another_worker_took_over_is_given_back(
     backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event]
 ) -> None:
     ran: list[str] = []
@@ -259,8 +269,9 @@ def test_tr39_a_retry_that_another_worker_took_over_is_given_back(
     assert "lease_lost" in [one.name for one in events]
 
 
+@pytest.mark.rule("TR-62")
 @pytest.mark.parametrize("history", ["memory:", None])  # without one there is nothing to tell before it goes back
-def test_tr62_a_serial_trigger_that_gives_its_head_back_keeps_its_order(
+def test_a_serial_trigger_that_gives_its_head_back_keeps_its_order(
     backend: ScriptedBackend, until: Until, history: str | None
 ) -> None:
     ran: list[str] = []
@@ -278,7 +289,8 @@ def test_tr62_a_serial_trigger_that_gives_its_head_back_keeps_its_order(
     assert ran == ["1", "1", "2", "3", "4", "4", "5"]
 
 
-def test_tr62_a_prefetched_set_is_shared_by_all_threads(backend: ScriptedBackend, until: Until) -> None:
+@pytest.mark.rule("TR-62")
+def test_a_prefetched_set_is_shared_by_all_threads(backend: ScriptedBackend, until: Until) -> None:
     """22 messages, 4 threads, prefetch 10: no thread idles while another has more than one waiting."""
     import threading
 

@@ -70,7 +70,8 @@ def refused(kept: list[Delivery]) -> None:
             delivery.send(OUT, "late")
 
 
-def test_tr37_a_send_after_the_handler_has_returned_says_so(until: Until) -> None:
+@pytest.mark.rule("TR-37")
+def test_a_send_after_the_handler_has_returned_says_so(until: Until) -> None:
     kept: list[Delivery] = []
     worker = Worker()
 
@@ -86,7 +87,8 @@ def test_tr37_a_send_after_the_handler_has_returned_says_so(until: Until) -> Non
         assert sent(broker) == ["a"]
 
 
-def test_tr37_so_does_one_of_a_task_that_an_async_handler_left_behind(until: Until) -> None:
+@pytest.mark.rule("TR-37")
+def test_so_does_one_of_a_task_that_an_async_handler_left_behind(until: Until) -> None:
     told: list[Exception] = []
     tasks: list[asyncio.Task[None]] = []
     worker = Worker()
@@ -113,7 +115,8 @@ def test_tr37_so_does_one_of_a_task_that_an_async_handler_left_behind(until: Unt
         until(lambda: sent(broker) == ["in time"])
 
 
-def test_tr48_so_do_all_of_a_batch(until: Until) -> None:
+@pytest.mark.rule("TR-48")
+def test_so_do_all_of_a_batch(until: Until) -> None:
     kept: list[Delivery] = []
     worker = Worker()
 
@@ -137,7 +140,8 @@ def test_tr48_so_do_all_of_a_batch(until: Until) -> None:
         assert sent(broker) == ["a", "b", "c"]
 
 
-def test_tr63_so_does_that_of_a_set(tmp_path: Path, until: Until) -> None:
+@pytest.mark.rule("TR-63")
+def test_so_does_that_of_a_set(tmp_path: Path, until: Until) -> None:
     kept: list[Delivery] = []
     worker = Worker(history=f"sqlite:{tmp_path / 'history.db'}")
 
@@ -153,7 +157,8 @@ def test_tr63_so_does_that_of_a_set(tmp_path: Path, until: Until) -> None:
         refused(kept)
 
 
-def test_tr57_an_attempt_that_raised_is_over_too_and_the_next_has_a_delivery_of_its_own(until: Until) -> None:
+@pytest.mark.rule("TR-57")
+def test_an_attempt_that_raised_is_over_too_and_the_next_has_a_delivery_of_its_own(until: Until) -> None:
     kept: list[Delivery] = []
     worker = Worker(history="memory:")
 
@@ -172,7 +177,8 @@ def test_tr57_an_attempt_that_raised_is_over_too_and_the_next_has_a_delivery_of_
         assert sent(broker) == ["attempt 2"]
 
 
-def test_tr37_a_send_that_the_return_overtakes_raises_and_does_not_go_out(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.rule("TR-37")
+def test_a_send_that_the_return_overtakes_raises_and_does_not_go_out(monkeypatch: pytest.MonkeyPatch) -> None:
     delivery = made()
     gone: list[Any] = []
 
@@ -186,7 +192,8 @@ def test_tr37_a_send_that_the_return_overtakes_raises_and_does_not_go_out(monkey
     assert gone == []
 
 
-def test_tr37_a_send_that_overtakes_the_return_goes_out_and_does_not_raise() -> None:
+@pytest.mark.rule("TR-37")
+def test_a_send_that_overtakes_the_return_goes_out_and_does_not_raise() -> None:
     delivery = made()
 
     early = PendingMessage(
@@ -208,7 +215,8 @@ def test_tr37_a_send_that_overtakes_the_return_goes_out_and_does_not_raise() -> 
     assert [one.message.body for one in delivery.returned()] == ["in time"]
 
 
-def test_tr37_what_threads_send_while_the_handler_returns_goes_out_or_raises() -> None:
+@pytest.mark.rule("TR-37")
+def test_what_threads_send_while_the_handler_returns_goes_out_or_raises() -> None:
     for _ in range(100):
         delivery = made()
         begin = threading.Barrier(4)
@@ -242,7 +250,8 @@ def not_lent(call: Callable[[], object]) -> None:
         call()
 
 
-def test_tr62_a_session_that_was_kept_is_nobodys_between_two_messages(until: Until) -> None:
+@pytest.mark.rule("TR-62")
+def test_a_session_that_was_kept_is_nobodys_between_two_messages(until: Until) -> None:
     kept: list[tuple[Session, Delivery, MessageProducer, MessageConsumer]] = []
     worker = Worker()
 
@@ -271,7 +280,8 @@ def test_tr62_a_session_that_was_kept_is_nobodys_between_two_messages(until: Unt
     assert len({id(session) for session, *_ in kept}) == 1
 
 
-def test_tr62_a_thread_that_a_handler_left_behind_does_not_join_the_next_transaction(until: Until) -> None:
+@pytest.mark.rule("TR-62")
+def test_a_thread_that_a_handler_left_behind_does_not_join_the_next_transaction(until: Until) -> None:
     kept: list[Session] = []
     told: list[Exception] = []
     worker = Worker()
@@ -299,8 +309,9 @@ def test_tr62_a_thread_that_a_handler_left_behind_does_not_join_the_next_transac
     assert ["valid only until the handler returns" in str(error) for error in told] == [True]
 
 
+@pytest.mark.rule("TR-62")
 @pytest.mark.parametrize("batch", [1, 2])
-def test_tr62_nor_does_a_task_while_threads_that_an_async_handler_waits_for_may_use_its_session(until: Until, batch: int) -> None:
+def test_nor_does_a_task_while_threads_that_an_async_handler_waits_for_may_use_its_session(until: Until, batch: int) -> None:
     told: list[Exception] = []
     tasks: list[asyncio.Task[None]] = []
     second = asyncio.Event()
@@ -340,7 +351,8 @@ def test_tr62_nor_does_a_task_while_threads_that_an_async_handler_waits_for_may_
     assert ["valid only until the handler returns" in str(error) for error in told] == [True]
 
 
-def test_tr46_what_was_inside_when_the_handler_raised_is_rolled_back_with_it(until: Until) -> None:
+@pytest.mark.rule("TR-46")
+def test_what_was_inside_when_the_handler_raised_is_rolled_back_with_it(until: Until) -> None:
     """A thread that an async handler left behind is inside its session; the end waits for that, and it is in the transaction."""
     inside, ended = threading.Event(), threading.Event()
     threads: list[threading.Thread] = []

@@ -79,7 +79,8 @@ def asker(store: Store) -> Asker:
     return Asker(HistoryClient(store, ManualClock()))
 
 
-def test_tr38_a_few_are_one_call_sent_when_they_are_exchanged(store: Store, asker: Asker) -> None:
+@pytest.mark.rule("TR-38")
+def test_a_few_are_one_call_sent_when_they_are_exchanged(store: Store, asker: Asker) -> None:
     tokens = asker.add(FEW - 1)
     assert store.sent == []
     asker.client.exchange()
@@ -108,8 +109,9 @@ def test_a_store_that_cannot_send_ahead_is_asked_once(store: Store) -> None:
     assert len(store.sent) == 1
 
 
+@pytest.mark.rule("TR-50")
 @pytest.mark.parametrize("silent", [0, 1, 2])
-def test_tr50_without_an_answer_nothing_sent_after_it_is_taken_for_told(store: Store, asker: Asker, silent: int) -> None:
+def test_without_an_answer_nothing_sent_after_it_is_taken_for_told(store: Store, asker: Asker, silent: int) -> None:
     store.silent = {silent}
     tokens = asker.add(5 * FEW)  # two groups sent ahead, and the rest
     with pytest.raises(HistoryUnavailableError):
@@ -127,7 +129,8 @@ def test_tr50_without_an_answer_nothing_sent_after_it_is_taken_for_told(store: S
     assert asker.told == tokens[:answered]  # nobody waits for a release
 
 
-def test_tr49_while_it_does_not_answer_nothing_is_sent_ahead(store: Store, asker: Asker) -> None:
+@pytest.mark.rule("TR-49")
+def test_while_it_does_not_answer_nothing_is_sent_ahead(store: Store, asker: Asker) -> None:
     store.silent = {0, 1}
     asker.add(1)
     with pytest.raises(HistoryUnavailableError):
@@ -142,8 +145,9 @@ def test_tr49_while_it_does_not_answer_nothing_is_sent_ahead(store: Store, asker
     assert len(store.sent) == 4
 
 
+@pytest.mark.rule("TR-50")
 @pytest.mark.parametrize("number", [1, 20, FEW, 3 * MANY])
-def test_tr50_behind_more_notes_than_a_call_is_sent_for_nobody_is_told_of_nothing(store: Store, number: int) -> None:
+def test_behind_more_notes_than_a_call_is_sent_for_nobody_is_told_of_nothing(store: Store, number: int) -> None:
     """As after an outage, when handlers that ran without the history end all at once."""
     client = HistoryClient(store, ManualClock())
     for one in range(FEW + 36):
@@ -163,8 +167,9 @@ def test_tr50_behind_more_notes_than_a_call_is_sent_for_nobody_is_told_of_nothin
     assert all(store.sizes), "an empty group is no group"
 
 
+@pytest.mark.rule("TR-50")
 @pytest.mark.parametrize("silent", [0, 1])
-def test_tr50_of_a_group_in_parts_the_answered_ones_are_told_and_the_rest_released(store: Store, silent: int) -> None:
+def test_of_a_group_in_parts_the_answered_ones_are_told_and_the_rest_released(store: Store, silent: int) -> None:
     store.silent = {silent}
     client = HistoryClient(store, ManualClock())
     works = [work_of(str(one)) for one in range(FEW + 20)]
@@ -187,7 +192,8 @@ def test_tr50_of_a_group_in_parts_the_answered_ones_are_told_and_the_rest_releas
     assert {type(command) for command in store.sent[-1]} == {Release}
 
 
-def test_tr50_of_completions_in_parts_each_is_told_once_or_forgotten(store: Store) -> None:
+@pytest.mark.rule("TR-50")
+def test_of_completions_in_parts_each_is_told_once_or_forgotten(store: Store) -> None:
     store.silent = {1}
     client = HistoryClient(store, ManualClock())
     works = [work_of(str(one)) for one in range(FEW + 20)]

@@ -68,8 +68,9 @@ def test_what_is_alike_is_said_with_one_object_which_stands_for_nothing_else() -
     assert len({id(one) for one in [usual, *others]}) == len(others) + 1
 
 
+@pytest.mark.rule("TR-39")
 @pytest.mark.parametrize("count", [1, 2, -1])
-def test_tr39_commands_that_are_alike_are_each_what_they_would_be_by_themselves(count: int) -> None:
+def test_commands_that_are_alike_are_each_what_they_would_be_by_themselves(count: int) -> None:
     works = [work(count), work(count)]
     works[1].id, works[1].token = "2", "b"
     claims = ASKING.claims(works, take_over=True, despite_loss=False)
