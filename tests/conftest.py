@@ -22,22 +22,21 @@ from hypothesis import HealthCheck, settings
 from jmsclient.events import logger_of
 from jmsclient.settings import CONFIG_VARIABLE, VARIABLES
 from jmsclient_embedded import registry
-from tests.support.rule_option import pytest_addoption, pytest_collection_modifyitems  # noqa: F401  hooks
-
-from .brokers.fixtures import *  # noqa: F403  fixtures for every room
-from .brokers.launching import mortal
-from .embedded.shutdown import close_broker
-from .ending import (  # noqa: F401  hooks
+from tests.brokers.fixtures import *  # noqa: F403  fixtures for every room
+from tests.brokers.launching import mortal
+from tests.embedded.shutdown import close_broker
+from tests.ending import (  # noqa: F401  hooks
     pytest_configure,
     pytest_runtest_teardown,
     pytest_timeout_cancel_timer,
     pytest_timeout_set_timer,
     pytest_unconfigure,
 )
-from .random_tries import tries
+from tests.random_tries import tries
+from tests.support.rule_option import pytest_addoption, pytest_collection_modifyitems  # noqa: F401  hooks
 
 with contextlib.suppress(ImportError):
-    from .processes import pytest_xdist_make_scheduler  # noqa: F401  a hook; without pytest-xdist there is one process
+    from tests.processes import pytest_xdist_make_scheduler  # noqa: F401  a hook; without pytest-xdist there is one process
 
 # What a shell starts in the background ignores Ctrl-C, and so would all programs that tests start and interrupt.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:

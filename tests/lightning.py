@@ -19,7 +19,7 @@ from types import FrameType
 
 import pytest
 
-from .random_tries import SHARE
+from tests.random_tries import SHARE
 
 GUARDED = pytest.mark.timeout(120, method="thread")
 SWALLOWED = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")

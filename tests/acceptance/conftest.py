@@ -16,8 +16,7 @@ from typing import Any, BinaryIO
 import pytest
 
 from jmsclient.system.lifeline import spawn
-
-from ..forking import run_python
+from tests.forking import run_python
 
 STORE = "embedded:?store=shop.db"
 HOLDER = f"""

@@ -14,16 +14,15 @@ import pytest
 
 import jmsclient as library
 from jmsclient import AcknowledgeMode
-
-from .conftest import json_lines
+from tests.acceptance.conftest import json_lines
+from tests.support.waiting import TIMEOUT
 
 if TYPE_CHECKING:
     from subprocess import CompletedProcess
 
-    from .conftest import CommandLine
+    from tests.acceptance.conftest import CommandLine
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
-PATIENCE = 20.0
 
 
 class Terminal:
@@ -76,7 +75,7 @@ def hung(url: str, name: str, sent: list[str]) -> Iterator[str]:
     """A consumer that has the first message and does not settle it: its id."""
     with library.connect(url) as connection:
         session = connection.create_session(AcknowledgeMode.CLIENT)
-        message = session.create_consumer(name, prefetch=0).receive(PATIENCE)
+        message = session.create_consumer(name, prefetch=0).receive(TIMEOUT)
         assert message is not None
         yield str(message.message_id)
 
@@ -170,7 +169,7 @@ def test_a_worker_gets_what_was_moved_to_its_queue(jmsclient: CommandLine, termi
             producer.send(f"order {n}")
     jmsclient.write("app.py", WORKER.format(url=url, name=name))
     worker = jmsclient.start("run", "app:worker", "--log-level", "warning")
-    end = time.monotonic() + PATIENCE * 2
+    end = time.monotonic() + TIMEOUT * 2
     while terminal("stats", name).returncode or terminal.json("stats", name)[0]["consumers_current"] == 0:
         assert time.monotonic() < end, worker.text()
     terminal("pause", "consumption", f"live.{name}")

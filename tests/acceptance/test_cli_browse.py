@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from .conftest import COMMAND, STORE, environment
+from tests.acceptance.conftest import COMMAND, STORE, environment
 
 if TYPE_CHECKING:
-    from .conftest import CommandLine
+    from tests.acceptance.conftest import CommandLine
 
 
 @pytest.fixture(params=["held", "free"])

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from .conftest import STORE, json_lines
+from tests.acceptance.conftest import STORE, json_lines
 
 if TYPE_CHECKING:
-    from .conftest import CommandLine, Running
+    from tests.acceptance.conftest import CommandLine, Running
 
 
 WORKER = """

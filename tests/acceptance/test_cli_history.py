@@ -15,9 +15,8 @@ from jmsclient.cli.main import main
 from jmsclient.history import Claim, DocumentHistory, State, open_history
 from jmsclient.history.contract import stored_id
 from jmsclient.testing import TestBroker
-
-from ..history.redis_program import until
-from .conftest import json_lines
+from tests.acceptance.conftest import json_lines
+from tests.history.redis_program import until
 
 
 @pytest.fixture

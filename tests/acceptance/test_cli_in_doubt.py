@@ -12,11 +12,10 @@ from jmsclient.history import Join, open_history
 from jmsclient.history.contract import new_token
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import encode
-
-from .conftest import json_lines
+from tests.acceptance.conftest import json_lines
 
 if TYPE_CHECKING:
-    from .conftest import CommandLine
+    from tests.acceptance.conftest import CommandLine
 
 HISTORY = ("--history", "sqlite:history.db")
 

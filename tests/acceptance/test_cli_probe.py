@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 if TYPE_CHECKING:
-    from .conftest import CommandLine
+    from tests.acceptance.conftest import CommandLine
 
 
 @pytest.mark.real

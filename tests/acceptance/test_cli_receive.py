@@ -13,12 +13,11 @@ from typing import TYPE_CHECKING
 import pytest
 
 from jmsclient import connect
-
-from ..embedded.conftest import until
-from .conftest import COMMAND, STORE, environment
+from tests.acceptance.conftest import COMMAND, STORE, environment
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
-    from .conftest import CommandLine
+    from tests.acceptance.conftest import CommandLine
 
 
 def send(jmsclient: CommandLine, *bodies: str, queue: str = "orders") -> None:
@@ -183,7 +182,7 @@ def test_the_end_of_the_worker_ends_a_follower_which_says_why(jmsclient: Command
     send(jmsclient, "tea")
     following.wait_for("tea")
     with connect(f"embedded:?store={jmsclient.folder / 'shop.db'}&attach=yes") as connection:  # it acknowledges after it prints
-        until(lambda: not connection._core.transport.administration().messages("orders"))
+        wait_until(lambda: not connection._core.transport.administration().messages("orders"))
     worker.signal(signal.SIGINT)
     assert following.end() == 1
     assert "jmsclient: ConnectionLostError: the connection to the process that holds store" in following.text()

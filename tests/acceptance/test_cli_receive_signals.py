@@ -7,8 +7,7 @@ import sys
 import pytest
 
 from jmsclient import connect
-
-from .conftest import COMMAND, environment
+from tests.acceptance.conftest import COMMAND, environment
 
 pytestmark = pytest.mark.slow
 

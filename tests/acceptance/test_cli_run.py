@@ -14,7 +14,7 @@ import pytest
 from jmsclient import connect
 
 if TYPE_CHECKING:
-    from .conftest import CommandLine
+    from tests.acceptance.conftest import CommandLine
 
 ROOT = Path(__file__).resolve().parents[2]
 STORE = "embedded:?store=shop.db"

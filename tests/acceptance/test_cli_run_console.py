@@ -10,9 +10,9 @@ import subprocess
 
 import pytest
 
-from ..console.shop import Visitor
-from .conftest import COMMAND, CommandLine, environment
-from .test_cli_run_http import TOKENS, address
+from tests.acceptance.conftest import COMMAND, CommandLine, environment
+from tests.acceptance.test_cli_run_http import TOKENS, address
+from tests.console.shop import Visitor
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 APP = """

@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from ..amqp.peer import Peer
-from ..brokers.proxy import Proxy
-from .conftest import COMMAND, environment
+from tests.acceptance.conftest import COMMAND, environment
+from tests.amqp.peer import Peer
+from tests.brokers.proxy import Proxy
 
 if TYPE_CHECKING:
-    from .conftest import CommandLine, Running
+    from tests.acceptance.conftest import CommandLine, Running
 
 TOKEN = "0123456789abcdef-ada"
 TOKENS = {"JMSCLIENT_HTTP_TOKENS": f"ada:{TOKEN}"}

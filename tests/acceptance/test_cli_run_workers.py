@@ -5,16 +5,15 @@ from __future__ import annotations
 import os
 import re
 import signal
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from jmsclient.worker.control import ask
-
-from .conftest import CommandLine, Running
-from .test_cli_run_http import TOKEN, TOKENS, address, get, until
+from tests.acceptance.conftest import CommandLine, Running
+from tests.acceptance.test_cli_run_http import TOKEN, TOKENS, address, get, until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -73,13 +72,6 @@ def who(running: Running, said: str) -> set[int]:
     return set(map(int, re.findall(rf"<{said} in (\d+)>", running.text())))
 
 
-def eventually(condition: Callable[[], bool]) -> None:
-    end = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < end
-        time.sleep(0.05)
-
-
 def has_ended(pid: int) -> bool:
     try:
         return ") Z " in Path(f"/proc/{pid}/stat").read_text()
@@ -93,7 +85,7 @@ def test_the_parent_spreads_the_work_and_answers_for_all(jmsclient: CommandLine)
     url = address(running)
 
     def metrics_say(*lines: str) -> None:
-        eventually(lambda: set(lines) <= set(get(f"{url}/metrics", Authorization=f"Bearer {TOKEN}")[1].splitlines()))
+        wait_until(lambda: set(lines) <= set(get(f"{url}/metrics", Authorization=f"Bearer {TOKEN}")[1].splitlines()))
 
     assert (len(who(running, "begun")), len(who(running, "step"))) == (2, 1)
     assert "trigger 'steps' runs in one process only" in running.text()
@@ -113,7 +105,7 @@ def test_the_parent_spreads_the_work_and_answers_for_all(jmsclient: CommandLine)
     running.wait_for("was killed by signal 9")
     assert get(f"{url}/livez") == (200, "alive\n")
     running.wait_for(STARTED, 3)
-    eventually(lambda: [one["state"] for one in ask("control", "list", [], by="ada")] == ["suspended", "disabled"])
+    wait_until(lambda: [one["state"] for one in ask("control", "list", [], by="ada")] == ["suspended", "disabled"])
     metrics_say("jmsclient_process_restarts_total 1.0", 'jmsclient_trigger_completed_total{trigger="jobs"} 6.0')
     assert (running.text().count("<begun"), running.text().count("<step")) == (6, 6)
 
@@ -150,10 +142,10 @@ def test_the_second_signal_ends_the_drain_and_the_third_a_child_that_stands(jmsc
     frozen, other = who(running, "begun")
     os.kill(frozen, signal.SIGSTOP)
     running.signal(signal.SIGTERM)
-    eventually(lambda: has_ended(other))
+    wait_until(lambda: has_ended(other))
     running.signal(signal.SIGTERM)
     assert running.end() == -signal.SIGTERM
-    eventually(lambda: has_ended(frozen))
+    wait_until(lambda: has_ended(frozen))
     assert "1 unfinished" in running.text()
 
 
@@ -171,9 +163,9 @@ def test_children_stop_gently_when_their_parent_is_killed(jmsclient: CommandLine
     running = two_busy_workers(jmsclient, "--reload")  # so the store outlives the process that is killed
     running.signal(signal.SIGKILL)
     running.end()
-    eventually(lambda: len(who(running, "draining")) == 2)
+    wait_until(lambda: len(who(running, "draining")) == 2)
     jmsclient.write("go", "")
-    eventually(lambda: all(map(has_ended, who(running, "begun"))) and not Path("control").exists())
+    wait_until(lambda: all(map(has_ended, who(running, "begun"))) and not Path("control").exists())
     assert running.text().count("<done") == 2
 
 

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from ..forking import run_python
+from tests.forking import run_python
 
 if TYPE_CHECKING:
-    from .conftest import CommandLine
+    from tests.acceptance.conftest import CommandLine
 
 STORE = "embedded:?store=shop.db"
 NAMES = ("message_id", "body", "persistent", "priority", "correlation_id", "type", "delivery_count")

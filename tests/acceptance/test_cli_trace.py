@@ -19,7 +19,7 @@ from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import encode
 
 if TYPE_CHECKING:
-    from .conftest import CommandLine
+    from tests.acceptance.conftest import CommandLine
 
 Q = "queue:///orders"
 URL = ("--url", "embedded:?store=shop.db")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import signal
 
-from .conftest import STORE, CommandLine, json_lines
+from tests.acceptance.conftest import STORE, CommandLine, json_lines
 
 APP = """
 from jmsclient import Worker

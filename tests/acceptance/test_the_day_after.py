@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from .conftest import json_lines
+from tests.acceptance.conftest import json_lines
 
 if TYPE_CHECKING:
-    from .conftest import CommandLine, Running
+    from tests.acceptance.conftest import CommandLine, Running
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
 

@@ -7,7 +7,7 @@ import inspect
 import secrets
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -16,8 +16,8 @@ import pytest
 
 from jmsclient import ConnectionLostError, aio, events
 from jmsclient.testing import ScriptedBackend
+from tests.support.waiting import TIMEOUT, async_wait_until
 
-PATIENCE = 30.0
 AGAIN = "?reconnect=yes&initial_reconnect_delay=0.01&max_reconnect_delay=0.05"
 HOLDER = "import jmsclient, sys; connection = jmsclient.connect(sys.argv[1]); print(flush=True); sys.stdin.read()"
 everywhere = pytest.mark.parametrize(
@@ -108,16 +108,10 @@ def heard() -> Iterator[list[events.Event]]:
     unsubscribe()
 
 
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(PATIENCE):
-        while not condition():
-            await asyncio.sleep(0.002)
-
-
 async def outage(backend: ScriptedBackend, heard: list[events.Event]) -> None:
     backend.refuse_connect(ConnectionLostError("away"))
     backend.lose_link()
-    await until(lambda: any(event.name == "link_lost" for event in heard))
+    await async_wait_until(lambda: any(event.name == "link_lost" for event in heard))
 
 
 async def cancel(task: asyncio.Task[Any]) -> None:
@@ -130,6 +124,6 @@ async def left_on(connection: aio.Connection, queue: str, at_least: int = 0) -> 
     """Body and delivery count of all that another consumer gets; `at_least` so many are waited for."""
     async with connection.create_session() as session, session.create_consumer(queue) as consumer:
         found: list[tuple[Any, int]] = []
-        while message := await consumer.receive(PATIENCE if len(found) < at_least else 0):
+        while message := await consumer.receive(TIMEOUT if len(found) < at_least else 0):
             found.append((message.body, message.delivery_count))
         return found

@@ -14,8 +14,8 @@ from jmsclient import AcknowledgeMode, ConsumerOptions, aio
 from jmsclient.aio import receiving_tasks
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
-
-from .conftest import PATIENCE, cancel, everywhere, left_on, on_both_loops, until
+from tests.aio.conftest import cancel, everywhere, left_on, on_both_loops
+from tests.support.waiting import TIMEOUT, async_wait_until
 
 
 @pytest.fixture(autouse=True)
@@ -72,7 +72,7 @@ async def test_random_cancellations_lose_nothing_and_repeat_nothing(
         await asyncio.gather(*[storm.rage(cancellations) for _ in range(3)])
         sent = await asyncio.gather(*storm.sends)
         while len(storm.got) < len(sent):
-            await asyncio.wait_for(storm.receive(), PATIENCE)
+            await asyncio.wait_for(storm.receive(), TIMEOUT)
     assert sorted(message.message_id for message in storm.got) == sorted(sent)
     assert {message.delivery_count for message in storm.got} == {1}
     assert await left_on(connection, queue) == []
@@ -87,7 +87,7 @@ async def test_a_task_cancelled_as_it_is_woken_leaves_its_message_to_the_next(
     async with aio.connect(backend.url) as connection:
         consumer = await (await connection.create_session()).create_consumer("q", prefetch=prefetch)
         first, second = asyncio.create_task(consumer.receive()), asyncio.create_task(consumer.receive())
-        await until(lambda: backend.demand("q"))
+        await async_wait_until(lambda: backend.demand("q"))
         await asyncio.sleep(0)
         backend.deliver("q", "a")
         while not consumer.read_ahead.buffered_messages:  # the loop stands still meanwhile
@@ -105,9 +105,9 @@ async def test_a_cancelled_receive_leaves_no_demand(backend: ScriptedBackend, pr
     async with aio.connect(backend.url) as connection:
         consumer = await (await connection.create_session()).create_consumer("q", prefetch=prefetch)
         task = asyncio.create_task(consumer.receive())
-        await until(lambda: backend.demand("q"))
+        await async_wait_until(lambda: backend.demand("q"))
         await cancel(task)
-        await until(lambda: not backend.demand("q"))
+        await async_wait_until(lambda: not backend.demand("q"))
 
 
 @pytest.mark.rule("IF-42")
@@ -158,7 +158,7 @@ async def test_tasks_that_share_an_iterator_acknowledge_nothing_for_each_other(
             await asyncio.Future()
 
     tasks = [asyncio.create_task(work()) for _ in range(2)]
-    await until(lambda: len(got) == 2)
+    await async_wait_until(lambda: len(got) == 2)
     await asyncio.gather(*map(cancel, tasks))
     await session.close()
     assert sorted(await left_on(connection, queue)) == [("a", 2), ("b", 2)]
@@ -177,7 +177,7 @@ async def test_what_a_loop_raises_is_still_logged_by_asyncio(
             raise LookupError
 
     await asyncio.wait([asyncio.create_task(work())])
-    await until(lambda: logged or gc.collect() < 0)
+    await async_wait_until(lambda: logged or gc.collect() < 0)
     assert isinstance(logged[0], LookupError)
 
 
@@ -188,7 +188,7 @@ async def test_where_a_release_counts_only_the_demand_of_a_task_that_is_gone_goe
         async with aio.connect(backend.url) as connection:
             consumer = await (await connection.create_session()).create_consumer("q")
             await asyncio.create_task(Storm(consumer, None).receive())
-            await until(lambda: not backend.demand("q"))
+            await async_wait_until(lambda: not backend.demand("q"))
             assert (await consumer.receive()).body == "b"
             assert consumer.read_ahead.released == 0
 
@@ -228,7 +228,7 @@ async def test_a_cancelled_close_runs_to_its_end(
     with suppress(TimeoutError):
         async with asyncio.timeout(0):
             await session.close()
-    await until(lambda: session.closed)
+    await async_wait_until(lambda: session.closed)
     assert await sending
     assert await left_on(connection, queue) == [("a", 1)]
 
@@ -249,7 +249,7 @@ async def test_what_is_opened_for_a_cancelled_task_is_closed_again(
     await cancel(task)
     del task
     await session.recover()  # behind the opening
-    await until(lambda: connection.administration.statistics(queue).consumers_current == 0)
+    await async_wait_until(lambda: connection.administration.statistics(queue).consumers_current == 0)
 
 
 @pytest.mark.rule("IF-44")

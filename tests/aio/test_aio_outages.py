@@ -14,9 +14,9 @@ from jmsclient import AcknowledgeMode, ConnectionLostError, TransactionRolledBac
 from jmsclient.aio import SendFate
 from jmsclient.events import Event
 from jmsclient.testing import ScriptedBackend
-
-from ..brokers.proxy import Proxy
-from .conftest import AGAIN, cancel, holding, left_on, on_both_loops, outage, until
+from tests.aio.conftest import AGAIN, cancel, holding, left_on, on_both_loops, outage
+from tests.brokers.proxy import Proxy
+from tests.support.waiting import async_wait_until
 
 
 @pytest.mark.rule("IF-41")
@@ -25,7 +25,7 @@ async def test_tasks_wait_for_the_end_of_an_outage(backend: ScriptedBackend, hea
     async with aio.connect(backend.url + AGAIN) as connection, connection.create_session() as session:
         producer, consumer = await session.create_producer("q"), await session.create_consumer("q", prefetch=prefetch)
         receiving = asyncio.create_task(consumer.receive())
-        await until(lambda: backend.demand("q"))
+        await async_wait_until(lambda: backend.demand("q"))
         await outage(backend, heard)
         sending = producer.send("a")
         opening = asyncio.gather(*[connection.create_session() for _ in range(50)])  # more than there are threads
@@ -55,10 +55,10 @@ async def test_a_connection_that_fails_for_good_tells_every_task_and_its_listene
         connection.exception_listener = lambda _: told.append(threading.current_thread())
         consumer = await (await connection.create_session()).create_consumer("q")
         waiting = asyncio.gather(*[consumer.receive() for _ in range(3)], return_exceptions=True)
-        await until(lambda: backend.demand("q"))
+        await async_wait_until(lambda: backend.demand("q"))
         backend.lose_link()
         assert [type(error) for error in await waiting] == [ConnectionLostError] * 3
-        await until(lambda: told == [threading.current_thread()])
+        await async_wait_until(lambda: told == [threading.current_thread()])
 
 
 @pytest.mark.rule("IF-11")
@@ -69,7 +69,7 @@ async def test_a_holder_that_stands_still_does_not_hold_the_loop(tmp_path: Path)
             await (await session.create_producer("q")).send_many("ab")
             consumer = await session.create_consumer("q")
             await consumer.receive()
-            await until(lambda: consumer.read_ahead.buffered_messages)
+            await async_wait_until(lambda: consumer.read_ahead.buffered_messages)
             holder.send_signal(signal.SIGSTOP)
             os.waitpid(holder.pid, os.WUNTRACED)
             task = asyncio.create_task(consumer.receive())  # the holder has to hear of it first
@@ -105,7 +105,7 @@ async def test_links_are_cut_while_tasks_send_and_receive(artemis_url: str, queu
             producer, consumer = await session.create_producer(queue), await session.create_consumer(queue)
             receiving = asyncio.create_task(receive())
             await asyncio.gather(*[send() for _ in range(10)])
-            await until(lambda: ids(SendFate.CONFIRMED) <= got)
+            await async_wait_until(lambda: ids(SendFate.CONFIRMED) <= got)
         await receiving
     assert len(ids(SendFate.CONFIRMED)) >= 400
     assert not ids(SendFate.UNSENT) & got

@@ -11,9 +11,9 @@ import pytest
 
 import jmsclient
 from jmsclient import AcknowledgeMode, IllegalStateError, MessageFormatError, aio
-
-from ..forking import run_python
-from .conftest import PATIENCE, everywhere, left_on, until
+from tests.aio.conftest import everywhere, left_on
+from tests.forking import run_python
+from tests.support.waiting import TIMEOUT, async_wait_until
 
 OF_LISTENERS = ("listener", "immediate")
 
@@ -56,7 +56,7 @@ async def test_several_loops_share_a_consumer_until_it_is_closed(
         for _ in range(4):
             group.create_task(work())
         sent = await producer.send_many("x" * 20)
-        await until(lambda: len(got) == 20)
+        await async_wait_until(lambda: len(got) == 20)
     assert sorted(got) == sorted(sent)
     assert await left_on(connection, queue) == []
 
@@ -81,7 +81,7 @@ async def test_a_full_buffer_lets_other_tasks_run(session: aio.Session, producer
     await producer.send_many("x" * 1000)
     consumer = await session.create_consumer(queue, prefetch=1000, options=jmsclient.ConsumerOptions(buffer_bytes=1 << 30))
     await consumer.receive()
-    await until(lambda: consumer.read_ahead.buffered_messages == 999)
+    await async_wait_until(lambda: consumer.read_ahead.buffered_messages == 999)
     other = asyncio.create_task(asyncio.sleep(0))
     async for _ in consumer:
         time.sleep(0.0001)  # work that awaits nothing
@@ -95,10 +95,10 @@ async def test_a_request_gets_its_reply(session: aio.Session, producer: aio.Mess
     replies = await session.create_temporary_queue()
     async with session.create_consumer(queue) as requests, session.create_consumer(replies) as answers:
         asked = await producer.send({"square": 3}, reply_to=replies)
-        request = await requests.receive(PATIENCE)
+        request = await requests.receive(TIMEOUT)
         async with session.create_producer() as replier:
             await replier.send("9", destination=request.reply_to, correlation_id=request.message_id)
-        answer = await answers.receive(PATIENCE)
+        answer = await answers.receive(TIMEOUT)
         assert (answer.body, answer.correlation_id) == ("9", asked)
         with pytest.raises(IllegalStateError):
             await replies.delete()

@@ -24,9 +24,9 @@ from jmsclient import (
 from jmsclient.aio import SendFate, shutdown
 from jmsclient.events import Event
 from jmsclient.testing import ScriptedBackend
-
-from ..seen import named
-from .conftest import PATIENCE, cancel, everywhere, left_on, on_both_loops, until
+from tests.aio.conftest import cancel, everywhere, left_on, on_both_loops
+from tests.seen import named
+from tests.support.waiting import TIMEOUT, async_wait_until
 
 
 @pytest.mark.rule("IF-43")
@@ -73,7 +73,7 @@ async def test_a_send_on_its_way_is_in_doubt_and_one_behind_it_is_never_sent(
         producer = await (await connection.create_session()).create_producer("q")
         backend.hold_confirmations()
         cancelled, awaited = producer.send("a"), producer.send("b")
-        await until(lambda: backend.sent == 2)
+        await async_wait_until(lambda: backend.sent == 2)
         behind = producer.send("c")
         cancelled.cancel()
         behind.cancel()
@@ -149,9 +149,9 @@ async def test_a_close_does_not_wait_long_for_a_cancelled_send(
     producer = await session.create_producer(queue, send_timeout=3600)
     await producer.send("a")
     sending = producer.send("b")
-    await until(lambda: connection.administration.statistics(queue).blocked_senders)
+    await async_wait_until(lambda: connection.administration.statistics(queue).blocked_senders)
     sending.cancel()
-    await asyncio.wait_for(session.close(timeout=None), PATIENCE)
+    await asyncio.wait_for(session.close(timeout=None), TIMEOUT)
     assert await sending.final_fate() is SendFate.UNSENT
 
 
@@ -169,7 +169,7 @@ async def test_a_transaction_belongs_to_the_task_that_began_it(connection: aio.C
         with pytest.raises(IllegalStateError, match="one TRANSACTED session per task"):
             await asyncio.create_task(second_task(*call))
     assert await left_on(connection, queue) == []
-    await asyncio.wait_for(session.commit(), PATIENCE)  # which is a task of its own in Python 3.11
+    await asyncio.wait_for(session.commit(), TIMEOUT)  # which is a task of its own in Python 3.11
     await asyncio.create_task(second_task(producer.send, "c"))
     await session.commit()
     assert await left_on(connection, queue, 3) == [("a", 1), ("b", 1), ("c", 1)]
@@ -207,7 +207,7 @@ async def test_a_send_that_fails_unheard_fails_the_commit(
     await producer.send("a")
     too_large = begin(producer.send("b" * 200))
     if failed_before:
-        await until(too_large.done)
+        await async_wait_until(too_large.done)
     with pytest.raises(TransactionRolledBackError, match="can never fit"):
         await session.commit()
     assert isinstance(too_large.exception(), ResourceAllocationError)
@@ -247,7 +247,7 @@ async def test_the_callbacks_of_a_send_are_called_as_those_of_any_future(produce
         sending.add_done_callback(note)
     assert removed.remove_done_callback(note) == 1
     cancelled.cancel()
-    await until(lambda: "second" in called)
+    await async_wait_until(lambda: "second" in called)
     name.set("late")
     twice.add_done_callback(note)
     await asyncio.sleep(0)

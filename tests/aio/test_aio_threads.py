@@ -16,8 +16,8 @@ from jmsclient.clock import SystemBell
 from jmsclient.concurrency import thread_pool
 from jmsclient.events import Event
 from jmsclient.testing import ScriptedBackend
-
-from .conftest import AGAIN, PATIENCE, everywhere, outage, until
+from tests.aio.conftest import AGAIN, everywhere, outage
+from tests.support.waiting import TIMEOUT, async_wait_until
 
 
 @contextmanager
@@ -76,7 +76,7 @@ async def test_a_hundred_sends_that_wait_for_room_hold_up_no_acknowledge_and_no_
     session = await connection.create_session(AcknowledgeMode.CLIENT)
     producers = [await session.create_producer(send_timeout=3600) for _ in range(101)]
     sends = asyncio.gather(*[producer.send("a", destination=queue) for producer in producers])
-    await until(lambda: connection.administration.statistics(queue).blocked_senders == blocked)
+    await async_wait_until(lambda: connection.administration.statistics(queue).blocked_senders == blocked)
     if blocked == 100:  # the holder of a store has only so many threads for the sends of one client
         await producers[-1].send("b", destination=f"{queue}.elsewhere")
     await (await connection.create_session()).close()
@@ -98,7 +98,7 @@ async def test_a_hundred_sends_that_wait_for_the_link_take_no_thread_and_hold_up
     with no_thread_waits():
         sends = [producer.send("a") for producer in producers]
         assert await consumer.receive(0.01) is None
-    await asyncio.wait_for(connection.close(None), PATIENCE)
+    await asyncio.wait_for(connection.close(None), TIMEOUT)
     assert {(sending.fate, "closed" in str(sending.exception())) for sending in sends} == {(SendFate.UNSENT, True)}
 
 
@@ -108,4 +108,6 @@ async def test_a_closed_connection_leaves_no_thread(url: str, monkeypatch: pytes
     async with aio.connect(url) as connection:
         await (await (await connection.create_session()).create_producer("q")).send("a")
     await connection.close()
-    await until(lambda: not [thread for thread in {*threading.enumerate()} - before if thread.name.startswith("jmsclient-aio")])
+    await async_wait_until(
+        lambda: not [thread for thread in {*threading.enumerate()} - before if thread.name.startswith("jmsclient-aio")]
+    )

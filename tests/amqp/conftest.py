@@ -18,13 +18,12 @@ from jmsclient.message import MessageKind, PlainContent
 from jmsclient.testing.conformance import RecordingListener, RecordingSink
 from jmsclient.transport.contract import Arrival, Receiver, ReceiverSpec, Transport, TransportSession
 from jmsclient.transport.registry import find_backend, parse_url
-
-from ..brokers.launching import compiled
-from ..brokers.proxy import Proxy
-from .peer import Peer
+from tests.amqp.peer import Peer
+from tests.brokers.launching import compiled
+from tests.brokers.proxy import Proxy
+from tests.support.waiting import TIMEOUT
 
 QUEUE = Queue("q")
-PATIENCE = 20.0
 
 
 @pytest.fixture
@@ -66,7 +65,7 @@ class Client:
         self.transport: Transport = find_backend(endpoint.scheme).connect(endpoint, self.listener, deadline=self.deadline())
         self.session: TransportSession = self.transport.open_session(transacted=transacted, deadline=self.deadline())
 
-    def deadline(self, seconds: float = PATIENCE) -> float | None:
+    def deadline(self, seconds: float = TIMEOUT) -> float | None:
         return self.clock.deadline(seconds)
 
     def receive(self, **spec: Any) -> tuple[Receiver, RecordingSink]:
@@ -74,7 +73,7 @@ class Client:
         return self.session.open_receiver(ReceiverSpec(**{"destination": QUEUE, **spec}), sink, self.deadline()), sink
 
     def send(
-        self, *bodies: str, room: float = PATIENCE, confirm: float = PATIENCE, to: Queue = QUEUE, persistent: bool = False
+        self, *bodies: str, room: float = TIMEOUT, confirm: float = TIMEOUT, to: Queue = QUEUE, persistent: bool = False
     ) -> list[Any]:
         sender = self.session.open_sender(to, self.deadline())
         contents = [
@@ -85,7 +84,7 @@ class Client:
 
 def wait_for(sink: RecordingSink, count: int) -> list[Arrival]:
     """Until the sink has as many."""
-    end = time.monotonic() + PATIENCE
+    end = time.monotonic() + TIMEOUT
     while len(sink.arrivals) < count:
         assert time.monotonic() < end, f"expected {count}, got {sink.bodies}"
         time.sleep(0.002)

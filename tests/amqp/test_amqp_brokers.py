@@ -29,15 +29,14 @@ from jmsclient.errors import (
 )
 from jmsclient.message import Message, MessageKind
 from jmsclient.transport.contract import ACCEPT
-
-from ..lightning import lightning
-from .conftest import Client, wait_for
-from .faults import cut
+from tests.amqp.conftest import Client, wait_for
+from tests.amqp.faults import cut
+from tests.lightning import lightning
+from tests.support.waiting import TIMEOUT
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
 
 BROKERS = ["artemis", "broker_j", "classic", "rabbitmq", "rabbitmq4"]
-PATIENCE = 20.0
 
 
 @pytest.fixture(params=BROKERS, scope="module")
@@ -71,7 +70,7 @@ def needs(connection: Connection, *capabilities: str) -> bool:
 def bodies(consumer: Any, count: int) -> list[Any]:
     found = []
     for _ in range(count):
-        message = consumer.receive(PATIENCE)
+        message = consumer.receive(TIMEOUT)
         assert message is not None, f"only {found} came"
         found.append(message.body)
     return found
@@ -144,7 +143,7 @@ def test_every_kind_there_and_back(connection: Connection, queue: str) -> None:
     producer.send(Message(b"\xac\xed", kind=MessageKind.OBJECT))
     consumer = session.create_consumer(queue)
     for body, kind in SENT:
-        message = consumer.receive(PATIENCE)
+        message = consumer.receive(TIMEOUT)
         assert message is not None
         assert (message.kind, message.body) == (kind, body)
         assert widths(message.body) == widths(body)
@@ -153,7 +152,7 @@ def test_every_kind_there_and_back(connection: Connection, queue: str) -> None:
         assert (message.correlation_id, str(message.reply_to), message.type) == ("c", "queue:///back", "t")
         assert (message.priority, message.persistent, message.redelivered) == (7, True, False)
         assert str(message.destination) == queue
-    serialized = consumer.receive(PATIENCE)
+    serialized = consumer.receive(TIMEOUT)
     assert serialized is not None
     assert (serialized.kind, serialized.body) == (MessageKind.OBJECT, b"\xac\xed")
 
@@ -166,12 +165,12 @@ def test_json_there_and_on_and_back(connection: Connection, queue: str) -> None:
     producer.send_many(JSON)
     for _ in range(2):
         for body in JSON:
-            message = consumer.receive(PATIENCE)
+            message = consumer.receive(TIMEOUT)
             assert message is not None
             assert (message.kind, message.body) == (MessageKind.TEXT, body)
             assert json.loads(message.text or "") == body
             producer.send(message)
-    assert [consumer.receive_body(type(body), PATIENCE) for body in JSON] == JSON
+    assert [consumer.receive_body(type(body), TIMEOUT) for body in JSON] == JSON
 
 
 @pytest.mark.parametrize("size", [5, 15], ids=["5 MiB", "15 MiB"])
@@ -203,7 +202,7 @@ def test_a_message_that_expires_is_never_handed_over(connection: Connection, que
     producer.send("dead", time_to_live=0.2)
     message_id = producer.send("alive", time_to_live=60)
     time.sleep(0.3)  # the life of a message is what passes here
-    message = session.create_consumer(queue).receive(PATIENCE)
+    message = session.create_consumer(queue).receive(TIMEOUT)
     assert message is not None
     assert (message.body, message.message_id) == ("alive", message_id)
     assert message.expiration is not None
@@ -217,10 +216,10 @@ def test_recover_is_seen_as_a_redelivery(connection: Connection, queue: str) -> 
     session = connection.create_session(AcknowledgeMode.CLIENT)
     session.create_producer(queue).send("again")
     consumer = session.create_consumer(queue)
-    first = consumer.receive(PATIENCE)
+    first = consumer.receive(TIMEOUT)
     assert first is not None
     session.recover()
-    second = consumer.receive(PATIENCE)
+    second = consumer.receive(TIMEOUT)
     assert second is not None
     second.acknowledge()
     counts = (first.delivery_count, second.delivery_count)
@@ -240,13 +239,13 @@ def test_a_limit_of_the_broker_is_reached_by_failed_attempts(url: str) -> None:
         sent = session.create_producer(queue).send("poison")
         consumer = session.create_consumer(queue)
         for attempt in (1, 2, 3):
-            message = consumer.receive(PATIENCE)
+            message = consumer.receive(TIMEOUT)
             assert message is not None
             assert message.delivery_count == attempt
             session.recover()
         assert consumer.receive(0.0) is None
         dead = session.create_consumer("queue:///DLQ")
-        while (message := dead.receive(PATIENCE)) is not None and message.message_id != sent:
+        while (message := dead.receive(TIMEOUT)) is not None and message.message_id != sent:
             message.acknowledge()
         assert message is not None
         message.acknowledge()
@@ -258,7 +257,7 @@ def test_unread_messages_go_back_when_a_consumer_closes(connection: Connection, 
     with session.create_consumer(queue, prefetch=20) as first:
         assert bodies(first, 3) == ["0", "1", "2"]
     left = session.create_consumer(queue)
-    found = [left.receive(PATIENCE) for _ in range(47)]
+    found = [left.receive(TIMEOUT) for _ in range(47)]
     assert sorted(int(str(one.body)) for one in found if one is not None) == list(range(3, 50))
     if connection.capabilities.release_without_count:
         assert [one.delivery_count for one in found if one is not None] == [1] * 47
@@ -324,7 +323,7 @@ def test_if_28_transactions(connection: Connection, queue: str) -> None:
     session.commit()
     consumer = session.create_consumer(queue)
     for count in (1, 2):
-        message = consumer.receive(PATIENCE)
+        message = consumer.receive(TIMEOUT)
         assert message is not None
         assert message.body == "three"
         if connection.capabilities.delivery_count == "none":
@@ -347,7 +346,7 @@ def test_topics(connection: Connection, topic: str) -> None:
     first, second = session.create_consumer(topic), session.create_consumer(topic)
     producer.send("news")
     for consumer in (first, second):
-        message = consumer.receive(PATIENCE)
+        message = consumer.receive(TIMEOUT)
         assert message is not None
         assert (message.body, str(message.destination)) == ("news", topic)
 
@@ -401,7 +400,7 @@ def test_shared_subscriptions(connection: Connection, topic: str) -> None:
     for number in range(10):
         producer.send(str(number))
     found: list[Any] = []
-    end = time.monotonic() + PATIENCE
+    end = time.monotonic() + TIMEOUT
     while len(found) < 10 and time.monotonic() < end:
         found += [message.body for consumer in consumers if (message := consumer.receive(0.05)) is not None]
     assert sorted(found) == [str(number) for number in range(10)], "each message once"
@@ -622,7 +621,7 @@ def test_if_40_exceptions_from_signal_handlers_strand_nothing(artemis_url: str, 
 
     def take() -> None:
         nonlocal message, ended
-        while (message := consumer.receive(1.0 if len(found) >= count - 2 else PATIENCE)) is not None:
+        while (message := consumer.receive(1.0 if len(found) >= count - 2 else TIMEOUT)) is not None:
             note()
         ended = True
 
@@ -649,7 +648,7 @@ def test_if_40_exceptions_from_signal_handlers_strand_nothing(artemis_url: str, 
 
 def lost(client: Client) -> Exception:
     """What the connection ended with."""
-    end = time.monotonic() + PATIENCE
+    end = time.monotonic() + TIMEOUT
     while not client.listener.losses:
         assert time.monotonic() < end, "nobody was told"
         time.sleep(0.01)

@@ -14,10 +14,10 @@ from jmsclient.clock import SystemClock
 from jmsclient.jms.connection import connect_to
 from jmsclient.options import ConnectionOptions
 from jmsclient.transport.registry import parse_url
+from tests.support.waiting import TIMEOUT
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
 
-PATIENCE = 20.0
 HOUR = 3600.0
 
 
@@ -37,7 +37,7 @@ def connect_ahead(url: str) -> Callable[[float], Connection]:
 
     def connect(ahead: float) -> Connection:
         endpoint = parse_url(url, clock=WrongClock(ahead))
-        return connect_to(endpoint, start=True, request_timeout=PATIENCE, options=ConnectionOptions())
+        return connect_to(endpoint, start=True, request_timeout=TIMEOUT, options=ConnectionOptions())
 
     return connect
 
@@ -53,7 +53,7 @@ def test_ra_11_a_message_lives_as_long_as_its_sender_said(
         producer.send("dead", time_to_live=0.1)
         producer.send("alive", time_to_live=60.0)
         time.sleep(0.3)  # the life of a message is what passes here
-        message = theirs.create_session().create_consumer(queue).receive(PATIENCE)
+        message = theirs.create_session().create_consumer(queue).receive(TIMEOUT)
         now = time.time() + receiver
         assert message is not None
         assert message.body == "alive"
@@ -72,7 +72,7 @@ def test_if_30_a_message_waits_as_long_as_its_sender_said(connect_ahead: Callabl
             return
         start = time.monotonic()
         session.create_producer(queue).send("later", delivery_delay=0.7)
-        message = session.create_consumer(queue).receive(PATIENCE)
+        message = session.create_consumer(queue).receive(TIMEOUT)
         assert time.monotonic() - start >= 0.7
         assert message is not None
         assert message.timestamp is not None
@@ -86,6 +86,6 @@ def test_ra_11_one_that_waited_at_the_broker_does_not_seem_to_live_longer(connec
         session.create_producer(queue).send("x", time_to_live=60.0)
         sent = time.time()
         time.sleep(1.5)  # what some brokers take off its time to live, and some do not
-        message = session.create_consumer(queue).receive(PATIENCE)
+        message = session.create_consumer(queue).receive(TIMEOUT)
         assert message is not None
         assert message.expiration == pytest.approx(sent + 60.0, abs=0.7)

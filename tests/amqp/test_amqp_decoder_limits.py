@@ -7,8 +7,7 @@ import pytest
 
 from jmsclient.errors import MessageFormatError
 from jmsclient_amqp.primitives import NULL, described, listed, long, mapped, read
-
-from .codec.test_amqp_content import content
+from tests.amqp.codec.test_amqp_content import content
 
 
 def array(count, elements):

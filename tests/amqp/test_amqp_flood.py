@@ -14,9 +14,9 @@ from jmsclient import Connection, MessageConsumer
 from jmsclient.jms.receiving.browser_core import FIRST_PAGE, PAGE
 from jmsclient_amqp.engine.connection import INCOMING_FRAMES
 from jmsclient_amqp.primitives import NULL, binary, described, text, uint
-
-from .peer import BEGIN, FALSE, FLOW, TRANSFER, TRUE, Conversation, Frame, Link, Peer
-from .peer import answer as plain_answer
+from tests.amqp.peer import BEGIN, FALSE, FLOW, TRANSFER, TRUE, Conversation, Frame, Link, Peer
+from tests.amqp.peer import answer as plain_answer
+from tests.support.waiting import TIMEOUT
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
 MIB = 1 << 20
@@ -24,7 +24,6 @@ FRAME = 16384
 WINDOW_BYTES = 8 * MIB
 ON_ITS_WAY = INCOMING_FRAMES * FRAME
 BOUND = 2 * WINDOW_BYTES + ON_ITS_WAY
-PATIENCE = 20.0
 TAKEN = "?readAheadAllowed=yes"
 
 
@@ -82,7 +81,7 @@ def receive_all(consumer: MessageConsumer, count: int) -> int:
     most = 0
     for number in range(count):
         most = max(most, consumer.read_ahead.buffered_bytes)
-        message = consumer.receive(PATIENCE)
+        message = consumer.receive(TIMEOUT)
         assert message is not None, f"{number} did not come"
         assert str(message.text).split(":")[0] == str(number)
     return most
@@ -91,7 +90,7 @@ def receive_all(consumer: MessageConsumer, count: int) -> int:
 def settled_down(consumer: MessageConsumer) -> int:
     """It asks for its window, as whoever receives does: the bytes that wait when nothing more comes for a while."""
     consumer._core.intake.asked()
-    end, last, since = time.monotonic() + PATIENCE, -1, time.monotonic()
+    end, last, since = time.monotonic() + TIMEOUT, -1, time.monotonic()
     while time.monotonic() < end:
         now = consumer.read_ahead.fetched
         if now != last:
@@ -166,18 +165,18 @@ def test_ra_9_large_messages_after_small_ones_on_a_broker(connection: Connection
     producer.send_many(bodies[:20])
     consumer = session.create_consumer(queue + (TAKEN if taken else ""), prefetch=None if taken else 1000)
     for number in range(10):
-        message = consumer.receive(PATIENCE)
+        message = consumer.receive(TIMEOUT)
         assert message is not None
         assert message.text == f"{number}:"
     producer.send_many(bodies[20:30])
     # A broker sends all that it dispatched under the old credit, so the rest must not reach the queue before the credit is lowered.
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
     while settled_down(consumer) < MIB:
         assert time.monotonic() < deadline
     for start in range(30, 400, 10):
         producer.send_many(bodies[start : start + 10])
     assert settled_down(consumer) <= BOUND
-    rest = [consumer.receive(PATIENCE) for _ in range(390)]
+    rest = [consumer.receive(TIMEOUT) for _ in range(390)]
     numbers = [int(str(one.text).split(":")[0]) for one in rest if one is not None]
     assert numbers == list(range(10, 400))
     assert consumer.receive(0.0) is None
@@ -200,7 +199,7 @@ def test_ra_9_a_browser_of_large_messages_after_small_ones_on_a_broker(connectio
     held = most_held(session.create_browser(queue), len(bodies))
     consumer = session.create_consumer(queue)
     for number in range(400):
-        message = consumer.receive(PATIENCE)
+        message = consumer.receive(TIMEOUT)
         assert message is not None
         assert str(message.text).split(":")[0] == str(number)
     assert held <= BOUND

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from .peer import Peer
+from tests.amqp.peer import Peer
 
 PROGRAM = """
 import os, sys, jmsclient

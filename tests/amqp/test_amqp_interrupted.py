@@ -8,9 +8,8 @@ import time
 import pytest
 
 import jmsclient
-
-from ..lightning import GUARDED, lightning
-from .peer import TRANSFER, Link, Peer, grant
+from tests.amqp.peer import TRANSFER, Link, Peer, grant
+from tests.lightning import GUARDED, lightning
 
 pytestmark = GUARDED
 

@@ -15,8 +15,7 @@ import jmsclient
 from jmsclient import Byte, Float, Int, Short
 from jmsclient.message import Message, MessageKind
 from jmsclient.transport.registry import parse_url
-
-from .conftest import compiled_java
+from tests.amqp.conftest import compiled_java
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
 

@@ -11,12 +11,11 @@ import jmsclient
 from jmsclient import AcknowledgeMode
 from jmsclient.errors import ResourceAllocationError
 from jmsclient_amqp.primitives import described, text
-
-from .conftest import QUEUE, Client, wait_for
-from .peer import ATTACH, BEGIN, DETACH, DISPOSITION, END, FLOW, Conversation, Frame, Peer, answer
+from tests.amqp.conftest import QUEUE, Client, wait_for
+from tests.amqp.peer import ATTACH, BEGIN, DETACH, DISPOSITION, END, FLOW, Conversation, Frame, Peer, answer
+from tests.support.waiting import TIMEOUT
 
 Connect = Callable[..., Client]
-PATIENCE = 20.0
 
 
 @pytest.fixture(params=["channel-max", "ibm-mq", "universal-messaging"])
@@ -49,7 +48,7 @@ def test_where_a_broker_allows_one_session_all_share_it(single: Peer) -> None:
             consumer._core.intake.asked()  # as whoever receives does
             link = single.last.wait_for(lambda name=f"q{number}": link_from(single.last, name), "no credit")
             single.last.transfer(link, described(0x77, text(str(number))))
-            message = consumer.receive(PATIENCE)
+            message = consumer.receive(TIMEOUT)
             assert message is not None
             assert message.text == str(number)
         sessions[0].acknowledge()

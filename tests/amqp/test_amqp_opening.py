@@ -13,15 +13,13 @@ import pytest
 import jmsclient
 from jmsclient.errors import ConfigurationError, ConnectionLostError, JmsClientError
 from jmsclient_amqp.primitives import described, listed, symbol, text
-
-from .peer import CLOSE, OPEN, SASL, Conversation, Frame, Peer
-
-PATIENCE = 20.0
+from tests.amqp.peer import CLOSE, OPEN, SASL, Conversation, Frame, Peer
+from tests.support.waiting import TIMEOUT
 
 
 def refused(url: str, **options: Any) -> JmsClientError:
     with pytest.raises(JmsClientError) as caught:
-        jmsclient.connect(f"{url}{'&' if '?' in url else '?'}reconnect=no", request_timeout=PATIENCE, **options)
+        jmsclient.connect(f"{url}{'&' if '?' in url else '?'}reconnect=no", request_timeout=TIMEOUT, **options)
     return caught.value
 
 

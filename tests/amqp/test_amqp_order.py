@@ -12,9 +12,9 @@ import pytest
 
 import jmsclient
 from jmsclient import AcknowledgeMode, ConsumerOptions, TransactionRolledBackError
+from tests.support.waiting import TIMEOUT
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
-PATIENCE = 20.0
 ROUNDS = 60
 
 
@@ -28,10 +28,10 @@ def test_if_20_recover_keeps_the_order_every_time(artemis_url: str) -> None:
         consumer = session.create_consumer(queue, prefetch=10)
         for number in range(ROUNDS):
             producer.send_many(texts)
-            seen = [consumer.receive(PATIENCE) for _ in range(1 + number % 12)]
+            seen = [consumer.receive(TIMEOUT) for _ in range(1 + number % 12)]
             assert [one.text for one in seen if one is not None] == texts[: len(seen)], f"round {number}"
             session.recover()
-            again = [consumer.receive(PATIENCE) for _ in texts]
+            again = [consumer.receive(TIMEOUT) for _ in texts]
             assert [one.text for one in again if one is not None] == texts, f"round {number}"
             session.acknowledge()
 
@@ -58,10 +58,10 @@ def test_if_14_what_a_plain_subscriber_rolls_back_comes_before_what_it_has_not_s
         consumer = session.create_consumer(topic, prefetch=10)
         for number in range(ROUNDS):
             producer.send_many(texts)
-            seen = [consumer.receive(PATIENCE) for _ in range(1 + number % 12)]
+            seen = [consumer.receive(TIMEOUT) for _ in range(1 + number % 12)]
             assert [one.text for one in seen if one is not None] == texts[: len(seen)], f"round {number}"
             session.rollback()
-            again = [consumer.receive(PATIENCE) for _ in texts]
+            again = [consumer.receive(TIMEOUT) for _ in texts]
             assert [one.text for one in again if one is not None] == texts, f"round {number}"
             session.commit()
 
@@ -73,15 +73,15 @@ def test_if_28_what_was_committed_does_not_come_again_where_another_was_given_ba
         connection.create_session().create_producer(queue).send_many(["a", "b"])
         session = connection.create_session(AcknowledgeMode.TRANSACTED)
         consumer = session.create_consumer(queue, prefetch=2, options=ConsumerOptions(idle_timeout=0.1))
-        first = consumer.receive(PATIENCE)
+        first = consumer.receive(TIMEOUT)
         assert first is not None
         assert first.text == "a"
-        end = time.monotonic() + PATIENCE
+        end = time.monotonic() + TIMEOUT
         while not consumer.read_ahead.released:
             assert time.monotonic() < end
             time.sleep(0.01)
         session.commit()
-        second = consumer.receive(PATIENCE)
+        second = consumer.receive(TIMEOUT)
         assert second is not None
         assert second.text == "b"
         session.commit()
@@ -94,7 +94,7 @@ def test_if_28_a_commit_that_comes_after_the_close_commits_nothing_and_says_so(a
         session: Any = connection.create_session(AcknowledgeMode.TRANSACTED)
         session.create_producer(f"queue:///live.order.{secrets.token_hex(6)}").send("a")
         transport_session = session._core.transport_session.inner
-        transport_session.close(PATIENCE + time.monotonic())
+        transport_session.close(TIMEOUT + time.monotonic())
         transport_session._closed = False  # as that look found it
         with pytest.raises(TransactionRolledBackError):
-            transport_session.commit(PATIENCE + time.monotonic())
+            transport_session.commit(TIMEOUT + time.monotonic())

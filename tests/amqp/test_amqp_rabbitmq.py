@@ -12,9 +12,9 @@ import pytest
 import jmsclient
 from jmsclient import AcknowledgeMode, Connection, events
 from jmsclient.errors import ConfigurationError, SendError
+from tests.support.waiting import TIMEOUT
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
-PATIENCE = 20.0
 
 
 @pytest.fixture
@@ -43,13 +43,13 @@ def test_a_recover_is_seen_on_either_kind_of_queue(connection: Connection, queue
     consumer = session.create_consumer(queue)
     seen = []
     for _ in range(3):
-        message = consumer.receive(PATIENCE)
+        message = consumer.receive(TIMEOUT)
         assert message is not None
         assert message.arrival.count_derived
         seen.append((message.delivery_count, message.redelivered))
         session.recover()
     assert seen == [(1, False), (2, True), (2, True)], "at least two, and marked as derived"
-    message = consumer.receive(PATIENCE)
+    message = consumer.receive(TIMEOUT)
     assert message is not None
     message.acknowledge()
 
@@ -59,14 +59,14 @@ def test_what_nobody_saw_comes_again_with_the_flag(connection: Connection, queue
     session.create_producer(queue).send_many(["a", "b"])
     with connection.create_session() as first:
         consumer = first.create_consumer(queue, prefetch=2)
-        message = consumer.receive(PATIENCE)
+        message = consumer.receive(TIMEOUT)
         assert message is not None
         assert message.text == "a"
-        end = time.monotonic() + PATIENCE
+        end = time.monotonic() + TIMEOUT
         while not consumer.read_ahead.buffered_messages:
             assert time.monotonic() < end
             time.sleep(0.005)
-    message = session.create_consumer(queue).receive(PATIENCE)
+    message = session.create_consumer(queue).receive(TIMEOUT)
     assert message is not None
     assert (message.text, message.delivery_count, message.redelivered) == ("b", 2, True)
 
@@ -82,12 +82,12 @@ def test_the_limit_of_a_quorum_queue_is_reached_by_failed_attempts(connection: C
     consumer = session.create_consumer(queue)
     counts = []
     for _ in range(3):
-        message = consumer.receive(PATIENCE)
+        message = consumer.receive(TIMEOUT)
         assert message is not None
         counts.append(message.delivery_count)
         session.recover()
     assert counts == [1, 2, 2]
-    message = dead_letters.receive(PATIENCE)
+    message = dead_letters.receive(TIMEOUT)
     assert message is not None
     assert message.text == "poison"
     message.acknowledge()
@@ -120,7 +120,7 @@ def test_no_right_to_send(connection: Connection, rabbitmq: Any) -> None:
             with pytest.raises(SendError, match="check this user's permissions"):
                 producer.send("x")
         connection.create_session().create_producer(queue).send("another's")
-        message = consumer.receive(PATIENCE)
+        message = consumer.receive(TIMEOUT)
         assert message is not None
         assert message.text == "another's"
     end()
@@ -141,6 +141,6 @@ def test_no_rights(connection: Connection, rabbitmq: Any) -> None:
                 forbidden()
             assert SECRET not in str(caught.value)
         session.create_producer(queue).send("mine")
-        message = session.create_consumer(queue).receive(PATIENCE)
+        message = session.create_consumer(queue).receive(TIMEOUT)
         assert message is not None
         assert message.text == "mine"

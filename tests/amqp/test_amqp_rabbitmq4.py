@@ -23,9 +23,9 @@ from jmsclient.errors import (
 )
 from jmsclient.operations.dead_letters import look_at
 from jmsclient_amqp.links.rabbitmq.link_pair import LinkPair, RefusedError
+from tests.support.waiting import TIMEOUT
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
-PATIENCE = 20.0
 
 
 @pytest.fixture
@@ -45,7 +45,7 @@ def pair_of(connection: Connection) -> LinkPair:
 
 
 def ask(pair: LinkPair, method: str, path: str, body: Any = None) -> Any:
-    return pair.ask(method, path, body, SYSTEM_CLOCK.deadline(PATIENCE))
+    return pair.ask(method, path, body, SYSTEM_CLOCK.deadline(TIMEOUT))
 
 
 def path(name: str) -> str:
@@ -54,7 +54,7 @@ def path(name: str) -> str:
 
 def receive(connection: Connection, queue: str) -> jmsclient.Message:
     with connection.create_session() as session:
-        message = session.create_consumer(jmsclient.Queue(queue)).receive(PATIENCE)
+        message = session.create_consumer(jmsclient.Queue(queue)).receive(TIMEOUT)
     assert message is not None
     return message
 
@@ -82,7 +82,7 @@ def test_a_missing_queue_is_declared_with_somewhere_for_its_dead_letters(rabbitm
 
 def test_connections_that_need_a_missing_queue_at_the_same_moment_all_get_it(rabbitmq4_url: str, name: str) -> None:
     """So workers start side by side. The broker refused the second declaration, and a consumer of a queue without a leader."""
-    together = threading.Barrier(4, timeout=PATIENCE)
+    together = threading.Barrier(4, timeout=TIMEOUT)
 
     def use_new_queues(sends: bool) -> None:
         with jmsclient.connect(rabbitmq4_url) as one:
@@ -165,7 +165,7 @@ def test_only_a_quorum_queue_counts(rabbitmq4_url: str, name: str) -> None:
             consumer = session.create_consumer(queue)
             seen[kind] = []
             for _ in range(3):
-                message = consumer.receive(PATIENCE)
+                message = consumer.receive(TIMEOUT)
                 assert message is not None
                 seen[kind].append((message.delivery_count, message.arrival.count_derived))
                 session.recover()
@@ -199,7 +199,7 @@ def test_who_may_not_declare_is_told_how_to(rabbitmq4: Any, name: str) -> None:
             session.create_producer(jmsclient.Queue(name)).send("x")
         with pytest.raises(ConfigurationError, match="user's permissions"):
             session.create_consumer("not")
-        message = consumer.receive(PATIENCE)
+        message = consumer.receive(TIMEOUT)
         assert message is not None
         assert message.text == "may"
 
@@ -219,7 +219,7 @@ def test_a_question_that_ends_the_session_ends_no_other(connection: Connection) 
         thread.start()
     assert [ask(pair, "GET", "/queues/no.such").status for _ in range(5)] == [404] * 5
     for thread in threads:
-        thread.join(PATIENCE)
+        thread.join(TIMEOUT)
     assert len(failures) == 3
 
 
@@ -230,7 +230,7 @@ def test_a_durable_subscription_is_one_of_its_name(connection: Connection) -> No
     producer = session.create_producer("topic:///news.a")
     producer.send("kept")
     with session.create_shared_durable_consumer("topic:///news.a", name) as consumer:
-        message = consumer.receive(PATIENCE)
+        message = consumer.receive(TIMEOUT)
         assert message is not None
         assert message.text == "kept"
         with pytest.raises(IllegalStateError, match="consumer is open"):
@@ -264,7 +264,7 @@ def test_what_fails_goes_to_the_dead_letters_of_its_queue(rabbitmq4_url: str, na
     with jmsclient.connect(rabbitmq4_url) as one, worker:
         one.create_session().create_producer(jmsclient.Queue(name)).send(name)
         consumer = one.create_session().create_consumer("DLQ")
-        while (message := consumer.receive(PATIENCE)) is not None and message.text != name:
+        while (message := consumer.receive(TIMEOUT)) is not None and message.text != name:
             pass  # another test's
     assert message is not None
     assert message.properties["JMS_jmsclient_reason"] == "handler_failed"

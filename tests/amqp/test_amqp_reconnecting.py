@@ -7,7 +7,6 @@ import signal
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -16,9 +15,9 @@ import pytest
 import jmsclient
 from jmsclient import AcknowledgeMode, events
 from jmsclient.errors import ConfigurationError, TransactionRolledBackError
+from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.real
-PATIENCE = 30.0
 MESSAGES = 30
 HANDLER_TIME = 0.2
 
@@ -26,13 +25,6 @@ HANDLER_TIME = 0.2
 @pytest.fixture
 def queue() -> str:
     return f"live.{secrets.token_hex(6)}"
-
-
-def until(condition: Callable[[], object], patience: float = PATIENCE) -> None:
-    end = time.monotonic() + patience
-    while not condition():
-        assert time.monotonic() < end
-        time.sleep(0.005)
 
 
 def fill(url: str, queue: str) -> list[str]:
@@ -77,14 +69,14 @@ def test_a_listener_of_a_client_session(artemis: Any, queue: str, restarts: int,
             acknowledged.append(message.message_id)
 
         consumer.listener = listen
-        until(lambda: len(seen) >= 3)
+        wait_until(lambda: len(seen) >= 3)
         restart(artemis, restarts)
         back = time.monotonic()
         before = len(seen)
-        until(lambda: len(seen) > before, 10.0)
+        wait_until(lambda: len(seen) > before, 10.0)
         assert time.monotonic() - back < 10.0
-        until(lambda: set(seen) == set(sent))
-        until(lambda: acknowledged[-1:] == seen[-1:])
+        wait_until(lambda: set(seen) == set(sent))
+        wait_until(lambda: acknowledged[-1:] == seen[-1:])
         assert connection._core.failure is None
     names = Counter(event.name for event in heard)
     assert names["link_back"] == names["link_lost"] >= 1
@@ -108,11 +100,11 @@ def test_a_trigger_with_a_history(artemis: Any, queue: str, restarts: int, tmp_p
         worked.wait(HANDLER_TIME)
 
     with worker:
-        until(lambda: len(ran) >= 3)
+        wait_until(lambda: len(ran) >= 3)
         restart(artemis, restarts)
         before = len(ran)
-        until(lambda: len(ran) > before, 10.0)
-        until(lambda: set(ran) == set(sent))
+        wait_until(lambda: len(ran) > before, 10.0)
+        wait_until(lambda: set(ran) == set(sent))
         (trigger,) = worker.triggers.values()
         assert trigger.running
     assert Counter(ran) == Counter(sent)  # each once: what came again was a Duplicate
@@ -125,19 +117,19 @@ def test_a_frozen_broker_is_noticed_and_consumption_goes_on(artemis: Any, queue:
     sent = fill(artemis.url, queue)
     with jmsclient.connect(f"{artemis.url}?idle_timeout=2", request_timeout=5.0) as connection:
         consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer(queue, prefetch=1)
-        first = consumer.receive(PATIENCE)
+        first = consumer.receive(TIMEOUT)
         assert first is not None
         artemis.send_signal(signal.SIGSTOP)
         try:
             start = time.monotonic()
-            until(lambda: any(event.name == "link_lost" for event in heard))
+            wait_until(lambda: any(event.name == "link_lost" for event in heard))
             assert time.monotonic() - start < 15.0
         finally:
             artemis.send_signal(signal.SIGCONT)
-        again = consumer.receive(PATIENCE)  # the message that was not acknowledged comes back
+        again = consumer.receive(TIMEOUT)  # the message that was not acknowledged comes back
         seen = {again.message_id} if again is not None else set()
         while first.message_id not in seen:
-            again = consumer.receive(PATIENCE)
+            again = consumer.receive(TIMEOUT)
             assert again is not None
             seen.add(again.message_id)
         assert seen <= set(sent)
@@ -152,21 +144,21 @@ def test_b_and_c_over_a_restart(artemis: Any, queue: str) -> None:
         consumer = session.create_consumer(queue)
         with connection.create_session() as other:
             other.create_producer(queue).send("m1")
-        assert consumer.receive(PATIENCE) is not None
+        assert consumer.receive(TIMEOUT) is not None
         producer.send("r1")
         artemis.kill()
-        until(lambda: connection._core.transport.present is None)  # type: ignore[attr-defined]
+        wait_until(lambda: connection._core.transport.present is None)  # type: ignore[attr-defined]
         session.rollback()  # (c) locally
         artemis.start()
-        message = consumer.receive(PATIENCE)
+        message = consumer.receive(TIMEOUT)
         assert message is not None
         producer.send("r2")
         artemis.kill()
-        until(lambda: connection._core.transport.present is None)  # type: ignore[attr-defined]
+        wait_until(lambda: connection._core.transport.present is None)  # type: ignore[attr-defined]
         with pytest.raises(TransactionRolledBackError):
             session.commit()
         artemis.start()
-        message = consumer.receive(PATIENCE)
+        message = consumer.receive(TIMEOUT)
         assert message is not None
         producer.send("r3")
         session.commit()
@@ -190,20 +182,20 @@ def test_each_broker_is_stopped_and_started_again(
         if how == "kill":
             running.store_declarations()
         sent = producer.send_many(str(number) for number in range(5))
-        first = consumer.receive(PATIENCE)
+        first = consumer.receive(TIMEOUT)
         assert first is not None
         getattr(running, how)()
         running.start()
         seen: set[str | None] = set()
         while seen != set(sent):
-            message = consumer.receive(PATIENCE)
+            message = consumer.receive(TIMEOUT)
             assert message is not None, seen
             seen.add(message.message_id)
         first.acknowledge()
         session.acknowledge()
         last = producer.send("after")
         while last not in seen:
-            message = consumer.receive(PATIENCE)
+            message = consumer.receive(TIMEOUT)
             assert message is not None
             seen.add(message.message_id)
         session.acknowledge()
@@ -228,11 +220,11 @@ def test_a_worker_that_is_started_before_its_broker(artemis: Any, queue: str, he
 
     running = threading.Thread(target=worker.run)
     running.start()
-    until(lambda: any(event.name == "waiting" for event in heard))
+    wait_until(lambda: any(event.name == "waiting" for event in heard))
     artemis.start()
-    until(lambda: len(ran) == len(sent))
+    wait_until(lambda: len(ran) == len(sent))
     worker.request_stop()
-    running.join(PATIENCE)
+    running.join(TIMEOUT)
     assert not running.is_alive()
     waits = [event.text for event in heard if event.name == "waiting"]
     assert len(waits) == 1

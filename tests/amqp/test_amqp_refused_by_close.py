@@ -9,7 +9,6 @@ from __future__ import annotations
 import logging
 import secrets
 import threading
-import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -21,9 +20,9 @@ from jmsclient import Connection, events
 from jmsclient.errors import ConnectionLostError, IllegalStateError, InvalidDestinationError, JmsClientError
 from jmsclient.transport.openings import OpeningLostError, ended_link
 from jmsclient_amqp.primitives import described, listed, symbol, text
-
-from .conftest import PATIENCE, Client
-from .peer import ATTACH, CLOSE, Conversation, Frame, Peer, answer, attach
+from tests.amqp.conftest import Client
+from tests.amqp.peer import ATTACH, CLOSE, Conversation, Frame, Peer, answer, attach
+from tests.support.waiting import TIMEOUT, wait_until
 
 Connect = Callable[..., Client]
 FAST = "initial_reconnect_delay=0.01&max_reconnect_delay=0.05"
@@ -54,16 +53,9 @@ def closing(name: str, *unwanted: str) -> Callable[[Conversation, Frame], None]:
     return answered
 
 
-def until(condition: Callable[[], object]) -> None:
-    end = time.monotonic() + PATIENCE
-    while not condition():
-        assert time.monotonic() < end
-        time.sleep(0.002)
-
-
 @pytest.fixture
 def connection(peer: Peer) -> Iterator[Connection]:
-    with jmsclient.connect(f"{peer.url}?{FAST}", request_timeout=PATIENCE) as one:
+    with jmsclient.connect(f"{peer.url}?{FAST}", request_timeout=TIMEOUT) as one:
         yield one
 
 
@@ -148,7 +140,7 @@ def test_of_several_that_were_unanswered_each_is_tried_alone(peer: Peer, connect
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(PATIENCE)
+        thread.join(TIMEOUT)
     assert together.is_set()
     assert isinstance(found["bad"], IllegalStateError), found
     assert not isinstance(found["a"], Exception), found
@@ -185,7 +177,7 @@ def test_a_consumer_that_is_refused_so_when_it_is_opened_again_ends_alone(
     peer.on[ATTACH] = closing("amqp:internal-error", "bad")
     peer.last.socket.shutdown(2)
     with pytest.raises(IllegalStateError, match="no such thing here"):
-        bad.receive(PATIENCE)
+        bad.receive(TIMEOUT)
     assert (good.receive(0), other.receive(0)) == (None, None)
     assert wanted(peer)["bad"] == 2
     assert heard.count("receiver_refused") == heard.count("link_lost") == 1
@@ -200,10 +192,10 @@ def test_a_worker_ends_with_the_trigger_that_is_refused_so(peer: Peer, caplog: p
     reports: list[Any] = []
     running = threading.Thread(target=lambda: reports.append(worker.run()))
     running.start()
-    until(lambda: wanted(peer) == {"good": 1, "bad": 1} and "runs queue:///good" in caplog.text)  # else it never began
+    wait_until(lambda: wanted(peer) == {"good": 1, "bad": 1} and "runs queue:///good" in caplog.text)  # else it never began
     peer.on[ATTACH] = closing("amqp:internal-error", "bad")
     peer.last.socket.shutdown(2)
-    running.join(PATIENCE)
+    running.join(TIMEOUT)
     assert [type(one) for one in reports[0].errors] == [IllegalStateError]
     assert wanted(peer)["bad"] == 2
 
@@ -229,9 +221,9 @@ def test_a_shared_subscription_in_use_with_another_selector(request: pytest.Fixt
         with pytest.raises(IllegalStateError):
             ours.create_session().create_shared_consumer(topic, name, "x = 2")
         sent = session.create_producer(f"queue:///live.{name}").send("x")
-        message = consumer.receive(PATIENCE)
+        message = consumer.receive(TIMEOUT)
         assert message is not None
         assert message.message_id == sent
         theirs.create_session().create_producer(topic).send("y", properties={"x": 1})
-        assert first.receive(PATIENCE) is not None
+        assert first.receive(TIMEOUT) is not None
     assert heard.count("link_lost") == (1 if broker == "artemis" else 0)

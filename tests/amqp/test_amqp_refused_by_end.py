@@ -13,9 +13,9 @@ from jmsclient.destination import Queue, Topic
 from jmsclient.errors import ConfigurationError, ConnectionLostError, InvalidDestinationError, SendError
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient_amqp.primitives import described, listed, symbol, text
-
-from .conftest import PATIENCE, Client, wait_for
-from .peer import ATTACH, BEGIN, END, TRANSFER, Conversation, Frame, Peer, attach
+from tests.amqp.conftest import Client, wait_for
+from tests.amqp.peer import ATTACH, BEGIN, END, TRANSFER, Conversation, Frame, Peer, attach
+from tests.support.waiting import TIMEOUT
 
 Connect = Callable[..., Client]
 MESSAGE = described(0x77, text("hello"))
@@ -95,7 +95,7 @@ def test_a_refused_message_fails_alone(peer: Peer, client: Client) -> None:
     for number in range(3):
         content = PlainContent(kind=MessageKind.TEXT, body="x", message_id=f"ID:{number}")
         with pytest.raises(SendError, match=r"not you.*check this user's permissions") as caught:
-            sender.send([content], room_deadline=client.deadline(), confirm_timeout=PATIENCE)
+            sender.send([content], room_deadline=client.deadline(), confirm_timeout=TIMEOUT)
         assert caught.value.in_doubt == (f"ID:{number}",)
     del peer.on[TRANSFER]
     assert client.send("a")[0].message_id == "ID:a"

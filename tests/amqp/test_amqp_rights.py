@@ -15,11 +15,11 @@ import pytest
 import jmsclient
 from jmsclient import events
 from jmsclient.errors import ConfigurationError, SendError
+from tests.support.waiting import TIMEOUT
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
 POOR = "poor"
 """A user of both, with the password of the other and rights to `live.` only."""
-PATIENCE = 20.0
 
 
 @pytest.mark.parametrize("broker", ["broker_j", "classic"])
@@ -28,7 +28,7 @@ def test_no_rights(broker: str, request: pytest.FixtureRequest) -> None:
     lost: list[str] = []
     end = events.subscribe(lambda event: lost.append(event.text) if event.name == "link_lost" else None)
     others, mine = f"q.{secrets.token_hex(4)}", f"live.{secrets.token_hex(4)}"
-    with jmsclient.connect(running.url, username=POOR, request_timeout=PATIENCE) as connection:
+    with jmsclient.connect(running.url, username=POOR, request_timeout=TIMEOUT) as connection:
         session = connection.create_session()
         attempts: list[Callable[[], object]] = [
             lambda: session.create_consumer(others),
@@ -39,10 +39,10 @@ def test_no_rights(broker: str, request: pytest.FixtureRequest) -> None:
             start = time.monotonic()
             with pytest.raises((ConfigurationError, SendError), match="check this user's permissions") as caught:
                 forbidden()
-            assert time.monotonic() - start < PATIENCE / 2, "it did not say so, a time-out did"
+            assert time.monotonic() - start < TIMEOUT / 2, "it did not say so, a time-out did"
             assert running.password not in str(caught.value)
         session.create_producer(mine).send("mine")
-        message = session.create_consumer(mine).receive(PATIENCE)
+        message = session.create_consumer(mine).receive(TIMEOUT)
         assert message is not None
         assert message.text == "mine"
     end()

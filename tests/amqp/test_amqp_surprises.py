@@ -12,12 +12,11 @@ import jmsclient
 from jmsclient import AcknowledgeMode, Connection
 from jmsclient.destination import Queue
 from jmsclient.transport.contract import ACCEPT, Outcome, Verb
-
-from .conftest import Client, wait_for
-from .faults import cut
+from tests.amqp.conftest import Client, wait_for
+from tests.amqp.faults import cut
+from tests.support.waiting import TIMEOUT
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
-PATIENCE = 20.0
 
 
 @pytest.fixture
@@ -85,7 +84,7 @@ def test_the_common_order_of_both_kinds_is_kept_where_that_is_said(connection: C
         for number in range(20):
             producer.send(str(number), persistent=number % 3 == 0)
     consumer = connection.create_session().create_consumer(queue)
-    found = [consumer.receive(PATIENCE) for _ in range(20)]
+    found = [consumer.receive(TIMEOUT) for _ in range(20)]
     numbers = [int(str(one.text)) for one in found if one is not None]
     assert sorted(numbers) == list(range(20))
     assert {int(str(one.text)) for one in found if one is not None and one.persistent} == set(range(0, 20, 3))
@@ -104,7 +103,7 @@ def test_if_18_receive_0_asks_the_broker_where_it_can_be_asked(connection: Conne
     message = consumer.receive(0)
     if connection.capabilities.drain == "yes":
         assert message is not None
-    message = message or consumer.receive(PATIENCE)
+    message = message or consumer.receive(TIMEOUT)
     assert message is not None
     assert message.text == "there"
 
@@ -116,10 +115,10 @@ def test_a_failed_message_is_tried_again_by_the_word_that_the_broker_knows(url: 
         session = connection.create_session(AcknowledgeMode.CLIENT)
         consumer = session.create_consumer(queue)
         for _ in range(3):
-            message = consumer.receive(PATIENCE)
+            message = consumer.receive(TIMEOUT)
             assert message is not None
             session.recover()
-        message = consumer.receive(PATIENCE)
+        message = consumer.receive(TIMEOUT)
         assert message is not None
         message.acknowledge()
         assert consumer.receive(0.0) is None
@@ -129,7 +128,7 @@ def test_addresses_are_the_brokers_own(connection: Connection, queue: Queue) -> 
     """The name is the user's everywhere; what it becomes on the wire, and back in a reply-to, is the backend's."""
     session = connection.create_session()
     session.create_producer(queue).send("x", reply_to=Queue("live.back"))
-    message = session.create_consumer(queue).receive(PATIENCE)
+    message = session.create_consumer(queue).receive(TIMEOUT)
     assert message is not None
     assert (message.destination, message.reply_to) == (queue, Queue("live.back"))
     product: Any = connection._core.transport.present.context.product  # type: ignore[attr-defined]

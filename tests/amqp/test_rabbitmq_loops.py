@@ -10,9 +10,9 @@ from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import open_history
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.message import envelope
-
-from .test_rabbitmq_topology import channel_to, depth, publish, reconnect, texts
-from .test_safe_copies import count, failing_worker, wait_until
+from tests.amqp.test_rabbitmq_topology import channel_to, depth, publish, reconnect, texts
+from tests.amqp.test_safe_copies import count, failing_worker
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300), pytest.mark.filterwarnings("ignore:BlockingConnection is deprecated")]
 kinds = pytest.mark.parametrize("kind", ["classic", "quorum"])

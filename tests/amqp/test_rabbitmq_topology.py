@@ -10,9 +10,9 @@ import pytest
 from jmsclient import AcknowledgeMode, Queue, Topic, Worker, connect
 from jmsclient.errors import IllegalStateError, InvalidDestinationError, ResourceAllocationError, SendError
 from jmsclient.transport.contract import NotAQueueError
-
-from .faults import cut
-from .test_safe_copies import count, failing_worker, receive_all, wait_until
+from tests.amqp.faults import cut
+from tests.amqp.test_safe_copies import count, failing_worker, receive_all
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300), pytest.mark.filterwarnings("ignore:BlockingConnection is deprecated")]
 

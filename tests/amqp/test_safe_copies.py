@@ -2,7 +2,6 @@
 
 import json
 import secrets
-import time
 from urllib.parse import urlsplit
 
 import pytest
@@ -10,6 +9,7 @@ from click.testing import CliRunner
 
 from jmsclient import Queue, Topic, Worker, connect
 from jmsclient.cli.dead_letters import retry
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
 
@@ -17,13 +17,6 @@ pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
 @pytest.fixture
 def name():
     return "q." + secrets.token_hex(4)
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + 20
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
 
 
 def send(url, destination):

@@ -11,7 +11,6 @@ import itertools
 import os
 import shutil
 import subprocess
-import sys
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -21,10 +20,9 @@ from pathlib import Path
 from bench_pairs import LeftOut
 
 TESTS = Path(__file__).parents[1]
-sys.path.insert(0, str(TESTS))  # this is a program, not a test: nobody else has put it there
 
-from brokers.artemis import Artemis  # noqa: E402
-from brokers.launching import NotAvailable, compiled  # noqa: E402
+from tests.brokers.artemis import Artemis
+from tests.brokers.launching import NotAvailable, compiled
 
 CORES = sorted(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else []
 CLIENT, BROKER = CORES[:1], CORES[1:2]

@@ -82,9 +82,8 @@ def broker_url():
         raise LeftOut("needs Linux and the other frameworks: .venv/bin/pip install -e '.[bench]'")
     if url := os.environ.get("JMSCLIENT_TEST_RABBITMQ42_URL"):
         return url
-    sys.path.insert(0, str(HERE.parent))
-    from brokers.launching import NotAvailable
-    from brokers.rabbitmq42 import RabbitMQ42
+    from tests.brokers.launching import NotAvailable
+    from tests.brokers.rabbitmq42 import RabbitMQ42
 
     broker = RabbitMQ42(Path(_resources.enter_context(tempfile.TemporaryDirectory())))
     try:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import atexit
 import os
 import shutil
-import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -20,9 +19,6 @@ from bench_pairs import QUICK, LeftOut, Ratio, Size
 from jmsclient import Connection, Message, Queue, connect
 from jmsclient.history.outbox import BATCH_MESSAGES
 from jmsclient.outbox import Outbox
-
-sys.path.insert(0, str(Path(__file__).parents[2]))
-
 from tests.brokers.launching import NotAvailable
 from tests.brokers.rabbitmq42 import RabbitMQ42
 from tests.history.postgresql_program import PostgresqlProgram, postgresql_programs

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import atexit
 import sqlite3
-import sys
 import tempfile
 import threading
 import time
@@ -27,9 +26,6 @@ from bench_trigger import Q, flushed, messages, redis_port
 import jmsclient
 from jmsclient import Message, Worker
 from jmsclient.history import DocumentHistory, HistoryTransaction, SqlHistory, open_history
-
-sys.path.insert(0, str(Path(__file__).parents[2]))
-
 from tests.history.postgresql_program import PostgresqlProgram, postgresql_programs
 
 BODY = "x" * 100

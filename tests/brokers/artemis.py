@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from .certificates import STORE_PASSWORD, make_certificates
-from .launching import Broker, archive, free_port, listening, need, unpacked
+from tests.brokers.certificates import STORE_PASSWORD, make_certificates
+from tests.brokers.launching import Broker, archive, free_port, listening, need, unpacked
 
 VERSION = "2.40.0"
 CLERK, VISITOR = "clerk", "visitor"

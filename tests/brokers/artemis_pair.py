@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from .artemis import Artemis
+from tests.brokers.artemis import Artemis
 
 _HIGH_AVAILABILITY = """\
   <connectors>

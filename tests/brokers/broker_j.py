@@ -10,7 +10,7 @@ import os
 from collections.abc import Sequence
 from typing import Any
 
-from .launching import Broker, archive, free_port, listening, need, unpacked
+from tests.brokers.launching import Broker, archive, free_port, listening, need, unpacked
 
 VERSION = "9.2.1"
 POOR, CLERK = "poor", "clerk"

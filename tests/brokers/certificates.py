@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
-from .launching import need
+from tests.brokers.launching import need
 
 STORE_PASSWORD = "changeit"
 

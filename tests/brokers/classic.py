@@ -6,7 +6,7 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
-from .launching import Broker, compiled, listening, need
+from tests.brokers.launching import Broker, compiled, listening, need
 
 _JAVA = Path(__file__).with_name("java")
 

@@ -11,13 +11,13 @@ from typing import Any
 
 import pytest
 
-from .artemis import Artemis
-from .broker_j import BrokerJ
-from .classic import Classic
-from .launching import Broker, NotAvailable
-from .rabbitmq import RabbitMQ
-from .rabbitmq4 import RabbitMQ4
-from .rabbitmq42 import RabbitMQ42
+from tests.brokers.artemis import Artemis
+from tests.brokers.broker_j import BrokerJ
+from tests.brokers.classic import Classic
+from tests.brokers.launching import Broker, NotAvailable
+from tests.brokers.rabbitmq import RabbitMQ
+from tests.brokers.rabbitmq4 import RabbitMQ4
+from tests.brokers.rabbitmq42 import RabbitMQ42
 
 __all__ = [
     "artemis", "artemis_url", "broker_j", "broker_j_url", "classic", "classic_url", "rabbitmq", "rabbitmq4", "rabbitmq4_url",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from .jms_providers import build, fetch
+from tests.brokers.jms_providers import build, fetch
 
 URL = "ibmmq://app@unused.invalid/QM1?channel=APP.SVRCONN&factory=IbmMqDouble"
 """Needs `classpath()` in CLASSPATH. The queues are inside the process that connects, so the host is never contacted."""

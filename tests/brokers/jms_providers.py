@@ -11,10 +11,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from urllib.parse import quote, urlencode
 
-from .artemis import VERSION as ARTEMIS_VERSION
-from .artemis import Artemis
-from .classic import Classic
-from .launching import Broker, NotAvailable, _alone, cache, listening, need
+from tests.brokers.artemis import VERSION as ARTEMIS_VERSION
+from tests.brokers.artemis import Artemis
+from tests.brokers.classic import Classic
+from tests.brokers.launching import Broker, NotAvailable, _alone, cache, listening, need
 
 _PLUGIN = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1"
 SMALL_JVM = ("-Xmx256m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")

@@ -7,7 +7,7 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
-from .launching import Broker, NotAvailable, free_port, listening, mortal, need
+from tests.brokers.launching import Broker, NotAvailable, free_port, listening, mortal, need
 
 
 class RabbitMQ(Broker):

@@ -13,8 +13,8 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from .launching import NotAvailable, cache, need
-from .rabbitmq import RabbitMQ
+from tests.brokers.launching import NotAvailable, cache, need
+from tests.brokers.rabbitmq import RabbitMQ
 
 RELEASE = "trixie"
 PACKAGES = "rabbitmq-server,dash,bash,coreutils,sed,grep,mawk,util-linux,procps,libc-bin"

@@ -8,8 +8,8 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
-from .launching import conda_prefix, free_port
-from .rabbitmq import RabbitMQ
+from tests.brokers.launching import conda_prefix, free_port
+from tests.brokers.rabbitmq import RabbitMQ
 
 VERSION = "4.2"
 _ERLANG_OPTIONS = "+sbwt none +sbwtdcpu none +sbwtdio none -kernel inet_dist_use_interface {127,0,0,1}"

@@ -7,8 +7,8 @@ import shutil
 from collections.abc import Sequence
 from xml.etree import ElementTree
 
-from .jms_providers import SMALL_JVM, jvm_url
-from .launching import Broker, archive, listening, need, unpacked
+from tests.brokers.jms_providers import SMALL_JVM, jvm_url
+from tests.brokers.launching import Broker, archive, listening, need, unpacked
 
 VERSION = "35.0.1.Final"
 QUEUES = ("DLQ", "orders", "orders_failed", *(f"Q{number}" for number in range(16)))

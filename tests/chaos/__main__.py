@@ -7,7 +7,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from .scenes import CLUSTERS, SCENES, play, running
+from tests.chaos.scenes import CLUSTERS, SCENES, play, running
 
 RESUME_LIMITS = dict.fromkeys(SCENES, 5.0) | {"postgresql": 10.0}
 HEADER = "| Scene | Orders | Lost | Run twice | In Doubt | Dead-lettered | Paused | Resumed after |"

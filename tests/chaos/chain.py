@@ -18,8 +18,7 @@ from pathlib import Path
 import jmsclient
 from jmsclient.errors import JmsClientError
 from jmsclient.history import open_history
-
-from ..brokers.launching import mortal
+from tests.brokers.launching import mortal
 
 TRIGGERS = ("orders", "invoices")
 QUEUES = (*TRIGGERS, "receipts")

@@ -7,10 +7,10 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
-from ..brokers.launching import NotAvailable
-from ..history.postgresql_program import PostgresqlProgram, postgresql_programs
-from ..history.postgresql_proxy import PostgresqlProxy
-from .chain import TRIGGERS
+from tests.brokers.launching import NotAvailable
+from tests.chaos.chain import TRIGGERS
+from tests.history.postgresql_program import PostgresqlProgram, postgresql_programs
+from tests.history.postgresql_proxy import PostgresqlProxy
 
 OUTAGE = 90.0
 STEP_TIMEOUT = 30.0

@@ -12,14 +12,13 @@ from pathlib import Path
 import redis
 
 import jmsclient
-
-from ..brokers.artemis_pair import ArtemisPair
-from ..brokers.rabbitmq42 import RabbitMQ42, RabbitMQCluster
-from ..history.redis_program import RedisProgram
-from ..history.redis_sentinel import SentinelGroup
-from . import postgresql
-from .chain import Chain, Result
-from .transaction_chain import TransactionChain
+from tests.brokers.artemis_pair import ArtemisPair
+from tests.brokers.rabbitmq42 import RabbitMQ42, RabbitMQCluster
+from tests.chaos import postgresql
+from tests.chaos.chain import Chain, Result
+from tests.chaos.transaction_chain import TransactionChain
+from tests.history.redis_program import RedisProgram
+from tests.history.redis_sentinel import SentinelGroup
 
 IDLE_TIMEOUT = 5
 """Seconds after which a client detects a frozen broker."""

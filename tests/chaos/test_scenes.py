@@ -2,10 +2,10 @@
 
 import pytest
 
-from ..brokers.launching import NotAvailable
-from ..conftest import unavailable
-from . import postgresql
-from .scenes import CLUSTERS, play, running, switch_master
+from tests.brokers.launching import NotAvailable
+from tests.chaos import postgresql
+from tests.chaos.scenes import CLUSTERS, play, running, switch_master
+from tests.conftest import unavailable
 
 
 def lose_first_node(chain, cluster):

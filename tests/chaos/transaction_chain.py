@@ -11,8 +11,8 @@ from pathlib import Path
 
 import psycopg
 
-from ..brokers.launching import free_port
-from .chain import Chain
+from tests.brokers.launching import free_port
+from tests.chaos.chain import Chain
 
 
 class TransactionChain(Chain):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from .public_api import breaking_changes, current_api, listed_api, parameters, parse
+from tests.compatibility.public_api import breaking_changes, current_api, listed_api, parameters, parse
 
 
 def test_every_listed_name_is_still_available():

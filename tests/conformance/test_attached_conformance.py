@@ -14,8 +14,7 @@ from jmsclient.transport.registry import find_backend, parse_url
 from jmsclient_embedded.attach.connector import attach
 from jmsclient_embedded.attach.remote import RemoteTransport
 from jmsclient_embedded.transport import EmbeddedTransport
-
-from ..embedded.invariants import check
+from tests.embedded.invariants import check
 
 
 class AttachedHarness(Harness):

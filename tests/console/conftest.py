@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from ..conftest import unavailable
-from .shop import TOKEN, Shop
+from tests.conftest import unavailable
+from tests.console.shop import TOKEN, Shop
 
 
 @pytest.fixture

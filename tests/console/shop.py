@@ -22,16 +22,11 @@ from jmsclient.jms.sending.outgoing import outgoing
 from jmsclient.message.envelope import encode
 from jmsclient.trigger.state.parked_sends import with_outgoing
 from jmsclient.web.server import HttpServer
-
-from ..jms.conftest import until as until_within
+from tests.support.waiting import wait_until
 
 TOKEN = "0123456789abcdef-ada"
 BEARER = {"Authorization": f"Bearer {TOKEN}"}
 HOSTILE = '"><img src=x onerror=alert(1)><script>alert(2)</script>'
-
-
-def until(condition: Any) -> None:
-    until_within(condition, 60.0)
 
 
 class Answer(NamedTuple):
@@ -156,4 +151,4 @@ class Shop(Visitor):
         for one in ids:
             self.history.claim("book", one, source="uuid", lease=0.0)
         self.send(*ids, **body)
-        until(lambda: {one.id for one in self.history.in_doubt()} >= set(ids))
+        wait_until(lambda: {one.id for one in self.history.in_doubt()} >= set(ids))

@@ -12,8 +12,7 @@ import jmsclient
 from jmsclient import ConfigurationError, Message, Worker
 from jmsclient.events import Event, subscribe
 from jmsclient.trigger.execution import dead_letters as names
-
-from .shop import BEARER, HOSTILE, TOKEN, Shop
+from tests.console.shop import BEARER, HOSTILE, TOKEN, Shop
 
 PAUSE = json.dumps({"act": "pause_consumption", "on": ["orders"]})
 VIEWS = ("now", "events", "holders", "in-doubt", "reasons", "dead-letters", "find", "message")

@@ -9,9 +9,9 @@ from uuid import uuid4
 import pytest
 
 from jmsclient.cli.main import main
-
-from ..brokers.proxy import Proxy
-from .shop import BEARER, Shop, until
+from tests.brokers.proxy import Proxy
+from tests.console.shop import BEARER, Shop
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(400)]
 
@@ -25,7 +25,7 @@ def test_a_dead_letter_is_retried_and_a_hanging_run_freed(
     queue = f"live.{uuid4().hex}"
     shop = open_shop(request.getfixturevalue(broker), queue=queue, error_destination=f"{queue}.errors", lease=2.0)
     shop.send("dead-1", "dead-2", fails="key")
-    until(lambda: shop.worker.triggers["book"].counters["completed"] == 2)
+    wait_until(lambda: shop.worker.triggers["book"].counters["completed"] == 2)
     depths = [0, 2] if shop.connection.capabilities.administration else [None, None]
     shop.once("now", lambda now: [one["messages_current"] for one in now["destinations"]["items"]] == depths, q=queue)
 
@@ -44,7 +44,7 @@ def test_a_dead_letter_is_retried_and_a_hanging_run_freed(
     shop.act("free", "book", tokens=[now["triggers"][0]["long_runs"][0]["token"]])
     shop.send("behind")
     shop.problem("1 message is In Doubt")
-    until(lambda: shop.booked == ["dead-2", "behind"])
+    wait_until(lambda: shop.booked == ["dead-2", "behind"])
 
 
 @pytest.mark.rule("OP-9")
@@ -84,5 +84,5 @@ def test_a_broker_that_is_away_is_named_and_top_needs_no_console(
             assert main(["top", "--url", artemis_url, "--history", redis_url, "--namespace", shop.name, "--format=json"]) == 0
             return [one["destinations"] for one in json.loads(capsys.readouterr().out)["triggers"]] == [[shop.queue]]
 
-        until(top_sees_it)
+        wait_until(top_sees_it)
         shop.stack.close()

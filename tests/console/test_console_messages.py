@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from .shop import BEARER, Shop, until
+from tests.console.shop import BEARER, Shop
+from tests.support.waiting import wait_until
 
 
 def events(message: Any) -> list[str]:
@@ -42,7 +43,7 @@ def test_send_again_sends_the_stored_messages_without_running_the_handler(shop: 
     assert shop.act("send", first)["whole"]
     shop.worker.triggers["book"].pipeline.look()
     shop.once("message", lambda one: one["state"] == "completed", key=first)
-    until(lambda: shop.booked == [onward])
+    wait_until(lambda: shop.booked == [onward])
 
 
 @pytest.mark.rule("OP-9")
@@ -51,7 +52,7 @@ def test_a_dead_letter_is_followed_from_its_send_to_its_second_run(open_shop: Ca
     shop = open_shop(journal=journal)
     shop.send("order-1", fails="key")
     (group,) = shop.reasons(1)
-    until(lambda: shop.worker.triggers["book"].counters["completed"])
+    wait_until(lambda: shop.worker.triggers["book"].counters["completed"])
     assert (group["error"], group["trigger"], group["destination"]) == ("KeyError", "book", "orders")
     assert group["traceback"].endswith(" book")
     (row,) = shop.get("find", q="order-1")["items"]
@@ -91,12 +92,12 @@ def test_a_dead_letter_from_a_topic_goes_to_its_trigger_alone(open_shop: Callabl
     shop = open_shop(queue="topic://news")
     shop.send("news-1", fails="key")
     (group,) = shop.reasons(1)
-    until(lambda: shop.worker.triggers["book"].counters["completed"])
+    wait_until(lambda: shop.worker.triggers["book"].counters["completed"])
     other = shop.session.create_consumer("topic://news")
     shop.mended = True
     assert shop.act("retry", reason=group["reason"], until=group["last"])["whole"]
     shop.worker.triggers["book"].pipeline.look()
-    until(lambda: shop.booked == ["news-1"])
+    wait_until(lambda: shop.booked == ["news-1"])
     assert other.receive(0) is None
 
 
@@ -109,7 +110,7 @@ def test_a_message_that_waits_is_found_on_the_broker(shop: Shop) -> None:
     assert shop.get("find", q="nobody")["total"] == 0
     paused = shop.problem("orders: consumption is paused")
     shop.act(paused["act"]["act"], *paused["act"]["on"])
-    until(lambda: shop.booked)
+    wait_until(lambda: shop.booked)
     shop.connection.administration.pause_consumption()
     assert "the whole broker is paused" in shop.act("resume_consumption", "orders")["text"]
 

@@ -22,8 +22,8 @@ from jmsclient.operations.console.service import service_of
 from jmsclient.worker.heartbeat import HEARTBEATS
 from jmsclient.worker.status import status_of
 from jmsclient.worker.worker import current_run
-
-from .shop import TOKEN, Shop, until
+from tests.console.shop import TOKEN, Shop
+from tests.support.waiting import wait_until
 
 
 @pytest.mark.rule("OP-10")
@@ -33,11 +33,11 @@ def test_all_workers_of_a_history_are_shown_and_steered_and_one_that_stops_leave
     now = shop.once("now", lambda now: len(now["workers"]) == 2 and now["triggers"][0]["median"] and not now["problems"])
     assert (now["headline"], now["triggers"][0]["concurrency"]) == ("All is well", 4)
     assert shop.act("suspend", "book")["whole"]
-    until(lambda: {one.triggers["book"].state for one in (shop.worker, other)} == {"suspended"})
+    wait_until(lambda: {one.triggers["book"].state for one in (shop.worker, other)} == {"suspended"})
     later = shop.another_worker()
     assert shop.problem("book is suspended in 2 of 3 workers")["label"] == "Resume"
     assert shop.act("resume_trigger", "book")["whole"]
-    until(lambda: other.triggers["book"].running)
+    wait_until(lambda: other.triggers["book"].running)
     later.stop()
     shop.once("now", lambda now: len(now["workers"]) == 2 and "book: resumed. (ada)" in [one["text"] for one in now["log"]])
     assert shop.act("suspend", "fly")["refused"] == [["fly", "no worker runs this trigger"]]
@@ -63,7 +63,7 @@ def test_a_freed_message_is_in_doubt_and_those_behind_it_go_on(open_shop: Callab
     assert "book: processing is stuck" in [one["title"] for one in now["problems"]]
     assert shop.act("free", "book", tokens=[now["triggers"][0]["long_runs"][0]["token"]])["whole"]
     shop.problem("1 message is In Doubt")
-    until(lambda: shop.booked == ["behind"])
+    wait_until(lambda: shop.booked == ["behind"])
     (parked,) = shop.get("in-doubt")["items"]
     shop.once("message", lambda one: "no outcome was recorded" in str(one["steps"]), key=parked["key"])
     shop.go_on.set()  # the handler ends after all, which settles the doubt
@@ -79,13 +79,13 @@ def test_freeing_a_run_leaves_a_trigger_suspended_whose_retries_are_used_up(open
     shop.send("hanging", hangs=True)
     (run,) = shop.once("now", lambda now: now["triggers"][0]["long_runs"])["triggers"][0]["long_runs"]
     shop.send("failing", fails="key")
-    until(lambda: trigger.reason == "retry_failure")
+    wait_until(lambda: trigger.reason == "retry_failure")
     shop.mended = True
     assert shop.act("free", "book", tokens=[run["token"]])["whole"]
-    until(lambda: trigger.reason or shop.booked)
+    wait_until(lambda: trigger.reason or shop.booked)
     assert (trigger.reason, shop.booked) == ("retry_failure", [])
     shop.act("resume_trigger", "book")
-    until(lambda: shop.booked == ["failing"])
+    wait_until(lambda: shop.booked == ["failing"])
 
 
 @pytest.mark.rule("OP-11")
@@ -94,7 +94,7 @@ def test_an_act_that_meets_a_stop_does_not_undo_it(shop: Shop) -> None:
     trigger.disable()
     shop.worker.request_stop()
     shop.act("resume_trigger", "book")
-    until(lambda: not trigger.pipelines)
+    wait_until(lambda: not trigger.pipelines)
 
 
 @pytest.mark.rule("OP-9")
@@ -119,8 +119,8 @@ def test_the_place_of_any_kind_of_handler_is_found(shop: Shop, kind: str) -> Non
     worker.trigger("slow", batch=1 if kind == "async" else 2, concurrency=2)(awaits if kind == "async" else takes_many)
     with worker:
         shop.session.create_producer("slow").send("x")
-        until(waits.is_set)
-        until(lambda: [run["where"][:8] for run in status_of(current_run(worker))["triggers"][0]["long_runs"]] == ["charge()"])
+        wait_until(waits.is_set)
+        wait_until(lambda: [run["where"][:8] for run in status_of(current_run(worker))["triggers"][0]["long_runs"]] == ["charge()"])
         shop.go_on.set()
 
 
@@ -154,9 +154,9 @@ def test_a_console_listens_to_no_events_and_lets_go_of_the_store_when_its_worker
         assert service.now()["destinations"]["error"]
         assert not list(tmp_path.iterdir())
         with worker:
-            until(lambda: service.now()["destinations"]["items"] or threading.Event().wait(0.1))
+            wait_until(lambda: service.now()["destinations"]["items"] or threading.Event().wait(0.1))
             assert wanted("trigger", logging.DEBUG) == before  # else each message would pay for its events
-        until(lambda: not (tmp_path / "shop.db.sock").exists())
+        wait_until(lambda: not (tmp_path / "shop.db.sock").exists())
 
 
 @pytest.mark.rule("OP-9")
@@ -166,7 +166,7 @@ def test_charts_are_kept_while_nobody_looks(open_shop: Callable[..., Shop], monk
     monkeypatch.setattr("jmsclient.operations.console.service.STEP", 0.02)
     monkeypatch.setattr(Chart, "add", lambda *sample: added.append(sample) or {})
     open_shop()
-    until(lambda: len(added) > 4)
+    wait_until(lambda: len(added) > 4)
 
 
 @pytest.mark.rule("OP-9")
@@ -200,7 +200,7 @@ def test_top_says_the_sentences_of_the_page(
         text = capsys.readouterr().out
         return all(words in text for words in ("1 error", problem["title"], problem["text"], "[red]x", "0 of 1"))
 
-    until(shown)
+    wait_until(shown)
     assert main(["top", shop.address, "--format", "json"]) == 0
     assert json.loads(capsys.readouterr().out)["name"] == shop.name
     monkeypatch.setenv("JMSCLIENT_HTTP_TOKENS", f"eve:{TOKEN}x")

@@ -15,10 +15,9 @@ import pytest
 from jmsclient import connect
 from jmsclient.cli.demo import departure_id, example_folder, read_departures
 from jmsclient.history import open_history
-
-from ..acceptance.conftest import CommandLine, jmsclient  # noqa: F401  a fixture
-from .shop import TOKEN, Visitor
-from .test_page import Visit, go, sees, updates
+from tests.acceptance.conftest import CommandLine, jmsclient  # noqa: F401  a fixture
+from tests.console.shop import TOKEN, Visitor
+from tests.console.test_page import Visit, go, sees, updates
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 IMAGES = Path(__file__).parents[2] / "docs" / "images"

@@ -15,8 +15,8 @@ from jmsclient import AcknowledgeMode, Message
 from jmsclient.operations.console.dead_letter_index import DeadLetterIndex
 from jmsclient.trigger.execution import dead_letters as names
 from jmsclient.web.server import HttpServer
-
-from .shop import HOSTILE, TOKEN, Shop, until
+from tests.console.shop import HOSTILE, TOKEN, Shop
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(400)]
 Visit = Callable[..., Any]
@@ -92,7 +92,7 @@ def test_each_act_on_messages_from_its_button_to_the_row_that_says_so(shop: Shop
         press(page, f"{act} all")
         confirm(page, act)
         sees(row(page, reason), word)
-    until(lambda: sorted(shop.booked) == ["dead-1", "dead-3", "dead-4", "doubt-1", "unsent-1-onward"])
+    wait_until(lambda: sorted(shop.booked) == ["dead-1", "dead-3", "dead-4", "doubt-1", "unsent-1-onward"])
     press(page, "Refresh")
     sees(page, "No dead letters")
 

@@ -1,7 +1,6 @@
 """The Django app and its example. Django runs only in child processes, because its settings are global."""
 
 import http.client
-import os
 import re
 import sqlite3
 import subprocess
@@ -15,11 +14,11 @@ import psycopg
 import pytest
 
 from jmsclient import connect
-
-from ..brokers.fixtures import started
-from ..brokers.launching import free_port, mortal
-from ..brokers.rabbitmq42 import RabbitMQ42
-from ..history.postgresql_program import PostgresqlProgram, postgresql_programs
+from tests.brokers.fixtures import started
+from tests.brokers.launching import free_port, mortal
+from tests.brokers.rabbitmq42 import RabbitMQ42
+from tests.history.postgresql_program import PostgresqlProgram, postgresql_programs
+from tests.support.waiting import wait_until
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / "django"
 MANAGE = (sys.executable, str(EXAMPLE / "manage.py"))
@@ -52,13 +51,6 @@ def run(*command):
     done = subprocess.run(command, capture_output=True, text=True, timeout=200, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
-
-
-def until(condition):
-    deadline = time.monotonic() + 90
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out; the logs are in {os.getcwd()}"
-        time.sleep(0.02)
 
 
 class Service:
@@ -106,7 +98,7 @@ def test_manage_py_migrates_and_runs_worker_processes():
     run(*MANAGE, "migrate")
     run(*MANAGE, "jmsclient", "send", "orders", '{"id": 1, "cents": 5}')
     with closing(sqlite3.connect("shop.db")) as database, Service("worker", "jmsclient", "run", "--workers=2") as worker:
-        until(lambda: database.execute("SELECT order_id, cents FROM shop_invoice").fetchall() == [(1, 5)])
+        wait_until(lambda: database.execute("SELECT order_id, cents FROM shop_invoice").fetchall() == [(1, 5)])
         worker.stop()
         run(*MANAGE, "migrate", "jmsclient", "zero")
         assert database.execute("SELECT name FROM sqlite_master WHERE name LIKE 'jmsclient%'").fetchall() == []
@@ -126,7 +118,7 @@ def post_order(port, number):
                 client.connect()
             return client.sock
 
-        until(connected)
+        wait_until(connected)
         try:
             client.request("POST", f"/orders/{number if number % 10 else 1_000_000 + number}")
             return client.getresponse().status
@@ -149,7 +141,7 @@ def test_each_committed_order_has_one_invoice_after_kills_and_restarts(postgresq
         with psycopg.connect(postgresql.url, autocommit=True) as database:
             count = f"SELECT count(*) FROM {table}"
             before = database.execute(count).fetchone()
-            until(lambda: database.execute(count).fetchone() != before or all(one.done() for one in statuses.values()))
+            wait_until(lambda: database.execute(count).fetchone() != before or all(one.done() for one in statuses.values()))
 
     with ExitStack() as stack:
         clients = stack.enter_context(ThreadPoolExecutor(2))
@@ -173,11 +165,11 @@ def test_each_committed_order_has_one_invoice_after_kills_and_restarts(postgresq
             statuses[numbers[-1]].result()
             # Let the victim recover, so that the next kill also interrupts work.
             probe = "SELECT 1 FROM shop_invoice WHERE order_id = (SELECT max(id) FROM shop_order)"
-            until(lambda probe=probe: query(probe) or time.sleep(0.1))
+            wait_until(lambda probe=probe: query(probe) or time.sleep(0.1))
 
-        until(lambda: not query("SELECT id FROM shop_order EXCEPT SELECT order_id FROM shop_invoice") or time.sleep(0.2))
-        until(lambda: not query("SELECT 1 FROM jmsclient_outbox"))
-        until(lambda: re.search(r"^orders\s+0$", broker.control("list_queues", "name", "messages"), re.MULTILINE))
+        wait_until(lambda: not query("SELECT id FROM shop_order EXCEPT SELECT order_id FROM shop_invoice") or time.sleep(0.2))
+        wait_until(lambda: not query("SELECT 1 FROM jmsclient_outbox"))
+        wait_until(lambda: re.search(r"^orders\s+0$", broker.control("list_queues", "name", "messages"), re.MULTILINE))
         relay.stop()
         worker.stop()
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from .conftest import ROOT
+from tests.docs.conftest import ROOT
 
 PAGE = (ROOT / "docs" / "reference" / "brokers.md").read_text(encoding="utf-8")
 BACKED_BY = {

@@ -11,8 +11,7 @@ import pytest
 from jmsclient.cli.main import COMMANDS
 from jmsclient.cli.setting_options import SettingOption
 from jmsclient.settings import SETTINGS, VARIABLES
-
-from .conftest import ROOT
+from tests.docs.conftest import ROOT
 
 PAGE = (ROOT / "docs" / "reference" / "cli.md").read_text(encoding="utf-8")
 

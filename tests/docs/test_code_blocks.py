@@ -15,9 +15,8 @@ import click
 import pytest
 
 from jmsclient.cli.main import COMMANDS
-
-from ..forking import run_python
-from .conftest import ROOT, Block, blocks, documents
+from tests.docs.conftest import ROOT, Block, blocks, documents
+from tests.forking import run_python
 
 WITH_PYTHON = [path for path in documents() if any(block.language == "python" for block in blocks(path))]
 SHELL_LINES = [

@@ -11,8 +11,7 @@ import pytest
 from jmsclient.transport.contract import Peer
 from jmsclient.transport.probe import Finding
 from jmsclient_amqp.products.profiles import capabilities_of, product_of
-
-from .conftest import ROOT
+from tests.docs.conftest import ROOT
 
 OFFERS = {
     "artemis": ("DELAYED_DELIVERY", "SHARED-SUBS"),

@@ -8,8 +8,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 
 import jmsclient
-
-from .conftest import ROOT
+from tests.docs.conftest import ROOT
 
 TREES = {
     path.relative_to(ROOT).as_posix(): ast.parse(path.read_text(encoding="utf-8"))

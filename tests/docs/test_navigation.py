@@ -6,8 +6,7 @@ import re
 import runpy
 
 from jmsclient import TriggerSettings
-
-from .conftest import ROOT, documents
+from tests.docs.conftest import ROOT, documents
 
 DOCS = ROOT / "docs"
 SEARCHED_FOR = (

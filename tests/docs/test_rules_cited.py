@@ -6,7 +6,7 @@ import re
 from collections import Counter
 from pathlib import Path
 
-from .conftest import ROOT
+from tests.docs.conftest import ROOT
 
 NUMBER = r"(?:RA|TR|IF|DO|OP)-\d+"
 RULES = "\n".join(page.read_text(encoding="utf-8") for page in sorted((ROOT / "docs" / "rules").glob("*.md")))

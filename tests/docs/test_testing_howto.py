@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from ..testing.test_pytest_plugin import run_pytest
-from .conftest import ROOT, blocks
+from tests.docs.conftest import ROOT, blocks
+from tests.testing.test_pytest_plugin import run_pytest
 
 PAGE = ROOT / "docs" / "howto" / "testing.md"
 

@@ -9,9 +9,9 @@ import sys
 
 import pytest
 
-from ..acceptance.conftest import CommandLine, jmsclient  # noqa: F401  a fixture; tests are no package that has a name
-from ..testing.test_pytest_plugin import run_pytest
-from .conftest import ROOT, blocks
+from tests.acceptance.conftest import CommandLine, jmsclient  # noqa: F401  a fixture; tests are no package that has a name
+from tests.docs.conftest import ROOT, blocks
+from tests.testing.test_pytest_plugin import run_pytest
 
 pytestmark = pytest.mark.slow
 

@@ -6,7 +6,6 @@ import itertools
 import secrets
 import socket
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -21,10 +20,10 @@ from jmsclient_embedded.attach.frames import Frame, FrameReader, encode
 from jmsclient_embedded.attach.handshake import greeting
 from jmsclient_embedded.attach.remote import RemoteSession, RemoteTransport
 from jmsclient_embedded.attach.remote_receiver import RemoteReceiver
-
-from .conftest import PATIENCE, Client, Listener, RecordingSink, content
-from .invariants import check
-from .shutdown import close_broker
+from tests.embedded.conftest import Client, Listener, RecordingSink, content
+from tests.embedded.invariants import check
+from tests.embedded.shutdown import close_broker
+from tests.support.waiting import TIMEOUT
 
 _numbers = itertools.count(1)
 
@@ -40,7 +39,7 @@ class Attached:
     def send(self, *bodies: str, queue: str = "q", **headers: Any) -> list[str]:
         sender = self.session.open_sender(Queue(queue), None)
         messages = [content(body, message_id=f"ID:attached-{next(_numbers)}-{body}"[:60], **headers) for body in bodies]
-        return [one.message_id for one in sender.send(messages, room_deadline=None, confirm_timeout=PATIENCE)]
+        return [one.message_id for one in sender.send(messages, room_deadline=None, confirm_timeout=TIMEOUT)]
 
     def receiver(
         self, queue: str = "q", *, demand: int = 0, on_batch: Callable[[list[Arrival]], None] | None = None, **spec: Any
@@ -81,7 +80,7 @@ class Raw:
 
     def __init__(self, store: Path, *, greet: bool = True) -> None:
         self.socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        self.socket.settimeout(PATIENCE)
+        self.socket.settimeout(TIMEOUT)
         self.socket.connect(str(store.with_name(store.name + ".sock")))
         self._reader = FrameReader()
         if greet:
@@ -135,13 +134,6 @@ class Heard:
 
     def named(self, name: str) -> list[events.Event]:
         return [one for one in self.events if one.name == name]
-
-
-def wait_until(condition: Callable[[], object], what: str = "it never came to be") -> None:
-    end = time.monotonic() + PATIENCE
-    while not condition():
-        assert time.monotonic() < end, what
-        time.sleep(0.002)
 
 
 def threads_named(*parts: str) -> list[str]:

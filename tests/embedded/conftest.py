@@ -9,7 +9,6 @@ import sqlite3
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
@@ -33,11 +32,10 @@ from jmsclient_embedded.local.administration import EmbeddedAdministration
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
 from jmsclient_embedded.local.session import EmbeddedSession
 from jmsclient_embedded.transport import EmbeddedBackend, EmbeddedTransport
+from tests.embedded.invariants import check
+from tests.embedded.shutdown import close_broker
+from tests.support.waiting import TIMEOUT
 
-from .invariants import check
-from .shutdown import close_broker
-
-PATIENCE = 30.0
 _numbers = itertools.count(1)
 
 
@@ -58,7 +56,7 @@ def stored(store: Path, select: str) -> list[tuple[Any, ...]]:
             for one in files:
                 shutil.copyfile(one, Path(folder, one.name))
         else:
-            subprocess.run(["cp", *map(str, files), folder], check=True, timeout=PATIENCE)
+            subprocess.run(["cp", *map(str, files), folder], check=True, timeout=TIMEOUT)
         with closing(sqlite3.connect(Path(folder) / store.name)) as connection:
             return connection.execute(select).fetchall()
 
@@ -94,7 +92,7 @@ class RecordingSink:
 
     def wait(self, count: int) -> list[Arrival]:
         with self._changed:
-            assert self._changed.wait_for(lambda: len(self.arrivals) >= count, PATIENCE), f"{self.bodies} is not {count} yet"
+            assert self._changed.wait_for(lambda: len(self.arrivals) >= count, TIMEOUT), f"{self.bodies} is not {count} yet"
         return self.arrivals
 
     @property
@@ -144,10 +142,10 @@ class Client:
             bodies, ids = [str(one) for one in messages], [str(one.message_id) for one in ready]
             ready = Texts(bodies, ids, destination="queue:///q", persistent=True, priority=4, timestamp=1.0)
         sender = self.session.open_sender(parse_destination(queue), None)
-        sender.send(ready, room_deadline=self.clock.deadline(room), confirm_timeout=PATIENCE)
+        sender.send(ready, room_deadline=self.clock.deadline(room), confirm_timeout=TIMEOUT)
 
     def commit(self) -> None:
-        self.session.commit(SYSTEM_CLOCK.deadline(PATIENCE) if self.clock is SYSTEM_CLOCK else None)
+        self.session.commit(SYSTEM_CLOCK.deadline(TIMEOUT) if self.clock is SYSTEM_CLOCK else None)
 
     def rollback(self, delay: float = 0.0) -> None:
         self.session.rollback(redelivery_delay=delay, deadline=None)
@@ -264,14 +262,6 @@ def events() -> Iterator[list[Event]]:
     end()
 
 
-def until(condition: Callable[[], object], timeout: float = PATIENCE) -> None:
-    """Wait for a condition, at most `timeout` seconds."""
-    end = time.monotonic() + timeout
-    while not condition():
-        assert time.monotonic() < end, f"not true within {timeout} s"
-        time.sleep(0.002)
-
-
 class Background:
     """A call on a thread of its own; `result()` waits for its end and raises what it raised."""
 
@@ -293,7 +283,7 @@ class Background:
         return self._thread.is_alive()
 
     def result(self) -> Any:
-        self._thread.join(PATIENCE)
+        self._thread.join(TIMEOUT)
         assert not self._thread.is_alive(), "it hangs"
         if self._error is not None:
             raise self._error
@@ -312,7 +302,7 @@ def in_thread(call: Callable[[], object]) -> None:
 
     thread = threading.Thread(target=run)
     thread.start()
-    thread.join(PATIENCE)
+    thread.join(TIMEOUT)
     assert not thread.is_alive(), "it hangs"
     if failed:
         raise failed[0]

@@ -9,9 +9,8 @@ from jmsclient.transport.contract import RELEASE, Arrival
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
 from jmsclient_embedded.local.session import EmbeddedSession
 from jmsclient_embedded.transport import EmbeddedTransport
-
-from .reference_broker import Waiter
-from .reference_place import Message, Session, Taker
+from tests.embedded.reference_broker import Waiter
+from tests.embedded.reference_place import Message, Session, Taker
 
 
 class ModelSink:

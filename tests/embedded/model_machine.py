@@ -26,17 +26,16 @@ from jmsclient_embedded.broker.core import Broker
 from jmsclient_embedded.local.administration import EmbeddedAdministration
 from jmsclient_embedded.settings import QueueSettings
 from jmsclient_embedded.transport import EmbeddedBackend
-
-from .conftest import Listener
-from .invariants import check
-from .model_cast import Actor, Cast, ModelSink, Reader
-from .reference_broker import Reference, TopicModel
-from .reference_place import Message, Place, Session, Taker
-from .shutdown import close_broker
+from tests.embedded.conftest import Listener
+from tests.embedded.invariants import check
+from tests.embedded.model_cast import Actor, Cast, ModelSink, Reader
+from tests.embedded.reference_broker import Reference, TopicModel
+from tests.embedded.reference_place import Message, Place, Session, Taker
+from tests.embedded.shutdown import close_broker
+from tests.support.waiting import TIMEOUT
 
 T = TypeVar("T")
 TOPIC = Topic("t")
-PATIENCE = 30.0
 _numbers = itertools.count(1)
 _ENDED = {
     "entered": None,
@@ -89,7 +88,7 @@ class BrokerMachine(RuleBasedStateMachine):
         for actor in self.cast.actors:
             actor.real.close(None)
         for one in self.cast.blocked:
-            one.result.exception(PATIENCE)
+            one.result.exception(TIMEOUT)
         close_broker(self.broker)
         self.pool.shutdown()
         self.senders.shutdown()
@@ -100,7 +99,7 @@ class BrokerMachine(RuleBasedStateMachine):
 
     def do(self, call: Callable[[], T], *, elsewhere: bool = False) -> T:
         """Make a call, by the main thread (whose steps the broker's thread does) or by another (which does them itself)."""
-        return self.pool.submit(call).result(PATIENCE) if elsewhere else call()
+        return self.pool.submit(call).result(TIMEOUT) if elsewhere else call()
 
     def refused(self, call: Callable[[], object], expect: type[Exception], why: str) -> None:
         """The call raises this, and changes nothing (which `books` shows)."""
@@ -113,7 +112,7 @@ class BrokerMachine(RuleBasedStateMachine):
 
     def quiet(self) -> bool:
         """Wait until nothing is on its way any more; whether there was a scan for expired messages since the last time."""
-        end = time.monotonic() + PATIENCE
+        end = time.monotonic() + TIMEOUT
         while True:
             self.broker.flush(None)
             if self.broker.executor.ask(self._nothing_on_its_way):
@@ -150,7 +149,7 @@ class BrokerMachine(RuleBasedStateMachine):
         """Start a send that will wait, and wait until it does."""
         expected = sum(not one.waiter.ended for one in self.cast.blocked) + 1
         result = self.senders.submit(call)
-        end = time.monotonic() + PATIENCE
+        end = time.monotonic() + TIMEOUT
         while not result.done() and len(self.broker.admission._waiting) < expected:
             assert time.monotonic() < end, "T1: the send neither waits nor ends"
             threading.Event().wait(0.0002)
@@ -161,7 +160,7 @@ class BrokerMachine(RuleBasedStateMachine):
         for one in [one for one in self.cast.blocked if one.waiter.ended]:
             self.cast.blocked.remove(one)
             one.actor.busy = False
-            error = one.result.exception(PATIENCE)
+            error = one.result.exception(TIMEOUT)
             expect = _ENDED[one.waiter.ended]
             if expect is not None and one.waiter.entered:
                 expect = "SendError"

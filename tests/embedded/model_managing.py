@@ -17,13 +17,13 @@ from jmsclient.errors import (
     InvalidDestinationError,
 )
 from jmsclient.transport.contract import ReceiverSpec, Verb
-
-from .model_cast import LookingSink
-from .model_machine import PATIENCE, TOPIC, ids_of, nothing
-from .model_receiving import ReceivingSteps
-from .model_sending import MAXIMA, NUMBER, PAUSES, QUEUES, SETTINGS, SOMETIMES, WHERE
-from .reference_broker import DEFINED, Room, settings_of
-from .reference_place import Message
+from tests.embedded.model_cast import LookingSink
+from tests.embedded.model_machine import TOPIC, ids_of, nothing
+from tests.embedded.model_receiving import ReceivingSteps
+from tests.embedded.model_sending import MAXIMA, NUMBER, PAUSES, QUEUES, SETTINGS, SOMETIMES, WHERE
+from tests.embedded.reference_broker import DEFINED, Room, settings_of
+from tests.embedded.reference_place import Message
+from tests.support.waiting import TIMEOUT
 
 
 class ManagingSteps(ReceivingSteps):
@@ -62,7 +62,7 @@ class ManagingSteps(ReceivingSteps):
         self.clock.jump_wall(jump)
         self.clock.advance(seconds)
         for one in over:
-            one.result.exception(PATIENCE)
+            one.result.exception(TIMEOUT)
         scanned = self.quiet()
         self.model.time_out()
         if scanned:

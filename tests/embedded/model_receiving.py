@@ -15,13 +15,12 @@ from jmsclient.errors import (
 )
 from jmsclient.transport.contract import Outcome, ReceiverSpec, Verb
 from jmsclient_embedded.transport import simulate_connection_loss
-
-from .conftest import hand
-from .model_cast import Actor, LookingSink, Reader
-from .model_machine import TOPIC, nothing
-from .model_sending import NUMBER, QUEUES, SOMETIMES, SendingSteps
-from .reference_broker import DEFINED, settings_of
-from .reference_place import Place
+from tests.embedded.conftest import hand
+from tests.embedded.model_cast import Actor, LookingSink, Reader
+from tests.embedded.model_machine import TOPIC, nothing
+from tests.embedded.model_sending import NUMBER, QUEUES, SOMETIMES, SendingSteps
+from tests.embedded.reference_broker import DEFINED, settings_of
+from tests.embedded.reference_place import Place
 
 
 class ReceivingSteps(SendingSteps):

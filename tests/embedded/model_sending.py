@@ -14,10 +14,9 @@ from jmsclient.errors import (
     ResourceAllocationError,
     SendError,
 )
-
-from .model_cast import Blocked
-from .model_machine import TOPIC, BrokerMachine, nothing
-from .reference_broker import DEFINED, Room, TopicModel, Waiter, settings_of
+from tests.embedded.model_cast import Blocked
+from tests.embedded.model_machine import TOPIC, BrokerMachine, nothing
+from tests.embedded.reference_broker import DEFINED, Room, TopicModel, Waiter, settings_of
 
 QUEUES = st.sampled_from(DEFINED)
 NUMBER = st.integers(0, 7)

@@ -12,13 +12,13 @@ from hypothesis import strategies as st
 from hypothesis.stateful import invariant, rule
 
 from jmsclient.transport.contract import Outcome, Verb
-
-from .conftest import hand
-from .model_cast import Cast
-from .model_machine import PATIENCE, nothing
-from .model_managing import ManagingSteps
-from .model_sending import NUMBER
-from .shutdown import close_broker
+from tests.embedded.conftest import hand
+from tests.embedded.model_cast import Cast
+from tests.embedded.model_machine import nothing
+from tests.embedded.model_managing import ManagingSteps
+from tests.embedded.model_sending import NUMBER
+from tests.embedded.shutdown import close_broker
+from tests.support.waiting import TIMEOUT
 
 
 class Steps(ManagingSteps):
@@ -64,7 +64,7 @@ class StoredSteps(Steps):
         for transport in self.cast.transports:
             transport.close(None)
         for one in self.cast.blocked:
-            one.result.exception(PATIENCE)
+            one.result.exception(TIMEOUT)
         self.path = copied
         for room in set(self.model.rooms.values()):
             room.waiters.clear()

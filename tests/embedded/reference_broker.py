@@ -9,10 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from jmsclient_embedded.broker.settlement import LIMIT_REASON
-
-from .reference_delivery import DEFINED, Delivery, settings_of
-from .reference_place import UNHELD, Message, Place, Session, Taker
-from .reference_room import Room, TopicModel, Waiter
+from tests.embedded.reference_delivery import DEFINED, Delivery, settings_of
+from tests.embedded.reference_place import UNHELD, Message, Place, Session, Taker
+from tests.embedded.reference_room import Room, TopicModel, Waiter
 
 __all__ = ["DEFINED", "Reference", "Room", "TopicModel", "Waiter", "settings_of"]
 

@@ -16,9 +16,8 @@ from jmsclient.transport.contract import Verb
 from jmsclient_embedded.broker.dead_letters import DELIVERIES, EXPIRED_REASON, FAILED_AT, ORIGINAL_DESTINATION, REASON
 from jmsclient_embedded.broker.settlement import LIMIT_REASON, REJECTED_REASON
 from jmsclient_embedded.settings import QueueSettings
-
-from .reference_place import Message, Place, Session, Taker
-from .reference_room import Room, TopicModel, Waiter
+from tests.embedded.reference_place import Message, Place, Session, Taker
+from tests.embedded.reference_room import Room, TopicModel, Waiter
 
 DEFINED = ("q1", "q2", "q3")
 """The queues that administration makes; any other is there while it is used."""

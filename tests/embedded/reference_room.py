@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from .reference_place import Message, Place, Session
+from tests.embedded.reference_place import Message, Place, Session
 
 
 @dataclass(eq=False)

@@ -22,9 +22,8 @@ from jmsclient_embedded.queues.queue import MessageQueue
 from jmsclient_embedded.queues.selection import Selection
 from jmsclient_embedded.settings import QueueSettings
 from jmsclient_embedded.states import MessageState
-
-from ..random_tries import tries
-from .invariants import check_queue
+from tests.embedded.invariants import check_queue
+from tests.random_tries import tries
 
 NOW, WALL = 50.0, 1000.0
 RECEIVER: Receiver = None  # type: ignore[assignment]  # nobody asks it for anything

@@ -16,8 +16,8 @@ from jmsclient.errors import RequestTimeoutError
 from jmsclient.system.wakeup import EventBell, new_bell, own_bell
 from jmsclient.testing import ManualClock
 from jmsclient_embedded.broker.executor import StepAnswer
+from tests.support.waiting import TIMEOUT
 
-PATIENCE = 20.0
 ROUNDS = 3_000
 
 
@@ -31,7 +31,7 @@ def on_a_thread(call: Callable[[], object]) -> None:
 
     thread = threading.Thread(target=run)
     thread.start()
-    thread.join(PATIENCE)
+    thread.join(TIMEOUT)
     assert done
 
 
@@ -39,7 +39,7 @@ def test_a_ring_before_the_wait_is_kept_and_several_count_as_one() -> None:
     bell = EventBell()
     for _ in range(3):
         bell.ring()
-    assert bell.wait(PATIENCE)
+    assert bell.wait(TIMEOUT)
     assert not bell.wait(0)
     assert not bell.wait(0.001)
     assert not bell.wait(-1.0)
@@ -63,7 +63,7 @@ def test_nothing_rung_is_lost_between_two_threads() -> None:
 
     def answer() -> None:
         while seen[0] < ROUNDS:
-            assert there.wait(PATIENCE)
+            assert there.wait(TIMEOUT)
             while seen[0] < sent[0]:
                 seen[0] = sent[0]
                 back.ring()
@@ -74,8 +74,8 @@ def test_nothing_rung_is_lost_between_two_threads() -> None:
         sent[0] = number
         there.ring()
         while seen[0] < number:
-            assert back.wait(PATIENCE if number % 2 else None)
-    thread.join(PATIENCE)
+            assert back.wait(TIMEOUT if number % 2 else None)
+    thread.join(TIMEOUT)
     assert not thread.is_alive()
 
 
@@ -92,9 +92,9 @@ def test_many_ringers_lose_nothing() -> None:
     for thread in threads:
         thread.start()
     while len(done) < 8 * ROUNDS:
-        assert bell.wait(PATIENCE)
+        assert bell.wait(TIMEOUT)
     for thread in threads:
-        thread.join(PATIENCE)
+        thread.join(TIMEOUT)
 
 
 def test_each_thread_has_its_own_and_closes_it_when_it_ends(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -135,7 +135,7 @@ def test_with_too_many_open_files_a_lock_serves(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(os, "eventfd", refused)
     bell = new_bell(SYSTEM_CLOCK)
     bell.ring()
-    assert bell.wait(PATIENCE)
+    assert bell.wait(TIMEOUT)
 
 
 def test_an_answer_is_not_given_by_what_was_rung_for_another() -> None:
@@ -146,7 +146,7 @@ def test_an_answer_is_not_given_by_what_was_rung_for_another() -> None:
         one: StepAnswer[int] = StepAnswer(SYSTEM_CLOCK)
         late.give(1)  # rings for nobody any more
         threading.Timer(0.02, lambda: one.give(2)).start()
-        assert one.wait(SYSTEM_CLOCK.deadline(PATIENCE)) == 2
+        assert one.wait(SYSTEM_CLOCK.deadline(TIMEOUT)) == 2
         both = one.another()
         third: StepAnswer[int] = StepAnswer(SYSTEM_CLOCK)
 
@@ -155,8 +155,8 @@ def test_an_answer_is_not_given_by_what_was_rung_for_another() -> None:
             third.give(4)
 
         on_a_thread(give)
-        assert third.wait(SYSTEM_CLOCK.deadline(PATIENCE)) == 4
-        assert both.wait(SYSTEM_CLOCK.deadline(PATIENCE)) == 3
+        assert third.wait(SYSTEM_CLOCK.deadline(TIMEOUT)) == 4
+        assert both.wait(SYSTEM_CLOCK.deadline(TIMEOUT)) == 3
 
     on_a_thread(waits)
 
@@ -166,10 +166,10 @@ def test_an_answer_that_its_own_waiter_gives_is_there_without_a_ring() -> None:
         rung: list[Wakeup] = []
         one: StepAnswer[int] = StepAnswer(SYSTEM_CLOCK, rung.append)
         one.give(1)
-        assert one.wait(SYSTEM_CLOCK.deadline(PATIENCE)) == 1
+        assert one.wait(SYSTEM_CLOCK.deadline(TIMEOUT)) == 1
         other: StepAnswer[int] = StepAnswer(SYSTEM_CLOCK, rung.append)
         on_a_thread(lambda: other.give(2))
         assert rung == [own_bell(SYSTEM_CLOCK)]
-        assert other.wait(SYSTEM_CLOCK.deadline(PATIENCE)) == 2
+        assert other.wait(SYSTEM_CLOCK.deadline(TIMEOUT)) == 2
 
     on_a_thread(waits)

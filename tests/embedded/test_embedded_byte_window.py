@@ -14,9 +14,9 @@ from jmsclient.destination import Queue
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import ACCEPT, ReceiverSpec, TransportSession
-
-from .attached import Attached, holding
-from .conftest import PATIENCE, Connect, until
+from tests.embedded.attached import Attached, holding
+from tests.embedded.conftest import Connect
+from tests.support.waiting import TIMEOUT, wait_until
 
 KIB, MIB = 1 << 10, 1 << 20
 WINDOW = 64 * KIB
@@ -63,7 +63,7 @@ def send(session: TransportSession, sizes: list[int], *, where: str = "body", pe
         for number, size in enumerate(sizes)
     ]
     sender = session.open_sender(Queue("q"), None)
-    sender.send(contents, room_deadline=None, confirm_timeout=PATIENCE)
+    sender.send(contents, room_deadline=None, confirm_timeout=TIMEOUT)
 
 
 def fits(intake: Intake) -> bool:
@@ -85,7 +85,7 @@ def test_no_more_bytes_wait_than_the_window_allows(
     intake.start()
     seen: list[str] = []
     while len(seen) < len(sizes):
-        until(lambda: intake.queue)
+        wait_until(lambda: intake.queue)
         assert fits(intake), intake.counters
         taken = intake.take(3)
         intake.handing_over(taken)

@@ -9,8 +9,8 @@ import pytest
 from jmsclient import connect as connect_public
 from jmsclient.errors import InvalidFieldError, NotImplementedOutcomeError
 from jmsclient.transport.contract import ACCEPT, RETRY
-
-from .conftest import Client, Connect, until
+from tests.embedded.conftest import Client, Connect
+from tests.support.waiting import wait_until
 
 REMOVED, BACK, COUNTED = "removed", "back, uncounted", "back, counted"
 TABLE: list[tuple[str | None, object]] = [
@@ -48,7 +48,7 @@ def test_do_1_do_3_every_symbol(client: Client, connect: Connect, symbol: str | 
     fails = isinstance(expected, type)
     receiver, sink = client.receiver(demand=10, pre_settled=True, default_outcome=symbol, may_close=fails, selector=selector)
     if fails:
-        until(lambda: sink.errors)
+        wait_until(lambda: sink.errors)
         assert [type(error) for error in sink.errors] == [expected]
         assert sink.arrivals == []
         assert client.shown() == [("visible", 0)] * 2
@@ -114,7 +114,7 @@ def test_do_1_a_refused_consumer_holds_nobody_up(client: Client, connect: Connec
     _, waiting = connect().receiver(demand=1)
     _, refused = client.receiver(demand=10, pre_settled=True, default_outcome="received", may_close=True)
     client.send("a", "b", "c")
-    until(lambda: refused.errors)
+    wait_until(lambda: refused.errors)
     waiting.wait(1)
     assert sorted(state for state, _ in client.shown()) == ["receive", "visible", "visible"]
 
@@ -124,7 +124,7 @@ def test_do_1_a_consumer_that_asks_again_while_it_is_closed_hears_of_it_once(cli
     receiver, sink = client.receiver(pre_settled=True, default_outcome="declared", may_close=True)
     dispatcher = client.broker.dispatcher
     client.broker.executor.ask(lambda: [dispatcher.request(receiver.consumer, 1) for _ in range(3)])
-    until(lambda: sink.errors)
+    wait_until(lambda: sink.errors)
     client.session.flush(None)
     assert len(sink.errors) == 1
     assert client.shown() == [("visible", 0)] * 2
@@ -185,7 +185,7 @@ def test_do_1_on_a_subscription(client: Client, symbol: str, left: int) -> None:
         "topic:///t", kind="durable", name="s", demand=2, pre_settled=True, default_outcome=symbol, may_close=symbol == "declared"
     )
     if symbol == "declared":
-        until(lambda: sink.errors)
+        wait_until(lambda: sink.errors)
     else:
         sink.wait(1)
     assert client.numbers("topic:///t") == (left, 0)

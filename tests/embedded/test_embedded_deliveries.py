@@ -6,8 +6,7 @@ import pytest
 
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Arrival, Outcome
 from jmsclient_embedded.queues.entry import BareDelivery
-
-from .conftest import Client, Connect, hand
+from tests.embedded.conftest import Client, Connect, hand
 
 
 @pytest.fixture(autouse=True)

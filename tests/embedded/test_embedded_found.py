@@ -12,10 +12,10 @@ from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT, RELEASE, Outcome, ReceiverSpec, Verb
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
 from jmsclient_embedded.transport import simulate_connection_loss
-
-from .conftest import Client, Connect, RecordingSink, content, hand, in_thread, until
-from .invariants import check
-from .shutdown import close_broker
+from tests.embedded.conftest import Client, Connect, RecordingSink, content, hand, in_thread
+from tests.embedded.invariants import check
+from tests.embedded.shutdown import close_broker
+from tests.support.waiting import wait_until
 
 
 @pytest.mark.parametrize("verb", Verb)
@@ -62,7 +62,7 @@ def test_if_33_expired_messages_go_to_the_error_destination_in_the_order_in_whic
     receiver.drain(None)
     client.admin.pause_consumption("q")
     clock.advance(31.0)
-    until(lambda: client.admin.statistics("q").messages_moved == 6)
+    wait_until(lambda: client.admin.statistics("q").messages_moved == 6)
     assert [one.message_id for one in client.admin.messages("DLQ")] == [f"ID:{number}" for number in range(6)]
 
 

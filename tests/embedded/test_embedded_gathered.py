@@ -11,8 +11,8 @@ from jmsclient.errors import DestinationPausedError
 from jmsclient.events import Event
 from jmsclient.transport.contract import ACCEPT, RETRY
 from jmsclient_embedded.transport import simulate_connection_loss
-
-from .conftest import Background, Client, Connect, content, hand, in_thread, until
+from tests.embedded.conftest import Background, Client, Connect, content, hand, in_thread
+from tests.support.waiting import wait_until
 
 
 def test_if_39_an_accept_is_gathered_and_every_look_sees_it_done(client: Client) -> None:
@@ -63,7 +63,7 @@ def test_if_32_an_accept_makes_room_at_once_where_a_send_waits_for_it(client: Cl
     client.send("a")
     receiver, (arrival,) = client.take(1, hand_over=True)
     sending = Background(lambda: client.send("b"))
-    until(lambda: client.stats().blocked_senders == 1)
+    wait_until(lambda: client.stats().blocked_senders == 1)
     receiver.accept(arrival)
     sending.result()
     assert not client.broker.settling.gathered

@@ -9,8 +9,8 @@ import pytest
 
 from jmsclient.errors import DestinationPausedError, InvalidDestinationError
 from jmsclient_embedded.pauses import PauseKind
-
-from .conftest import Background, Client, content, in_thread, until
+from tests.embedded.conftest import Background, Client, content, in_thread
+from tests.support.waiting import wait_until
 
 
 class Holder:
@@ -101,7 +101,7 @@ def test_whoever_put_something_finds_it_there(client: Client) -> None:
         found.append(client.admin.statistics("q").messages_current)
 
     looking = Background(put_and_look)
-    until(lambda: client.broker._left)
+    wait_until(lambda: client.broker._left)
     holder.leave()
     looking.result()
     assert found == [2]
@@ -148,7 +148,7 @@ def test_a_put_waits_where_too_many_were_left(client: Client, monkeypatch: pytes
     put(client, "a")
     put(client, "b")
     third = Background(lambda: client.send("c"))
-    until(lambda: len(client.broker._left) == 2)
+    wait_until(lambda: len(client.broker._left) == 2)
     assert third.running
     holder.leave()
     third.result()

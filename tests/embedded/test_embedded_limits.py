@@ -11,8 +11,7 @@ import pytest
 
 from jmsclient.transport.contract import RETRY, Outcome, Verb
 from jmsclient_embedded.store.lock import APPLICATION_ID
-
-from .conftest import Client, Connect
+from tests.embedded.conftest import Client, Connect
 
 NONE = 25
 """Attempts after which a message is taken to have no limit."""

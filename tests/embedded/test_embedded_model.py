@@ -12,8 +12,8 @@ import os
 
 from hypothesis import HealthCheck, settings
 
-from ..random_tries import tries
-from .model_steps import Steps, StoredSteps
+from tests.embedded.model_steps import Steps, StoredSteps
+from tests.random_tries import tries
 
 _ASKED = os.environ.get("JMSCLIENT_MODEL_EXAMPLES")
 

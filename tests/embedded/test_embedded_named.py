@@ -9,8 +9,8 @@ import pytest
 from jmsclient.events import Event
 from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import RETRY, Outcome, Verb
-
-from .conftest import Client, Connect, content, until
+from tests.embedded.conftest import Client, Connect, content
+from tests.support.waiting import wait_until
 
 T = "topic:///t"
 
@@ -74,7 +74,7 @@ def test_what_is_gone_is_named(
 ) -> None:
     client = connect(clock=clock, client_id="c1")
     lose(client, clock)
-    until(lambda: any(event.name == name for event in events))
+    wait_until(lambda: any(event.name == name for event in events))
     (told,) = [event for event in events if event.name == name]
     ids = told.fields["message_ids"]
     assert (len(set(ids)), told.fields["count"]) == (2, 2)
@@ -87,7 +87,7 @@ def test_a_hundred_thousand_are_not_as_many_lines(client: Client, events: list[E
     client.send(*map(str, range(number)))
     client.admin.pause_consumption("q")
     client.admin.drain("q")
-    until(lambda: sum(event.fields["count"] for event in events if event.name == "messages_deleted") == number)
+    wait_until(lambda: sum(event.fields["count"] for event in events if event.name == "messages_deleted") == number)
     assert sum(event.name == "messages_deleted" for event in events) == number / 50
 
 

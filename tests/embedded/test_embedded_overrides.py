@@ -9,8 +9,8 @@ import pytest
 from jmsclient.events import Event
 from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY
-
-from .conftest import Client, Connect, content, until
+from tests.embedded.conftest import Client, Connect, content
+from tests.support.waiting import wait_until
 
 
 def lasting(client: Client, seconds: float, body: str = "a", **settings: Any) -> Any:
@@ -118,7 +118,7 @@ def test_thresholds_tell_once_each_way(client: Client, events: list[Event], what
     body = "x" * 10
 
     def told(expected: list[tuple[str, str]]) -> None:
-        until(lambda: crossings(events) == expected)
+        wait_until(lambda: crossings(events) == expected)
 
     client.send(body, body, body)
     told([])
@@ -144,13 +144,13 @@ def test_a_high_threshold_alone_ends_below_itself(client: Client, events: list[E
     client.admin.create_queue("q", messages_threshold_high=2)
     client.send("a", "b")
     consume(client, 1)
-    until(lambda: [name for name, _ in crossings(events)] == ["threshold_high", "threshold_low"])
+    wait_until(lambda: [name for name, _ in crossings(events)] == ["threshold_high", "threshold_low"])
 
 
 def test_a_threshold_that_is_set_on_a_full_queue_is_told(client: Client, events: list[Event]) -> None:
     client.send("a", "b", "c")
     client.admin.create_queue("q", messages_threshold_high=2)
-    until(lambda: crossings(events) == [("threshold_high", "messages")])
+    wait_until(lambda: crossings(events) == [("threshold_high", "messages")])
 
 
 def test_thresholds_follow_each_way_in_and_out(timed: Client, connect: Connect, url: str, events: list[Event]) -> None:
@@ -162,8 +162,8 @@ def test_thresholds_follow_each_way_in_and_out(timed: Client, connect: Connect, 
     ups = downs = 0
 
     def expect() -> None:
-        until(lambda: [name for name, _ in crossings(events)].count("threshold_high") == ups)
-        until(lambda: [name for name, _ in crossings(events)].count("threshold_low") == downs)
+        wait_until(lambda: [name for name, _ in crossings(events)].count("threshold_high") == ups)
+        wait_until(lambda: [name for name, _ in crossings(events)].count("threshold_low") == downs)
 
     def empty() -> None:
         timed.admin.pause_consumption("q")

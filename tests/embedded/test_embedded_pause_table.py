@@ -13,9 +13,9 @@ from jmsclient.errors import DestinationPausedError, IllegalStateError, Resource
 from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT, RETRY, Outcome, Verb
 from jmsclient_embedded.pauses import PAUSE_TABLE, PAUSED_ERROR, Effect, PauseKind
-
-from .conftest import Background, Client, Connect, content, until
-from .invariants import check
+from tests.embedded.conftest import Background, Client, Connect, content
+from tests.embedded.invariants import check
+from tests.support.waiting import wait_until
 
 
 @dataclass
@@ -77,7 +77,7 @@ def quota_waiter(world: World) -> str:
     world.client.send("a")
     receiver, arrivals = world.client.take(1)
     sending = Background(lambda: world.new().send("b", room=5.0))
-    until(lambda: world.client.stats().blocked_senders == 1)
+    wait_until(lambda: world.client.stats().blocked_senders == 1)
     world.pause()
     receiver.settle(arrivals, ACCEPT)
     world.client.session.flush(None)
@@ -95,10 +95,10 @@ def due_time(world: World) -> str:
     world.client.send("delayed", content("unborn", delivery_time=world.clock.wall() + 5))
     receiver, arrivals = world.client.take(1)
     receiver.settle(arrivals, Outcome(verb=Verb.RETRY, delay=5.0))
-    until(lambda: world.states() == {"delayed"})
+    wait_until(lambda: world.states() == {"delayed"})
     world.pause()
     world.clock.advance(6)
-    until(lambda: "delayed" not in world.states())
+    wait_until(lambda: "delayed" not in world.states())
     (state,) = world.states()
     assert len(world.client.shown()) == 2
     return state
@@ -117,7 +117,7 @@ def comes_back(world: World) -> str:
     receiver.settle(recovered, RETRY)
     closes.session.close(None)
     crashes.transport.lose()
-    until(lambda: "receive" not in world.states())
+    wait_until(lambda: "receive" not in world.states())
     assert [count for _, count in world.client.shown()] == [1, 1, 1, 1]
     (state,) = world.states()
     return state
@@ -145,7 +145,7 @@ def receive(world: World) -> str:
         if got == [None, None]:
             assert world.client.shown() == [("visible", 0)] * 3
             waiting = Background(consumer.receive)  # blocks until it is resumed
-            until(lambda: session._core.guard.active_thread)
+            wait_until(lambda: session._core.guard.active_thread)
             assert waiting.running
             world.client.admin.resume_consumption(None if world.everywhere else "q")
             message = waiting.result()
@@ -162,12 +162,12 @@ def listener(world: World) -> str:
     with connect(world.url) as connection, connection.create_session() as session:
         session.create_consumer("q", listener=lambda message: heard.append(message.text))
         if world.which is not PauseKind.CONSUMPTION:
-            until(lambda: heard == ["a", "b"])
+            wait_until(lambda: heard == ["a", "b"])
             return "fed"
         assert world.client.numbers() == (2, 0)
         assert heard == []
         world.client.admin.resume_consumption(None if world.everywhere else "q")
-        until(lambda: heard == ["a", "b"])
+        wait_until(lambda: heard == ["a", "b"])
         return "silent"
 
 
@@ -223,7 +223,7 @@ def redirect(world: World) -> str:
     world.pause()
     receiver.settle(arrivals, RETRY)
     world.clock.advance(31)  # the scan of IF-33
-    until(lambda: len(world.client.shown("q")) == 2)
+    wait_until(lambda: len(world.client.shown("q")) == 2)
     (state,) = world.states()
     return state
 

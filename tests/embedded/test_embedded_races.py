@@ -13,10 +13,10 @@ from jmsclient.destination import Queue
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Arrival, Outcome, ReceiverSpec, Verb
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
 from jmsclient_embedded.transport import simulate_connection_loss
-
-from ..lightning import GUARDED, SWALLOWED, lightning
-from .conftest import PATIENCE, Client, Connect, RecordingSink, content, hand
-from .invariants import check
+from tests.embedded.conftest import Client, Connect, RecordingSink, content, hand
+from tests.embedded.invariants import check
+from tests.lightning import GUARDED, SWALLOWED, lightning
+from tests.support.waiting import TIMEOUT
 
 SENDERS, RECEIVERS, MESSAGES = 3, 4, 600
 
@@ -54,7 +54,7 @@ def send_some(client: Client, books: Books, number: int, chance: random.Random) 
         some = min(left, chance.randint(1, 20))
         left -= some
         batch = [content(f"{number}", persistent=chance.random() < 0.5) for _ in range(some)]
-        sender.send(batch, room_deadline=None, confirm_timeout=PATIENCE)
+        sender.send(batch, room_deadline=None, confirm_timeout=TIMEOUT)
         with books.lock:
             books.sent.update(str(one.message_id) for one in batch)
 
@@ -129,7 +129,7 @@ def test_if_18_drain_against_senders_loses_nothing(client: Client) -> None:
 
     def send() -> None:
         while not stop.is_set():
-            sender.send([content(str(next(sent)))], room_deadline=None, confirm_timeout=PATIENCE)
+            sender.send([content(str(next(sent)))], room_deadline=None, confirm_timeout=TIMEOUT)
 
     sink = RecordingSink()
     receiver = client.session.open_receiver(ReceiverSpec(destination=Queue("q")), sink, None)

@@ -25,10 +25,9 @@ from jmsclient.errors import (
 from jmsclient.options import DefaultReadAhead
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Outcome, ReceiverSpec, Verb
 from jmsclient_embedded.broker.core import Broker
-
-from .conftest import Client, RecordingSink, content, hand
-from .invariants import check
-from .shutdown import close_broker
+from tests.embedded.conftest import Client, RecordingSink, content, hand
+from tests.embedded.invariants import check
+from tests.embedded.shutdown import close_broker
 
 pytestmark = pytest.mark.slow
 

@@ -12,8 +12,8 @@ import pytest
 
 from jmsclient import AcknowledgeMode, Connection, Worker, connect
 from jmsclient.errors import TransactionRolledBackError
-
-from .attached import fresh_name, wait_until
+from tests.embedded.attached import fresh_name
+from tests.support.waiting import wait_until
 
 HOLDER = """
 import sys

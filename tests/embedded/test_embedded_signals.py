@@ -12,10 +12,10 @@ import pytest
 from jmsclient import AcknowledgeMode, Connection
 from jmsclient import connect as connect_public
 from jmsclient.errors import JmsClientError
-
-from ..lightning import GUARDED, SWALLOWED, Season, lightning
-from .conftest import Background, Client, Connect, until
-from .invariants import check
+from tests.embedded.conftest import Background, Client, Connect
+from tests.embedded.invariants import check
+from tests.lightning import GUARDED, SWALLOWED, Season, lightning
+from tests.support.waiting import wait_until
 
 SECONDS = 1.5
 ENOUGH = 5
@@ -50,7 +50,7 @@ def test_if_40_no_waiter_stays_and_nothing_is_half_sent(client: Client, connecti
         producer = session.create_producer("q", send_timeout=0.01)
         hits = struck_for_a_while([lambda: producer.send("a"), lambda: producer.send_many(["b", "c", "d"])])
         assert hits > ENOUGH
-        until(lambda: client.stats().blocked_senders == 0)
+        wait_until(lambda: client.stats().blocked_senders == 0)
         producer.send_timeout = 5.0
         producer.send("last")
     over.set()
@@ -105,5 +105,5 @@ def test_if_40_administration_that_is_struck_leaves_whole_states(client: Client,
         [moved, lambda: admin.create_queue("q", messages_maximum=100), lambda: admin.statistics("q"), lambda: admin.messages("q")]
     )
     assert hits > ENOUGH
-    until(lambda: client.numbers("q")[0] + client.numbers("other")[0] == 50)
+    wait_until(lambda: client.numbers("q")[0] + client.numbers("other")[0] == 50)
     check(client.broker)

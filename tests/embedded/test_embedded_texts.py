@@ -11,8 +11,7 @@ from jmsclient import AcknowledgeMode, Connection, MessageConsumer, MessageProdu
 from jmsclient import connect as connect_public
 from jmsclient.message import Texts
 from jmsclient_embedded.pauses import PauseKind
-
-from .conftest import Client, in_thread
+from tests.embedded.conftest import Client, in_thread
 
 BODIES = [f"b{number}" for number in range(300)]
 

@@ -11,8 +11,8 @@ from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT, EXPIRE, RELEASE, RETRY, Outcome, Verb
 from jmsclient_embedded.queues.entry import QueueEntry
 from jmsclient_embedded.states import TRANSITIONS, MessageState, allowed
-
-from .conftest import Client, Connect, content, until
+from tests.embedded.conftest import Client, Connect, content
+from tests.support.waiting import wait_until
 
 Move = tuple[MessageState | None, MessageState]
 
@@ -72,7 +72,7 @@ def test_every_move_is_in_the_table_and_every_rule_moves_one(
     tx.commit()
     # T8, T9: due while paused and while not
     clock.advance(6)
-    until(lambda: {state for state, _ in timed.shown()} == {"visible", "ordered", "paused"})
+    wait_until(lambda: {state for state, _ in timed.shown()} == {"visible", "ordered", "paused"})
     admin.resume_insertion("q")
     # IF-34, T10, T12: the head finishes
     receiver, sink = timed.receiver(demand=10)
@@ -90,7 +90,7 @@ def test_every_move_is_in_the_table_and_every_rule_moves_one(
     admin.pause_insertion("q")
     tx.commit()
     clock.advance(30)
-    until(lambda: timed.stats().messages_expired == 5)
+    wait_until(lambda: timed.stats().messages_expired == 5)
     admin.resume_insertion("q")
     empty(timed)
     # T13 and T14 into each state, T15, T17 out of each
@@ -128,14 +128,14 @@ def test_every_move_is_in_the_table_and_every_rule_moves_one(
     tx.commit()
     admin.resume_insertion("q")
     clock.advance(6)
-    until(lambda: timed.numbers()[1] == 0)
+    wait_until(lambda: timed.numbers()[1] == 0)
     # a transfer into a queue that is paused, which is then removed
     admin.create_queue("failing", redelivery_limit=0, error_destination="q")
     timed.send("a", queue="failing")
     receiver, arrivals = timed.take(1, "failing", hand_over=True)
     admin.pause_insertion("q")
     receiver.settle(arrivals, RETRY)
-    until(lambda: timed.stats().pending_by_kind.paused == 1)
+    wait_until(lambda: timed.stats().pending_by_kind.paused == 1)
     timed.session.close(None)
     admin.delete_destination("q")
 

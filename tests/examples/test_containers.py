@@ -15,11 +15,10 @@ import yaml
 
 from jmsclient.settings import VARIABLES
 from jmsclient.transport.registry import parse_url
-
-from ..acceptance.conftest import CommandLine, jmsclient  # noqa: F401  a fixture; tests are no package that has a name
-from ..acceptance.test_cli_run_http import TOKEN, get, until
-from ..acceptance.test_cli_run_workers import eventually
-from ..docs.conftest import ROOT
+from tests.acceptance.conftest import CommandLine, jmsclient  # noqa: F401  a fixture; tests are no package that has a name
+from tests.acceptance.test_cli_run_http import TOKEN, get, until
+from tests.docs.conftest import ROOT
+from tests.support.waiting import wait_until
 
 FOLDER = ROOT / "examples" / "containers"
 SERVICE = yaml.safe_load((FOLDER / "compose.yaml").read_text(encoding="utf-8"))["services"]["worker"]
@@ -78,7 +77,7 @@ def test_the_containers_command_runs_a_message_once_that_comes_to_both_processes
     sent = jmsclient("send", "shipments", '{"order": 7}', "--count", "6", "--property", f"uuid=order-{uuid4()}", **settings)
     assert sent.returncode == 0, sent.stderr
     duplicates = 'jmsclient_trigger_duplicate_total{trigger="queue:///shipments"} 5.0'
-    eventually(lambda: duplicates in get(f"{url}/metrics", Authorization=f"Bearer {TOKEN}")[1])
+    wait_until(lambda: duplicates in get(f"{url}/metrics", Authorization=f"Bearer {TOKEN}")[1])
     for command in ("config", "triggers list", "in-doubt list"):
         assert jmsclient(*command.split(), **settings).returncode == 0
     running.signal(signal.SIGTERM)

@@ -12,9 +12,8 @@ from pathlib import Path
 import pytest
 
 from jmsclient.transport.registry import parse_url
-
-from ..brokers.launching import compiled
-from ..history.conftest import postgresql, postgresql_url  # noqa: F401  fixtures
+from tests.brokers.launching import compiled
+from tests.history.conftest import postgresql, postgresql_url  # noqa: F401  fixtures
 
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "examples"

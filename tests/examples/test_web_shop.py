@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from ..brokers.proxy import Proxy
-from ..docs.conftest import ROOT, blocks
-from ..testing.test_pytest_plugin import run_pytest
-from ..worker.test_starting import until
-from .test_examples import EXAMPLES, assert_tests_pass
+from tests.brokers.proxy import Proxy
+from tests.docs.conftest import ROOT, blocks
+from tests.examples.test_examples import EXAMPLES, assert_tests_pass
+from tests.support.waiting import wait_until
+from tests.testing.test_pytest_plugin import run_pytest
 
 pytestmark = pytest.mark.timeout(300)  # the first test of a broker may have to fetch it
 
@@ -60,7 +60,7 @@ def test_the_service_answers_before_its_broker_is_there_and_stops_gently(artemis
                 assert client.post("/orders", json=order).status_code == 503
                 proxy.refusing = False
                 assert client.post("/orders", json=order).status_code == 202
-                until(lambda: client.get("/orders/17").json()["booked"])
+                wait_until(lambda: client.get("/orders/17").json()["booked"])
         finally:
             server.terminate()
             log = server.communicate(timeout=60)[1]

@@ -7,7 +7,7 @@ import logging
 import os
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -21,17 +21,10 @@ from jmsclient.exporters.journal import Journal, SharedJournal
 from jmsclient.exporters.journal_check import INCOMPLETE, JournalCheck
 from jmsclient.options import WorkerOptions
 from jmsclient.testing import ScriptedBackend
-
-from ..forking import run_python
+from tests.forking import run_python
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-
-
-def until(condition: Callable[[], Any]) -> None:
-    end = time.monotonic() + 30
-    while not condition():
-        assert time.monotonic() < end, "the condition did not come true in time"
-        time.sleep(0.005)
 
 
 def lines(path: Path) -> list[dict[str, Any]]:
@@ -98,7 +91,7 @@ def test_a_stopped_journal_hears_nothing_and_stops_twice(journal: Journal, path:
 
 def test_lines_are_written_while_it_runs_and_a_kill_loses_only_a_moment(journal: Journal, path: Path) -> None:
     emit("trigger", "new", "", trigger=Q)
-    until(lambda: "new" in names(path))
+    wait_until(lambda: "new" in names(path))
 
 
 def test_whoever_emits_waits_for_nobody(journal: Journal, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -126,13 +119,13 @@ def test_whoever_emits_waits_for_nobody(journal: Journal, path: Path, monkeypatc
 
 def test_a_file_that_was_rotated_is_opened_anew(journal: Journal, path: Path) -> None:
     emit("trigger", "before", "")
-    until(lambda: "before" in names(path))
+    wait_until(lambda: "before" in names(path))
     path.rename(path.with_suffix(".1"))
     emit("trigger", "after", "")
-    until(lambda: path.exists() and "after" in names(path))
+    wait_until(lambda: path.exists() and "after" in names(path))
     path.unlink()
     emit("trigger", "once more", "")
-    until(lambda: path.exists() and "once more" in names(path))
+    wait_until(lambda: path.exists() and "once more" in names(path))
     journal.stop()
     assert names(path.with_suffix(".1")) == ["journal_opened", "before"]
     assert names(path) == ["once more", "journal_closed"]
@@ -176,7 +169,7 @@ def test_two_workers_of_one_process_may_write_one_journal(path: Path) -> None:
             worker.start()
         for number in range(2):
             backend.deliver(f"{Q}{number}", ["x"] * 5)
-        until(lambda: len(backend.settlements) == 10)
+        wait_until(lambda: len(backend.settlements) == 10)
         for worker in workers:
             worker.stop()
     check = JournalCheck()
@@ -199,13 +192,13 @@ def test_a_disk_that_is_full_is_told_once_and_its_lines_are_counted(
             raise OSError(28, "No space left on device")
         return write(file, data)
 
-    until(lambda: path.read_bytes().endswith(b"}\n"))
+    wait_until(lambda: path.read_bytes().endswith(b"}\n"))
     monkeypatch.setattr(journal_module.os, "write", full)
     for number in range(2):
         emit("trigger", "refused", "", number=number)
-        until(lambda number=number: journal.dropped > number)
+        wait_until(lambda number=number: journal.dropped > number)
     emit("trigger", "torn", "")
-    until(lambda: not path.read_bytes().endswith(b"}\n"))
+    wait_until(lambda: not path.read_bytes().endswith(b"}\n"))
     emit("trigger", "fine", "")
     journal.stop()
     unsubscribe()
@@ -230,13 +223,13 @@ def test_what_a_full_disk_dropped_is_said_in_the_journal_once_it_can_be(
             raise OSError(28, "No space left on device")
         return write(file, data[:5])
 
-    until(lambda: path.read_bytes().endswith(b"}\n"))
+    wait_until(lambda: path.read_bytes().endswith(b"}\n"))
     monkeypatch.setattr(journal_module.os, "write", limited)
     full.set()
     for number in range(1, 4):
         emit("trigger", "lost", "", number=number)
         # What it says of its own trouble, once, is lost too.
-        until(lambda number=number: journal.dropped == number + (how == "refused"))
+        wait_until(lambda number=number: journal.dropped == number + (how == "refused"))
     full.clear()
     emit("trigger", "kept", "")
     journal.stop()
@@ -296,9 +289,9 @@ def test_a_worker_writes_what_happens_to_each_message(path: Path) -> None:
         with worker:
             for body in ("fine", "transient", "fatal"):
                 (id_,) = backend.deliver(Q, body)
-                until(lambda id_=id_: (id_, "acknowledged") in happened(path))
+                wait_until(lambda id_=id_: (id_, "acknowledged") in happened(path))
             backend.deliver(Q, same_id(happened(path)[0][0]), delivery_count=2)
-            until(lambda: [name for _, name in happened(path)].count("acknowledged") == 4)
+            wait_until(lambda: [name for _, name in happened(path)].count("acknowledged") == 4)
     seen = happened(path)
     ids = list(dict.fromkeys(id_ for id_, _ in seen))
     assert [[name for id_, name in seen if id_ == wanted] for wanted in ids] == [

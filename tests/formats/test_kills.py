@@ -6,9 +6,8 @@ from pathlib import Path
 import pytest
 
 from jmsclient.history import open_history
-
-from ..forking import run_python
-from .contents import BODIES, HISTORY, check_history, drain, query
+from tests.forking import run_python
+from tests.formats.contents import BODIES, HISTORY, check_history, drain, query
 
 PROGRAM = str(Path(__file__).with_name("kill_program.py"))
 

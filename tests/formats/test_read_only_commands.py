@@ -8,9 +8,8 @@ from jmsclient import connect
 from jmsclient.cli.main import main
 from jmsclient.history import open_history
 from jmsclient.system.migration import without_migration
-
-from ..forking import run_python
-from .contents import HISTORY, STORE, query
+from tests.forking import run_python
+from tests.formats.contents import HISTORY, STORE, query
 
 
 def history_schema():

@@ -20,8 +20,7 @@ from jmsclient.message import envelope
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.processes import WorkerProcesses
 from jmsclient_amqp.products.measured import read_measured
-
-from .contents import BODIES, HISTORY, PROPERTIES, STORE, check_history, drain, query
+from tests.formats.contents import BODIES, HISTORY, PROPERTIES, STORE, check_history, drain, query
 
 
 @pytest.mark.parametrize("version", [1, 2, 3, 4])

@@ -22,10 +22,9 @@ from jmsclient.history.redis.store import RedisHistory
 from jmsclient.history.sql.drivers import run
 from jmsclient.history.sql.sqlite import SqliteHistory
 from jmsclient.history.sql.store import SqlHistory
-
-from ..conftest import unavailable
-from .postgresql_program import PostgresqlProgram, postgresql_programs
-from .redis_program import RedisProgram, valkey_server
+from tests.conftest import unavailable
+from tests.history.postgresql_program import PostgresqlProgram, postgresql_programs
+from tests.history.redis_program import RedisProgram, valkey_server
 
 REAL = [pytest.param(kind, marks=pytest.mark.real) for kind in ("redis", "valkey", "postgresql")]
 KINDS = ["memory", "sqlite", "sql", "fakeredis", *REAL]

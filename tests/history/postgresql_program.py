@@ -15,7 +15,7 @@ from pathlib import Path
 
 import psycopg
 
-from .redis_program import free_port, until
+from tests.history.redis_program import free_port, until
 
 PROGRAMS = Path("/usr/lib/postgresql")
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import redis
 
-from ..brokers.launching import mortal, need
-from .redis_program import RedisProgram, free_port, until
+from tests.brokers.launching import mortal, need
+from tests.history.redis_program import RedisProgram, free_port, until
 
 SERVICE = "shop"
 

@@ -21,11 +21,10 @@ import pytest
 
 from jmsclient import Session, connect
 from jmsclient.history import open_history
-
-from ..brokers.artemis import Artemis
-from .chaos_fleet import Fleet, checked, quiet, send
-from .conftest import trust
-from .redis_program import until
+from tests.brokers.artemis import Artemis
+from tests.history.chaos_fleet import Fleet, checked, quiet, send
+from tests.history.conftest import trust
+from tests.history.redis_program import until
 
 MESSAGES, SECONDS = (20_000, 120.0) if os.environ.get("JMSCLIENT_TEST_CHAOS") == "full" else (4_000, 12.0)
 WORKERS, HANDLERS = 4, 4

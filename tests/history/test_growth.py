@@ -10,8 +10,7 @@ import pytest
 from jmsclient.history import Claim, Complete, open_history
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock
-
-from .redis_program import RedisProgram, until
+from tests.history.redis_program import RedisProgram, until
 
 T = "orders"
 

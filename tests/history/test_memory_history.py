@@ -13,15 +13,9 @@ from jmsclient.history import State
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.history.sweeper import LONGEST_INTERVAL, Sweeper
 from jmsclient.testing import ManualClock
+from tests.support.waiting import wait_until
 
 T = "orders"
-
-
-def until(condition: object) -> None:
-    end = time.monotonic() + 30
-    while not condition():  # type: ignore[operator]
-        assert time.monotonic() < end, "the condition did not come true in time"
-        time.sleep(0.005)
 
 
 @pytest.mark.rule("TR-43")
@@ -61,13 +55,13 @@ def test_memory_shrinks_without_being_read() -> None:
     clock = ManualClock()
     with MemoryHistory(clock=clock) as history:
         history.claim(T, "1", lease=1.0, history_ttl=2.0)
-        until(lambda: clock.waiters == 1)
+        wait_until(lambda: clock.waiters == 1)
         clock.advance(1.5)
         time.sleep(0.02)
         assert len(history._records) == 1
-        until(lambda: clock.waiters == 1)
+        wait_until(lambda: clock.waiters == 1)
         clock.advance(1.0)
-        until(lambda: not history._records)
+        wait_until(lambda: not history._records)
         assert history.claim(T, "1").entry is None
 
 
@@ -96,8 +90,8 @@ def test_the_sweeper_ends_with_its_history(how: str) -> None:
     seen = weakref.ref(history)
     del history
     gc.collect()
-    until(lambda: seen() is None)  # the sweeper may hold it for a moment
-    until(lambda: not own.is_alive())
+    wait_until(lambda: seen() is None)  # the sweeper may hold it for a moment
+    wait_until(lambda: not own.is_alive())
 
 
 def test_a_sweep_that_fails_is_tried_again(caplog: pytest.LogCaptureFixture) -> None:
@@ -114,9 +108,9 @@ def test_a_sweep_that_fails_is_tried_again(caplog: pytest.LogCaptureFixture) -> 
     sweeper = Sweeper(clock, store.sweep)
     sweeper.watch(2.0)
     for times in (1, 2):
-        until(lambda: clock.waiters == 1)
+        wait_until(lambda: clock.waiters == 1)
         clock.advance(1.0)
-        until(lambda times=times: len(swept) == times)  # type: ignore[misc]
+        wait_until(lambda times=times: len(swept) == times)  # type: ignore[misc]
     sweeper.close()
     assert "will be retried" in caplog.text
 

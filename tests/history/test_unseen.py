@@ -5,8 +5,6 @@ from __future__ import annotations
 import secrets
 import socket
 import threading
-import time
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -17,16 +15,10 @@ from jmsclient.events import Event
 from jmsclient.history import open_history
 from jmsclient.history.redis.encoding import MARK
 from jmsclient.worker.worker import current_run
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
 COUNT = 6
-
-
-def wait_for(condition: Callable[[], object]) -> None:
-    end = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < end
-        time.sleep(0.01)
 
 
 @pytest.mark.rule("TR-53")
@@ -55,14 +47,14 @@ def test_a_lost_link_makes_no_message_in_doubt(broker_j_url: str, redis_url: str
         connection.create_session().create_producer(queue).send_many(map(str, range(COUNT)))
         assert running.wait(60)
         (trigger,) = worker.triggers.values()
-        wait_for(lambda: trigger.buffer["buffered"] == COUNT - 1)
+        wait_until(lambda: trigger.buffer["buffered"] == COUNT - 1)
         link: Any = current_run(worker).transport
         link.present.context.loop._connection.shutdown(socket.SHUT_RDWR)
-        wait_for(lambda: trigger.buffer["released"] == COUNT - 1)
+        wait_until(lambda: trigger.buffer["released"] == COUNT - 1)
         if lost_again:
             forget()
         go_on.set()
-        wait_for(lambda: decided() == COUNT)
+        wait_until(lambda: decided() == COUNT)
     names = [event.name for event in events]
     if lost_again:
         assert names.count("in_doubt") == COUNT - 1

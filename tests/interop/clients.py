@@ -8,7 +8,7 @@ from pathlib import Path
 from queue import Queue
 from uuid import uuid4
 
-from ..brokers.launching import cache, compiled, need
+from tests.brokers.launching import cache, compiled, need
 
 PEERS = Path(__file__).with_name("peers")
 RHEA = "rhea@3.0.5"

@@ -15,8 +15,7 @@ from jmsclient.message.unreadable import envelope_of
 from jmsclient.trigger.state.parked_sends import outgoing_of, with_outgoing
 from jmsclient_amqp.primitives import long, simple, text
 from jmsclient_embedded.broker.dead_letters import DeadLetterContent
-
-from .test_foreign_messages import copy, data, fields, park, receive, section, send
+from tests.interop.test_foreign_messages import copy, data, fields, park, receive, section, send
 
 ANNOTATIONS, PROPERTIES = 0x72, 0x74
 PATHS = {

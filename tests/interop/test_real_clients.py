@@ -14,13 +14,12 @@ import jmsclient
 from jmsclient import Delivery, Int, Message, MessageKind
 from jmsclient.destination import parse_destination
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue
-
-from ..brokers.classic import Classic
-from ..brokers.fixtures import started
-from ..brokers.launching import free_port
-from ..brokers.rabbitmq42 import RabbitMQ42
-from . import clients
-from .clients import TIMEOUT
+from tests.brokers.classic import Classic
+from tests.brokers.fixtures import started
+from tests.brokers.launching import free_port
+from tests.brokers.rabbitmq42 import RabbitMQ42
+from tests.interop import clients
+from tests.interop.clients import TIMEOUT
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300), pytest.mark.filterwarnings("ignore:BlockingConnection is deprecated")]
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import secrets
 import threading
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Any
@@ -18,6 +17,7 @@ from jmsclient.prefetch.intake import Intake
 from jmsclient.testing import ManualClock
 from jmsclient.testing.scripted.backend import ScriptedBackend
 from jmsclient.transport.registry import parse_url
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture(params=["embedded", "scripted"])
@@ -86,30 +86,16 @@ def rest(request: pytest.FixtureRequest) -> Callable[..., list[tuple[str | None,
     return rest
 
 
-def until(condition: Callable[[], object], timeout: float = 20.0, what: Callable[[], str] = str) -> None:
-    """Wait for a condition, at most `timeout` seconds."""
-    deadline = time.monotonic() + timeout
-    while not condition():
-        if time.monotonic() > deadline:
-            raise AssertionError(f"not true within {timeout} s {what()}")
-        time.sleep(0.002)
-
-
-@pytest.fixture
-def wait_until() -> Callable[..., None]:
-    return until
-
-
 def fill(consumer: MessageConsumer, count: int, *, taken: bool = False) -> None:
     """Have it ask for its window, as whoever receives does, until so many wait in its buffer, or so many `taken` ones."""
     shown = consumer.read_ahead
     consumer._core.intake.asked()
-    until(lambda: (shown.buffered_taken if taken else shown.buffered_messages) == count)
+    wait_until(lambda: (shown.buffered_taken if taken else shown.buffered_messages) == count)
 
 
 def when(condition: Callable[[], object], call: Callable[[], object]) -> threading.Thread:
     """Have something done by another thread once a condition is true."""
-    thread = threading.Thread(target=lambda: (until(condition), call()), daemon=True)
+    thread = threading.Thread(target=lambda: (wait_until(condition), call()), daemon=True)
     thread.start()
     return thread
 
@@ -134,7 +120,7 @@ def _every_consumer_balances(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.setattr(Intake, "__init__", recorded)
     yield
     for intake in made:
-        until(lambda intake=intake: not balance(intake), what=lambda intake=intake: balance(intake))
+        wait_until(lambda intake=intake: not balance(intake), message=lambda intake=intake: balance(intake))
 
 
 @pytest.fixture

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 import pytest
 
@@ -11,6 +11,7 @@ from jmsclient.errors import RequestTimeoutError
 from jmsclient.events import Event, subscribe
 from jmsclient.jms.core.background_executor import BackgroundExecutor
 from jmsclient.testing import ManualClock
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture
@@ -44,7 +45,7 @@ def test_shielded_moves_only_the_main_threads_work(background: BackgroundExecuto
     assert found == [True]
 
 
-def test_a_note_that_fails_is_told_and_the_next_is_done(background: BackgroundExecutor, wait_until: Callable[..., None]) -> None:
+def test_a_note_that_fails_is_told_and_the_next_is_done(background: BackgroundExecutor) -> None:
     events: list[Event] = []
     unsubscribe = subscribe(events.append)
     done: list[int] = []
@@ -55,7 +56,7 @@ def test_a_note_that_fails_is_told_and_the_next_is_done(background: BackgroundEx
     assert [event.name for event in events] == ["note_failed"]
 
 
-def test_what_is_timed_runs_when_due_in_order(wait_until: Callable[..., None]) -> None:
+def test_what_is_timed_runs_when_due_in_order() -> None:
     clock = ManualClock()
     background = BackgroundExecutor("timed", clock)
     done: list[str] = []

@@ -25,6 +25,7 @@ from jmsclient.testing import ManualClock
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES, ScriptedBackend
 from jmsclient.testing.scripted.links import ScriptedReceiver
 from jmsclient.transport.reconnect.receiver import ReconnectingReceiver
+from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
 Rest = Callable[..., list[tuple[str | None, int]]]
@@ -137,7 +138,7 @@ def test_closing_ends_its_loops(session: Session, connection: Connection, put: P
         iter(browser)
 
 
-def test_a_forgotten_loop_gives_its_receiver_back(wait_until: Callable[..., None]) -> None:
+def test_a_forgotten_loop_gives_its_receiver_back() -> None:
     with ScriptedBackend() as backend, connect(backend.url) as own:
         backend.deliver("Q", ["a", "b"])
         browser = own.create_session().create_browser("Q")
@@ -241,7 +242,7 @@ def test_a_loop_that_the_provider_ends_says_so() -> None:
 
 
 @pytest.mark.rule("RA-7")
-def test_a_loop_that_asks_before_it_is_told_of_the_loss(monkeypatch: pytest.MonkeyPatch, wait_until: Callable[..., None]) -> None:
+def test_a_loop_that_asks_before_it_is_told_of_the_loss(monkeypatch: pytest.MonkeyPatch) -> None:
     """In that moment there is nothing to ask, and a drain that has nothing to do is no answer."""
     told, tell = threading.Event(), ReconnectingReceiver.tell
 

@@ -7,8 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from jmsclient import AcknowledgeMode, Connection, IllegalStateError, Message, MessageConsumer, connect
-
-from .conftest import fill
+from tests.jms.conftest import fill
 
 Put = Callable[..., list[str]]
 Rest = Callable[..., list[tuple[str | None, int]]]
@@ -116,7 +115,7 @@ def test_session_close_gives_delivered_ones_back_counted(connection: Connection,
 
 
 @pytest.mark.rule("RA-14")
-def test_open_and_close_leave_counts_as_they_were(url: str, put: Put, rest: Rest, wait_until: Callable[..., None]) -> None:
+def test_open_and_close_leave_counts_as_they_were(url: str, put: Put, rest: Rest) -> None:
     """RA-14: 20 cycles with prefetch 10."""
     put(*[str(number) for number in range(10)])
     with connect(url) as own:

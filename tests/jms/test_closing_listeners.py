@@ -13,8 +13,8 @@ from jmsclient import CloseTimeout, Connection, ConnectionLostError, Message, Me
 from jmsclient.events import Event, subscribe
 from jmsclient.jms.core import connection_core
 from jmsclient.testing import ManualClock
-
-from .conftest import fill, when
+from tests.jms.conftest import fill, when
+from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
 Until = Callable[..., None]
@@ -49,7 +49,7 @@ class Slow:
 
 
 @pytest.fixture
-def busy(timed: Connection, clock: ManualClock, put: Put, wait_until: Until) -> Callable[[float], tuple[Slow, MessageConsumer]]:
+def busy(timed: Connection, clock: ManualClock, put: Put) -> Callable[[float], tuple[Slow, MessageConsumer]]:
     """`busy(seconds)`: a listener inside its first call, and the consumer whose buffer has four more that were taken."""
 
     def busy(seconds: float) -> tuple[Slow, MessageConsumer]:
@@ -135,7 +135,7 @@ def test_a_call_that_lasts_30_s_ends_the_wait_and_loses_nothing(timed: Connectio
 
 @pytest.mark.rule("RA-19")
 @pytest.mark.parametrize("way", ["consumer", "session", "connection"])
-def test_a_timeout_that_was_given_bounds_all_of_it(timed: Connection, busy: Any, way: str, wait_until: Until) -> None:
+def test_a_timeout_that_was_given_bounds_all_of_it(timed: Connection, busy: Any, way: str) -> None:
     """Two calls of 20 s each are too many, although the listener gets on."""
     listener, consumer = busy(20.0)
     listener.halts_after = 2
@@ -148,9 +148,7 @@ def test_a_timeout_that_was_given_bounds_all_of_it(timed: Connection, busy: Any,
 
 @pytest.mark.rule("RA-18")
 @pytest.mark.parametrize("way", ["consumer", "session", "connection"])
-def test_what_was_taken_is_handed_over_although_the_connection_is_lost_for_good(
-    timed: Connection, busy: Any, way: str, wait_until: Until
-) -> None:
+def test_what_was_taken_is_handed_over_although_the_connection_is_lost_for_good(timed: Connection, busy: Any, way: str) -> None:
     """The provider has it no more, so the loss changes nothing."""
     listener, consumer = busy(0.0)
     timed._core.lost(ConnectionLostError("gone"))
@@ -172,7 +170,7 @@ def test_what_is_no_timeout_closes_nothing(connection: Connection, timeout: Any)
 
 
 @pytest.mark.rule("RA-16")
-def test_what_a_close_drops_is_named(connection: Connection, put: Put, wait_until: Until, events: list[Event]) -> None:
+def test_what_a_close_drops_is_named(connection: Connection, put: Put, events: list[Event]) -> None:
     """Each by its id, fifty in a line."""
     ids = put(*map(str, range(120)), persistent=False)
     consumer = connection.create_session().create_consumer(ALL)
@@ -186,9 +184,7 @@ def test_what_a_close_drops_is_named(connection: Connection, put: Put, wait_unti
 
 
 @pytest.mark.rule("IF-39")
-def test_taken_messages_whose_listener_raises_are_named_together(
-    connection: Connection, put: Put, wait_until: Until, events: list[Event]
-) -> None:
+def test_taken_messages_whose_listener_raises_are_named_together(connection: Connection, put: Put, events: list[Event]) -> None:
     """The first by the line that tells the fault, the others fifty in a line."""
 
     def fail(message: Message) -> None:
@@ -213,9 +209,7 @@ def test_taken_messages_whose_listener_raises_are_named_together(
 
 
 @pytest.mark.rule("RA-11")
-def test_messages_that_expire_in_the_buffer_are_named_together(
-    timed: Connection, clock: ManualClock, wait_until: Until, events: list[Event]
-) -> None:
+def test_messages_that_expire_in_the_buffer_are_named_together(timed: Connection, clock: ManualClock, events: list[Event]) -> None:
     session = timed.create_session()
     producer = session.create_producer("Q", time_to_live=5.0, persistent=False)
     consumer = session.create_consumer(ALL)

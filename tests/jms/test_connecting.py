@@ -24,8 +24,8 @@ from jmsclient import (
     connect,
 )
 from jmsclient.testing.scripted.backend import ScriptedBackend
-
-from ..random_tries import tries
+from tests.random_tries import tries
+from tests.support.waiting import wait_until
 
 Until = Callable[..., None]
 
@@ -118,7 +118,7 @@ def test_close_leaves_no_thread(url: str) -> None:
     assert [thread.name for thread in left if thread.is_alive()] == []
 
 
-def test_a_lost_link_wakes_receives_and_tells_the_listener(wait_until: Until) -> None:
+def test_a_lost_link_wakes_receives_and_tells_the_listener() -> None:
     """IF-27: a receive that waits while the connection fails for good raises."""
     with ScriptedBackend() as backend:
         own = connect(backend.url)
@@ -194,7 +194,7 @@ def test_listener_must_be_callable(connection: Connection) -> None:
         consumer.listener = "not a call"  # type: ignore[assignment]
 
 
-def test_a_listener_takes_turns_between_consumers(connection: Connection, wait_until: Until) -> None:
+def test_a_listener_takes_turns_between_consumers(connection: Connection) -> None:
     seen: list[str | None] = []
 
     def listen(message: Message) -> None:

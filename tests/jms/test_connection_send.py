@@ -11,8 +11,7 @@ import pytest
 
 import jmsclient
 from jmsclient import Delivery, Retry, Worker, aio, connect
-
-from ..brokers.proxy import Proxy
+from tests.brokers.proxy import Proxy
 
 pytestmark = pytest.mark.timeout(300)  # the first test of a broker may have to fetch it
 

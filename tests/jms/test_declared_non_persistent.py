@@ -14,6 +14,7 @@ from jmsclient.testing.scripted.backend import ScriptedBackend
 from jmsclient.testing.scripted.session import ScriptedSession
 from jmsclient.transport.contract import ReceiverSpec
 from jmsclient.transport.registry import parse_url
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture
@@ -80,7 +81,7 @@ def test_ra_5_the_backend_hears_that_everything_is_taken(
 
 @pytest.mark.parametrize("kind", ["at_most_once", "declared"])
 def test_ra_16_a_persistent_message_that_was_sent_settled_counts_as_discarded(
-    connection: Connection, put: Callable[..., list[str]], wait_until: Callable[..., None], kind: str
+    connection: Connection, put: Callable[..., list[str]], kind: str
 ) -> None:
     """It is lost by what the user declared, so the report says so; nobody takes it for one whose receive was struck."""
     put("a", "b", "c")

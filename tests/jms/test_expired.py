@@ -13,10 +13,9 @@ from jmsclient import Connection, connect
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.testing.scripted.links import ScriptedReceiver
 from jmsclient.transport.contract import EXPIRE, RELEASE, Arrival, Outcome
+from tests.jms.conftest import fill
+from tests.support.waiting import TIMEOUT, wait_until
 
-from .conftest import fill
-
-PATIENCE = 20.0
 Until = Callable[..., None]
 
 
@@ -38,13 +37,13 @@ def test_expired_ones_without_an_end_do_not_keep_a_receive(monkeypatch: pytest.M
         results: list[Any] = []
         receiving = threading.Thread(target=lambda: results.append(consumer.receive(timeout)), daemon=True)
         receiving.start()
-        receiving.join(PATIENCE)
+        receiving.join(TIMEOUT)
         assert results == [None]
         assert consumer.read_ahead.expired >= 10
 
 
 @pytest.mark.rule("IF-19")
-def test_a_receive_that_does_not_wait_passes_over_expired_ones(timed: Connection, clock: ManualClock, wait_until: Until) -> None:
+def test_a_receive_that_does_not_wait_passes_over_expired_ones(timed: Connection, clock: ManualClock) -> None:
     session = timed.create_session()
     session.create_producer("Q", time_to_live=5).send_many([str(number) for number in range(50)])
     session.create_producer("Q").send("new")
@@ -58,7 +57,7 @@ def test_a_receive_that_does_not_wait_passes_over_expired_ones(timed: Connection
 
 
 @pytest.mark.rule("IF-19")
-def test_a_listener_is_called_with_what_lasts(timed: Connection, clock: ManualClock, wait_until: Until) -> None:
+def test_a_listener_is_called_with_what_lasts(timed: Connection, clock: ManualClock) -> None:
     session = timed.create_session()
     session.create_producer("Q", time_to_live=5).send_many([str(number) for number in range(50)])
     session.create_producer("Q").send("new")

@@ -24,6 +24,7 @@ from jmsclient import (
     connect,
 )
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES, ScriptedBackend
+from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
 TRANSACTED = AcknowledgeMode.TRANSACTED
@@ -61,7 +62,7 @@ def test_recover_is_refused_and_the_session_stays_usable(session: Session, put: 
             call()
 
 
-def test_a_second_thread_inside_is_refused(session: Session, wait_until: Callable[..., None]) -> None:
+def test_a_second_thread_inside_is_refused(session: Session) -> None:
     consumer = session.create_consumer("Q")
     waiting = threading.Thread(target=consumer.receive)
     waiting.start()
@@ -136,9 +137,7 @@ def test_a_failed_commit_says_which_kind_and_the_next_starts_empty(
     assert not issubclass(TransactionInDoubtError, TransactionRolledBackError)
 
 
-def test_on_a_lost_connection_commit_says_rolled_back_and_rollback_succeeds(
-    backend: ScriptedBackend, wait_until: Callable[..., None]
-) -> None:
+def test_on_a_lost_connection_commit_says_rolled_back_and_rollback_succeeds(backend: ScriptedBackend) -> None:
     backend.deliver("Q", ["a", "b"])
     with connect(backend.url) as own:
         session = own.create_session(TRANSACTED)

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from jmsclient import Connection, ConsumerOptions, Message
-
-from .conftest import fill
+from tests.jms.conftest import fill
+from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
 Until = Callable[..., None]
@@ -38,7 +38,7 @@ def slow() -> Any:
     slow.go.set()
 
 
-def test_a_busy_consumer_holds_no_second_message(connection: Connection, put: Put, slow: Slow, wait_until: Until) -> None:
+def test_a_busy_consumer_holds_no_second_message(connection: Connection, put: Put, slow: Slow) -> None:
     """No prefetch; two listeners, then a third."""
     consumers = [connection.create_session().create_consumer("Q", listener=slow, prefetch=0) for _ in range(2)]
     put("m1")
@@ -55,7 +55,7 @@ def test_a_busy_consumer_holds_no_second_message(connection: Connection, put: Pu
     wait_until(lambda: "m1" in slow.done)
 
 
-def test_with_a_window_of_one_at_most_one_waits_behind_it(connection: Connection, put: Put, slow: Slow, wait_until: Until) -> None:
+def test_with_a_window_of_one_at_most_one_waits_behind_it(connection: Connection, put: Put, slow: Slow) -> None:
     """Non-persistent, read ahead of one."""
     options = ConsumerOptions(read_ahead_messages=1)
     consumer = connection.create_session().create_consumer("queue:///Q?readAheadAllowed=YES", listener=slow, options=options)
@@ -71,7 +71,7 @@ def test_with_a_window_of_one_at_most_one_waits_behind_it(connection: Connection
 
 
 @pytest.mark.rule("RA-13")
-def test_a_receiver_that_takes_nothing_gives_its_window_back(connection: Connection, put: Put, wait_until: Until) -> None:
+def test_a_receiver_that_takes_nothing_gives_its_window_back(connection: Connection, put: Put) -> None:
     put("m2", "m3")
     hoarding = connection.create_session().create_consumer("Q", options=ConsumerOptions(idle_timeout=0.2))
     fill(hoarding, 2)
@@ -95,7 +95,7 @@ def test_who_does_not_wait_for_a_message_keeps_none_from_others(connection: Conn
 
 
 @pytest.mark.rule("RA-13")
-def test_a_window_stays_between_receives_and_goes_with_the_listener(connection: Connection, put: Put, wait_until: Until) -> None:
+def test_a_window_stays_between_receives_and_goes_with_the_listener(connection: Connection, put: Put) -> None:
     consumer = connection.create_session().create_consumer("Q", prefetch=3)
     put("m1", "m2")
     assert consumer.receive(10) is not None

@@ -16,8 +16,7 @@ from jmsclient.testing.manual_clock import ManualClock
 from jmsclient.testing.scripted.backend import ScriptedBackend
 from jmsclient.transport.failover import LASTED, Backoff, ReconnectPolicy
 from jmsclient.transport.registry import parse_places
-
-from .conftest import until
+from tests.support.waiting import wait_until
 
 SETTINGS = "initial_reconnect_delay=1&max_reconnect_delay=16"
 
@@ -85,7 +84,7 @@ class Time(ManualClock):
         def passed() -> object:
             return condition() or self.advance(0.25)
 
-        until(passed)
+        wait_until(passed)
 
 
 @pytest.fixture
@@ -124,7 +123,7 @@ def test_a_flapping_link_is_tried_with_growing_pauses(
 
     def flap() -> None:
         backend.lose_link()
-        until(lambda: link.present is None)
+        wait_until(lambda: link.present is None)
         clock.pass_until(lambda: link.present is not None)
 
     longest = (1, 2, 4, 8, 16, 16, 16)
@@ -135,7 +134,7 @@ def test_a_flapping_link_is_tried_with_growing_pauses(
     clock.pass_until(lambda: heard[3:] == ["link_steady"])
     flap()
     assert pauses[-1] <= 1
-    until(lambda: heard[4:] == ["link_lost", "link_back"])
+    wait_until(lambda: heard[4:] == ["link_lost", "link_back"])
     backend.deliver("Q", "m")
     message = consumer.receive(5.0)
     assert message is not None
@@ -147,7 +146,7 @@ def test_tries_are_counted_anew_once_the_provider_is_reached(backend: ScriptedBa
         link: Any = connection._core.transport
         for _ in range(5):
             backend.lose_link()
-            until(lambda: link.present is None)
+            wait_until(lambda: link.present is None)
             clock.pass_until(lambda: link.present is not None)
         assert connection._core.failure is None
 
@@ -161,7 +160,7 @@ def test_a_flapping_receiver_is_opened_again_with_growing_pauses(
 
     def flap() -> None:
         backend.close_receivers(ConnectionLostError("closed for no good reason"))
-        until(lambda: linked.inner is None)
+        wait_until(lambda: linked.inner is None)
         clock.pass_until(lambda: linked.inner is not None)
 
     longest = (1, 2, 4, 8, 16, 16)
@@ -179,10 +178,10 @@ def test_a_close_during_a_long_pause_waits_for_nothing(backend: ScriptedBackend,
     link: Any = connection._core.transport
     for _ in range(3):
         backend.lose_link()
-        until(lambda: link.present is None)
+        wait_until(lambda: link.present is None)
         clock.pass_until(lambda: link.present is not None)
     backend.lose_link()
-    until(lambda: link.present is None)
+    wait_until(lambda: link.present is None)
     closer = threading.Thread(target=connection.close)
     closer.start()  # no time passes on its clock
     closer.join(30.0)

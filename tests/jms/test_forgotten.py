@@ -15,8 +15,8 @@ import pytest
 
 from jmsclient import AcknowledgeMode, Connection, Message, MessageConsumer, connect
 from jmsclient.prefetch.intake import Intake
-
-from .conftest import fill
+from tests.jms.conftest import fill
+from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
 Rest = Callable[..., list[tuple[str | None, int]]]
@@ -35,7 +35,7 @@ def adds_up(intake: Intake) -> bool:
 
 
 @pytest.mark.rule("RA-25")
-def test_a_forgotten_consumer_gives_its_buffer_back(connection: Connection, put: Put, rest: Rest, wait_until: Until) -> None:
+def test_a_forgotten_consumer_gives_its_buffer_back(connection: Connection, put: Put, rest: Rest) -> None:
     put("a", "b", "c")
     session = connection.create_session()
     consumer = session.create_consumer("Q")
@@ -49,7 +49,7 @@ def test_a_forgotten_consumer_gives_its_buffer_back(connection: Connection, put:
 
 
 @pytest.mark.rule("RA-25")
-def test_a_forgotten_consumer_in_a_cycle(connection: Connection, put: Put, rest: Rest, wait_until: Until) -> None:
+def test_a_forgotten_consumer_in_a_cycle(connection: Connection, put: Put, rest: Rest) -> None:
     put("a", "b")
     session = connection.create_session()
     consumer = session.create_consumer("Q")
@@ -89,7 +89,7 @@ def test_messages_of_a_forgotten_consumer_pass_to_its_session(connection: Connec
 
 
 @pytest.mark.rule("RA-25")
-def test_a_forgotten_session_gives_back_what_was_delivered(connection: Connection, put: Put, rest: Rest, wait_until: Until) -> None:
+def test_a_forgotten_session_gives_back_what_was_delivered(connection: Connection, put: Put, rest: Rest) -> None:
     put("a", "b")
     session = connection.create_session(AcknowledgeMode.CLIENT)
     consumer = session.create_consumer("Q")
@@ -103,7 +103,7 @@ def test_a_forgotten_session_gives_back_what_was_delivered(connection: Connectio
 
 
 @pytest.mark.rule("RA-25")
-def test_a_forgotten_connection_ends_its_keeper(url: str, connection: Connection, put: Put, rest: Rest, wait_until: Until) -> None:
+def test_a_forgotten_connection_ends_its_keeper(url: str, connection: Connection, put: Put, rest: Rest) -> None:
     put("a", "b")
     own = connect(url)
     consumer = own.create_session().create_consumer("Q")

@@ -21,12 +21,12 @@ from typing import Any
 import pytest
 
 from jmsclient import AcknowledgeMode, Connection, ConsumerOptions, IllegalStateError, Message, MessageConsumer, connect
+from tests.support.waiting import TIMEOUT
 
 RUNS = {mode: 1000 if mode is AcknowledgeMode.AUTO else 150 for mode in AcknowledgeMode}
 THREADS = 4
 STEPS = 6
 MESSAGES = 12
-PATIENCE = 30.0
 POLICIES = ("DELIVER_ALL", "DELIVER_CURRENT")
 ACTIONS = ("stop", "start", "start", "close", "listen", "silence", "receive", "receive", "receive", "open", "quiesce")
 MORE = {
@@ -65,7 +65,7 @@ class Run:
         self._calls: dict[str, Callable[[], Any]] = {
             "stop": connection.stop,
             "start": connection.start,
-            "close": lambda: self.consumer.close(timeout=PATIENCE),
+            "close": lambda: self.consumer.close(timeout=TIMEOUT),
             "listen": lambda: setattr(self.consumer, "listener", self.hear),
             "silence": lambda: setattr(self.consumer, "listener", None),
             "receive": self.receive,
@@ -113,13 +113,13 @@ class Run:
         for thread in threads:
             thread.start()
         for thread in threads:
-            thread.join(PATIENCE)
+            thread.join(TIMEOUT)
         assert not any(thread.is_alive() for thread in threads), "a thread hangs"
         assert self.wrong == []
 
     def _work(self, plan: list[tuple[str, float]]) -> None:
         for action, dawdle in plan:
-            self._meeting.wait(PATIENCE)
+            self._meeting.wait(TIMEOUT)
             if dawdle:
                 time.sleep(dawdle)
             try:
@@ -132,7 +132,7 @@ class Run:
     def check(self) -> None:
         """Nothing lost, nothing twice, every count right."""
         self.connection.start()
-        self.session.close(PATIENCE)
+        self.session.close(TIMEOUT)
         rest = self.rest()
         delivered = sum(consumer.read_ahead.delivered for consumer in self.consumers)
         discarded = sum(consumer.read_ahead.discarded_on_close for consumer in self.consumers)

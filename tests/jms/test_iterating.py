@@ -12,8 +12,8 @@ import pytest
 from jmsclient import AcknowledgeMode, Connection, IllegalStateError, MessageConsumer
 from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import Arrival
-
-from .conftest import fill
+from tests.jms.conftest import fill
+from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
 Rest = Callable[..., list[tuple[str | None, int]]]
@@ -60,7 +60,7 @@ def test_next_receive_and_a_loop_take_turns(consumer: MessageConsumer, put: Put,
 
 @pytest.mark.rule("RA-26")
 def test_all_but_the_message_in_hand_are_counted_as_buffered(
-    consumer: MessageConsumer, put: Put, wait_until: Until, balanced: Callable[[MessageConsumer], bool]
+    consumer: MessageConsumer, put: Put, balanced: Callable[[MessageConsumer], bool]
 ) -> None:
     put("a", "b", "c")
     filled(consumer, 3, wait_until)
@@ -73,9 +73,7 @@ def test_all_but_the_message_in_hand_are_counted_as_buffered(
 
 
 @pytest.mark.rule("RA-25")
-def test_what_a_suspended_loop_had_not_asked_for_goes_back_at_close(
-    consumer: MessageConsumer, put: Put, rest: Rest, wait_until: Until
-) -> None:
+def test_what_a_suspended_loop_had_not_asked_for_goes_back_at_close(consumer: MessageConsumer, put: Put, rest: Rest) -> None:
     put("a", "b", "c")
     filled(consumer, 3, wait_until)
     loop = iter(consumer)
@@ -86,7 +84,7 @@ def test_what_a_suspended_loop_had_not_asked_for_goes_back_at_close(
 
 
 @pytest.mark.rule("RA-11")
-def test_an_expired_message_is_passed_over(timed: Connection, clock: ManualClock, wait_until: Until) -> None:
+def test_an_expired_message_is_passed_over(timed: Connection, clock: ManualClock) -> None:
     session = timed.create_session()
     producer = session.create_producer("Q")
     producer.send("short", time_to_live=10)
@@ -123,7 +121,7 @@ def begin_to_close(consumer: MessageConsumer) -> None:
 
 
 def test_what_went_back_while_the_loop_acknowledged_is_not_handed_over(
-    consumer: MessageConsumer, put: Put, rest: Rest, wait_until: Until, monkeypatch: pytest.MonkeyPatch
+    consumer: MessageConsumer, put: Put, rest: Rest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Between the look whether one is there and the pop, a close takes them all."""
     put("a", "b", "c")
@@ -138,7 +136,7 @@ def test_what_went_back_while_the_loop_acknowledged_is_not_handed_over(
 
 
 def test_a_first_loop_finds_nothing_where_a_close_was_quicker(
-    consumer: MessageConsumer, put: Put, rest: Rest, wait_until: Until, monkeypatch: pytest.MonkeyPatch
+    consumer: MessageConsumer, put: Put, rest: Rest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The same in the first step of a loop, which looks at the head for the first time."""
     put("a", "b")
@@ -151,9 +149,7 @@ def test_a_first_loop_finds_nothing_where_a_close_was_quicker(
     assert rest() == [("b", 1)]
 
 
-def test_a_loop_on_a_session_that_is_in_use_is_refused_and_harms_nothing(
-    consumer: MessageConsumer, put: Put, wait_until: Until
-) -> None:
+def test_a_loop_on_a_session_that_is_in_use_is_refused_and_harms_nothing(consumer: MessageConsumer, put: Put) -> None:
     put("a", "b")
     filled(consumer, 2, wait_until)
     loop = iter(consumer)

@@ -9,8 +9,8 @@ import pytest
 
 from jmsclient import AcknowledgeMode, Connection, IllegalStateError, Message, MessageConsumer
 from jmsclient.testing import ManualClock
-
-from .conftest import fill
+from tests.jms.conftest import fill
+from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
 Rest = Callable[..., list[tuple[str | None, int]]]
@@ -46,7 +46,7 @@ def in_a_thread(call: Callable[[], object]) -> None:
 
 
 @pytest.mark.rule("IF-39")
-def test_dups_ok_gathers_a_quarter_window(timed: Connection, put: Put, balanced: Balanced, wait_until: Until) -> None:
+def test_dups_ok_gathers_a_quarter_window(timed: Connection, put: Put, balanced: Balanced) -> None:
     put(*"abcdefgh")
     session = timed.create_session(DUPS_OK)
     consumer = session.create_consumer("Q", prefetch=8)
@@ -61,9 +61,7 @@ def test_dups_ok_gathers_a_quarter_window(timed: Connection, put: Put, balanced:
 
 
 @pytest.mark.rule("IF-39")
-def test_dups_ok_flushes_what_is_50_ms_old(
-    timed: Connection, clock: ManualClock, put: Put, balanced: Balanced, wait_until: Until
-) -> None:
+def test_dups_ok_flushes_what_is_50_ms_old(timed: Connection, clock: ManualClock, put: Put, balanced: Balanced) -> None:
     put("a", "b")
     session = timed.create_session(DUPS_OK)
     consumer = session.create_consumer("Q")
@@ -154,7 +152,7 @@ def test_dups_ok_retries_what_a_listener_failed_on(connection: Connection, put: 
 
 
 @pytest.mark.rule("RA-3")
-def test_dups_ok_takes_what_is_not_persistent(connection: Connection, put: Put, balanced: Balanced, wait_until: Until) -> None:
+def test_dups_ok_takes_what_is_not_persistent(connection: Connection, put: Put, balanced: Balanced) -> None:
     put("a", "b", persistent=False)
     session = connection.create_session(DUPS_OK)
     consumer = session.create_consumer("queue:///Q?readAheadAllowed=YES")
@@ -242,7 +240,7 @@ def test_recover_retries_the_rest_in_order(connection: Connection, put: Put, res
 
 
 @pytest.mark.rule("IF-9")
-def test_individual_after_the_consumers_close(connection: Connection, put: Put, rest: Rest, wait_until: Until) -> None:
+def test_individual_after_the_consumers_close(connection: Connection, put: Put, rest: Rest) -> None:
     """IF-9, IF-27: the receiver stays until the last of its messages is acknowledged."""
     put("a", "b", "c")
     session = connection.create_session(INDIVIDUAL)

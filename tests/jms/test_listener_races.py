@@ -19,9 +19,9 @@ from jmsclient import (
     Message,
     connect,
 )
-
-from ..random_tries import tries
-from .conftest import fill
+from tests.jms.conftest import fill
+from tests.random_tries import tries
+from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
 Until = Callable[..., None]
@@ -60,7 +60,7 @@ def test_stop_then_close_does_not_hang(url: str, together: bool) -> None:
 
 
 @pytest.mark.rule("RA-21")
-def test_stop_and_start_under_load_loses_nothing(connection: Connection, put: Put, wait_until: Until) -> None:
+def test_stop_and_start_under_load_loses_nothing(connection: Connection, put: Put) -> None:
     seen: list[str | None] = []
     session = connection.create_session()
     session.create_consumer("Q", listener=lambda message: seen.append(message.text))
@@ -78,7 +78,7 @@ def test_stop_and_start_under_load_loses_nothing(connection: Connection, put: Pu
 
 
 @pytest.mark.rule("RA-21")
-def test_stop_and_start_from_two_threads_at_once(connection: Connection, put: Put, wait_until: Until) -> None:
+def test_stop_and_start_from_two_threads_at_once(connection: Connection, put: Put) -> None:
     """RA-21: whichever came last is what holds, for demand and for the dispatcher."""
     seen: list[str | None] = []
     consumer = connection.create_session().create_consumer("Q", listener=lambda message: seen.append(message.text))
@@ -99,7 +99,7 @@ def test_stop_and_start_from_two_threads_at_once(connection: Connection, put: Pu
 
 
 @pytest.mark.rule("RA-22")
-def test_a_listener_set_while_a_receive_waits_is_woken(connection: Connection, put: Put, wait_until: Until) -> None:
+def test_a_listener_set_while_a_receive_waits_is_woken(connection: Connection, put: Put) -> None:
     """RA-22: the receive still gets a message, or ends with an error, for the session is now the listener's; then the listener
     gets it."""
     session = connection.create_session()
@@ -145,7 +145,7 @@ def test_a_listener_that_ends_while_its_consumer_closes_leaves_no_close_waiting(
 
 @pytest.mark.rule("RA-19")
 @pytest.mark.parametrize("what", ["consumer", "session", "connection"])
-def test_close_and_stop_are_bounded_though_the_provider_does_not_answer(url: str, put: Put, wait_until: Until, what: str) -> None:
+def test_close_and_stop_are_bounded_though_the_provider_does_not_answer(url: str, put: Put, what: str) -> None:
     """RA-19: never past the time-out and a second, whatever the background executor waits for (a busy machine is allowed more);
     nothing is lost, close may be called again."""
     put("a", "b")

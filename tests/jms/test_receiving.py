@@ -24,8 +24,8 @@ from jmsclient import (
 from jmsclient.clock import SystemBell
 from jmsclient.testing.scripted.backend import ScriptedBackend
 from jmsclient.testing.scripted.links import ScriptedReceiver
-
-from .conftest import fill, when
+from tests.jms.conftest import fill, when
+from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
 Rest = Callable[..., list[tuple[str | None, int]]]
@@ -124,7 +124,7 @@ def test_kept_and_taken_come_in_transport_order(
 
 
 @pytest.mark.rule("RA-5")
-def test_only_non_persistent_ones_are_taken(connection: Connection, put: Put, wait_until: Callable[..., None]) -> None:
+def test_only_non_persistent_ones_are_taken(connection: Connection, put: Put) -> None:
     put("N1", persistent=False)
     put("P2")
     consumer = connection.create_session().create_consumer(RA)
@@ -187,9 +187,7 @@ def test_auto_receive_acknowledges_before_it_returns(connection: Connection, put
 
 @pytest.mark.rule("RA-23")
 @pytest.mark.parametrize("what", ["consumer", "session", "connection"])
-def test_close_wakes_a_receive(
-    url: str, connection: Connection, put: Put, rest: Rest, wait_until: Callable[..., None], what: str
-) -> None:
+def test_close_wakes_a_receive(url: str, connection: Connection, put: Put, rest: Rest, what: str) -> None:
     from jmsclient import connect
 
     own = connect(url)
@@ -220,9 +218,7 @@ def test_iteration_ends_when_another_thread_closes(connection: Connection, put: 
     closing.join()
 
 
-def test_a_second_thread_gets_illegal_state_and_harms_nothing(
-    connection: Connection, put: Put, wait_until: Callable[..., None]
-) -> None:
+def test_a_second_thread_gets_illegal_state_and_harms_nothing(connection: Connection, put: Put) -> None:
     session = connection.create_session()
     consumer = session.create_consumer("Q")
     result: list[Any] = []
@@ -267,7 +263,7 @@ def test_a_stopped_connection_hands_nothing_over(connection: Connection, put: Pu
 
 
 @pytest.mark.rule("RA-17")
-def test_quiesce_then_empty(connection: Connection, put: Put, wait_until: Callable[..., None]) -> None:
+def test_quiesce_then_empty(connection: Connection, put: Put) -> None:
     put("a", "b", persistent=False)
     consumer = connection.create_session().create_consumer(RA)
     fill(consumer, 2)

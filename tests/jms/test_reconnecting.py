@@ -27,8 +27,8 @@ from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES, ScriptedBac
 from jmsclient.testing.scripted.links import ScriptedReceiver
 from jmsclient.transport.contract import Arrival
 from jmsclient.transport.registry import parse_places
-
-from .conftest import fill, until
+from tests.jms.conftest import fill
+from tests.support.waiting import wait_until
 
 Until = Callable[..., None]
 FAST = "initial_reconnect_delay=0.001&max_reconnect_delay=0.01"
@@ -81,7 +81,7 @@ class Outage:
         return self._connection._core.transport
 
     def _wait(self, condition: Callable[[], object]) -> None:
-        until(condition)
+        wait_until(condition)
 
 
 @pytest.fixture
@@ -107,7 +107,7 @@ def in_thread(call: Callable[[], object]) -> tuple[threading.Thread, list[object
 
 
 def test_a_receive_that_waits_goes_on_through_the_outage(
-    backend: ScriptedBackend, connection: Connection, outage: Outage, wait_until: Until, heard: list[str]
+    backend: ScriptedBackend, connection: Connection, outage: Outage, heard: list[str]
 ) -> None:
     consumer = connection.create_session().create_consumer("Q")
     thread, found = in_thread(lambda: consumer.receive(5.0))
@@ -136,7 +136,7 @@ def test_a_receive_ends_at_its_time_out_during_an_outage(connection: Connection,
 @pytest.mark.rule("RA-26")
 @pytest.mark.parametrize("prefetch", [0, 1, 10, 100])
 def test_what_was_kept_leaves_the_buffer_and_comes_again(
-    prefetch: int, backend: ScriptedBackend, connection: Connection, outage: Outage, wait_until: Until
+    prefetch: int, backend: ScriptedBackend, connection: Connection, outage: Outage
 ) -> None:
     """RA-26: kept arrivals of a lost receiver count as released; IF-17: no more is asked for than fits."""
     consumer = connection.create_session().create_consumer("Q", prefetch=prefetch)
@@ -158,9 +158,7 @@ def test_what_was_kept_leaves_the_buffer_and_comes_again(
     assert counters.fetched == counters.delivered + counters.released
 
 
-def test_taken_messages_stay_and_are_handed_over_first(
-    backend: ScriptedBackend, connection: Connection, outage: Outage, wait_until: Until
-) -> None:
+def test_taken_messages_stay_and_are_handed_over_first(backend: ScriptedBackend, connection: Connection, outage: Outage) -> None:
     """RA-3, architecture "Reconnect is the core's": the provider has them no more."""
     consumer = connection.create_session().create_consumer("queue:///Q?readAheadAllowed=YES")
     backend.deliver("Q", ["taken"], persistent=False)
@@ -178,7 +176,7 @@ def test_taken_messages_stay_and_are_handed_over_first(
     assert consumer.receive(0) is None
 
 
-def test_a_listener_goes_on(backend: ScriptedBackend, connection: Connection, outage: Outage, wait_until: Until) -> None:
+def test_a_listener_goes_on(backend: ScriptedBackend, connection: Connection, outage: Outage) -> None:
     seen: list[str | None] = []
     consumer = connection.create_session().create_consumer("Q")
     consumer.listener = lambda message: seen.append(message.text)
@@ -222,7 +220,7 @@ def test_an_outage_is_not_waited_for_on_the_keeper(connection: Connection, outag
 
 
 def test_a_receiver_that_is_refused_when_it_is_opened_again_says_why(
-    backend: ScriptedBackend, connection: Connection, outage: Outage, wait_until: Until
+    backend: ScriptedBackend, connection: Connection, outage: Outage
 ) -> None:
     session = connection.create_session()
     consumer = session.create_consumer("Q")
@@ -237,7 +235,7 @@ def test_a_receiver_that_is_refused_when_it_is_opened_again_says_why(
 
 
 def test_a_receiver_that_cannot_be_opened_yet_keeps_no_other_waiting(
-    backend: ScriptedBackend, connection: Connection, outage: Outage, wait_until: Until, heard: list[str]
+    backend: ScriptedBackend, connection: Connection, outage: Outage, heard: list[str]
 ) -> None:
     """Such as a subscription of which the provider still thinks that the lost link has it."""
     session = connection.create_session()
@@ -254,7 +252,7 @@ def test_a_receiver_that_cannot_be_opened_yet_keeps_no_other_waiting(
     assert message is not None
 
 
-def test_a_temporary_queue_does_not_outlive_its_link(connection: Connection, outage: Outage, wait_until: Until) -> None:
+def test_a_temporary_queue_does_not_outlive_its_link(connection: Connection, outage: Outage) -> None:
     """The provider ends it with the connection that made it; nothing is made under its name by itself."""
     session = connection.create_session()
     queue = session.create_temporary_queue()
@@ -266,7 +264,7 @@ def test_a_temporary_queue_does_not_outlive_its_link(connection: Connection, out
 
 
 def test_a_receiver_that_the_peer_closes_is_opened_again(
-    backend: ScriptedBackend, connection: Connection, wait_until: Until, heard: list[str]
+    backend: ScriptedBackend, connection: Connection, heard: list[str]
 ) -> None:
     consumer = connection.create_session().create_consumer("Q")
     backend.deliver("Q", ["m1", "m2"])
@@ -281,9 +279,7 @@ def test_a_receiver_that_the_peer_closes_is_opened_again(
     assert consumer.receive(0) is None
 
 
-def test_a_receiver_that_the_peer_closes_and_refuses_ends(
-    backend: ScriptedBackend, connection: Connection, wait_until: Until
-) -> None:
+def test_a_receiver_that_the_peer_closes_and_refuses_ends(backend: ScriptedBackend, connection: Connection) -> None:
     consumer = connection.create_session().create_consumer("Q")
     backend.refuse_attach(InvalidDestinationError("no such queue any more"))
     backend.close_receivers(None)
@@ -292,9 +288,7 @@ def test_a_receiver_that_the_peer_closes_and_refuses_ends(
         consumer.receive(10)
 
 
-def test_a_receiver_that_the_peer_closes_for_a_reason_ends(
-    backend: ScriptedBackend, connection: Connection, wait_until: Until
-) -> None:
+def test_a_receiver_that_the_peer_closes_for_a_reason_ends(backend: ScriptedBackend, connection: Connection) -> None:
     consumer = connection.create_session().create_consumer("Q")
     backend.close_receivers(InvalidDestinationError("deleted"))
     wait_until(lambda: consumer._core.intake.ended)
@@ -303,7 +297,7 @@ def test_a_receiver_that_the_peer_closes_for_a_reason_ends(
 
 
 def test_a_session_that_opens_nothing_has_its_link_made_again(
-    backend: ScriptedBackend, connection: Connection, wait_until: Until, heard: list[str], monkeypatch: pytest.MonkeyPatch
+    backend: ScriptedBackend, connection: Connection, heard: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A provider that is about to stop ends sessions first; the link may say nothing for long."""
     monkeypatch.setattr("jmsclient.transport.reconnect.transport.NOTICE", 0.05)
@@ -319,7 +313,7 @@ def test_a_session_that_opens_nothing_has_its_link_made_again(
 
 
 def test_a_session_that_only_sends_has_its_link_made_again(
-    backend: ScriptedBackend, connection: Connection, wait_until: Until, heard: list[str], monkeypatch: pytest.MonkeyPatch
+    backend: ScriptedBackend, connection: Connection, heard: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jmsclient.transport.reconnect.transport.NOTICE", 0.05)
     producer = connection.create_session().create_producer("R", send_timeout=5.0)
@@ -336,7 +330,7 @@ def test_a_session_that_only_sends_has_its_link_made_again(
     assert [one.body() for one in backend.waiting("R")] == ["r1", "r3"]
 
 
-def test_closing_while_a_receiver_is_opened_again(backend: ScriptedBackend, connection: Connection, wait_until: Until) -> None:
+def test_closing_while_a_receiver_is_opened_again(backend: ScriptedBackend, connection: Connection) -> None:
     before = set(threading.enumerate())
     consumer = connection.create_session().create_consumer("Q")
     backend.refuse_attach(IllegalStateError("somebody else has it"))
@@ -440,9 +434,7 @@ def test_a_send_during_an_outage_ends_at_its_time_out_unsent(
     assert backend.sent == 1
 
 
-def test_a_send_under_way_is_in_doubt_and_not_repeated(
-    backend: ScriptedBackend, connection: Connection, outage: Outage, wait_until: Until
-) -> None:
+def test_a_send_under_way_is_in_doubt_and_not_repeated(backend: ScriptedBackend, connection: Connection, outage: Outage) -> None:
     producer = connection.create_session().create_producer("Q")
     backend.hold_confirmations()
     thread, found = in_thread(lambda: producer.send("m"))
@@ -559,7 +551,7 @@ def test_a_commit_in_doubt_is_not_repeated(backend: ScriptedBackend, transacted:
 
 
 def test_a_send_under_way_in_a_transaction_says_that_all_of_it_is_undone(
-    backend: ScriptedBackend, transacted: Session, outage: Outage, wait_until: Until
+    backend: ScriptedBackend, transacted: Session, outage: Outage
 ) -> None:
     producer = transacted.create_producer("R")
     backend.hold_confirmations()
@@ -590,7 +582,7 @@ def test_the_first_send_of_a_transaction_on_a_lost_link_goes_out_on_the_next(
 # -- capabilities -------------------------------------------------------------------------------------------------------
 
 
-def test_after_a_failover_to_another_product_what_it_lacks_is_refused(wait_until: Until) -> None:
+def test_after_a_failover_to_another_product_what_it_lacks_is_refused() -> None:
     lesser = replace(DEFAULT_CAPABILITIES, transactions=False, browse=False)
     with (
         ScriptedBackend() as one,
@@ -615,7 +607,7 @@ def test_after_a_failover_to_another_product_what_it_lacks_is_refused(wait_until
 @pytest.mark.parametrize("way", ["receive", "iterate", "listen"])
 @pytest.mark.parametrize("first", [True, False], ids=["to one that does not", "to one that records"])
 def test_if_11_the_next_product_is_told_of_a_hand_over_where_it_wants_that(
-    monkeypatch: pytest.MonkeyPatch, wait_until: Until, way: str, first: bool
+    monkeypatch: pytest.MonkeyPatch, way: str, first: bool
 ) -> None:
     """A persistent message is recorded before the application sees it: by what the present provider says, not the first one."""
     told: list[tuple[bool, str | None]] = []
@@ -653,7 +645,7 @@ def test_if_11_the_next_product_is_told_of_a_hand_over_where_it_wants_that(
     assert told == [(True, "a" if first else "b")]
 
 
-def test_ra_13_what_is_idle_is_given_back_after_a_failover_too_even_where_that_counts(wait_until: Until) -> None:
+def test_ra_13_what_is_idle_is_given_back_after_a_failover_too_even_where_that_counts() -> None:
     lesser = replace(DEFAULT_CAPABILITIES, release_without_count=False)
     clock = ManualClock()
     with ScriptedBackend() as one, ScriptedBackend(lesser) as two:
@@ -679,7 +671,7 @@ def test_ra_13_what_is_idle_is_given_back_after_a_failover_too_even_where_that_c
 # -- giving up, closing -------------------------------------------------------------------------------------------------
 
 
-def test_when_the_tries_are_used_up_the_connection_fails(backend: ScriptedBackend, wait_until: Until) -> None:
+def test_when_the_tries_are_used_up_the_connection_fails(backend: ScriptedBackend) -> None:
     told: list[Exception] = []
     url = f"failover:({backend.url})?{FAST}&max_reconnect_attempts=3"
     with connect(url, request_timeout=2.0) as connection:
@@ -700,7 +692,7 @@ def test_when_the_tries_are_used_up_the_connection_fails(backend: ScriptedBacken
 
 @pytest.mark.parametrize("busy", ["send", "receive", "open", "nothing"])
 def test_closing_during_an_outage_returns_at_once(
-    busy: str, backend: ScriptedBackend, connection: Connection, outage: Outage, wait_until: Until
+    busy: str, backend: ScriptedBackend, connection: Connection, outage: Outage
 ) -> None:
     before = set(threading.enumerate())
     session = connection.create_session()
@@ -750,7 +742,7 @@ class _HastyClock(ManualClock):
         return _Recorded(self, self.waits)
 
 
-def test_back_off_doubles_up_to_the_longest(backend: ScriptedBackend, wait_until: Until) -> None:
+def test_back_off_doubles_up_to_the_longest(backend: ScriptedBackend) -> None:
     """With jitter of up to a half, so that those who were cut off together do not come back together."""
     clock = _HastyClock()
     places = parse_places(

@@ -14,8 +14,7 @@ import pytest
 from jmsclient import AcknowledgeMode, Connection, Message, Session, connect
 from jmsclient.errors import ConnectionLostError, SendError, TransactionRolledBackError
 from jmsclient.testing.scripted.backend import ScriptedBackend
-
-from .conftest import until
+from tests.support.waiting import wait_until
 
 LOSSES = 200
 SETTINGS = "initial_reconnect_delay=0.0005&max_reconnect_delay=0.002"
@@ -119,20 +118,20 @@ def test_two_hundred_losses_lose_nothing_and_settle_nothing_wrongly() -> None:
             if chance.random() < 0.3:
                 backend.refuse_connect(ConnectionLostError("nobody listens"))
             progress = sum(map(len, application.seen.values())) + chance.randrange(4)  # of those at least four
-            until(lambda progress=progress: sum(map(len, application.seen.values())) >= progress or link.present is None)
+            wait_until(lambda progress=progress: sum(map(len, application.seen.values())) >= progress or link.present is None)
             backend.lose_link()
             backend.refuse_connect(None)
-            until(lambda: link.present is not None)
+            wait_until(lambda: link.present is not None)
         for queue, texts in delivered.items():
-            until(
+            wait_until(
                 lambda queue=queue, texts=texts: set(texts) <= application.seen[queue].keys(),
                 timeout=10.0,
-                what=lambda queue=queue, texts=texts: (
+                message=lambda queue=queue, texts=texts: (
                     f"seed {seed}, {queue}: {sorted(set(texts) - application.seen[queue].keys())}"
                 ),
             )
         done = len(delivered["in"])
-        until(lambda: len(backend.waiting("out")) >= done, timeout=10.0, what=lambda: f"seed {seed}")
+        wait_until(lambda: len(backend.waiting("out")) >= done, timeout=10.0, message=lambda: f"seed {seed}")
         application.close()
         assert application.failures == [], seed
         assert connection._core.failure is None
@@ -181,7 +180,7 @@ def test_a_loss_at_any_moment_of_a_call(moment: str) -> None:
             except (SendError, TransactionRolledBackError, ConnectionLostError):
                 pass
             cut.join()
-            until(lambda: link.present is not None)
+            wait_until(lambda: link.present is not None)
             if moment == "close":
                 consumer = session.create_consumer("Q")
             settle = session.commit if mode is AcknowledgeMode.TRANSACTED else session.acknowledge

@@ -15,6 +15,7 @@ from jmsclient.options import ConnectionOptions
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.transport.registry import parse_places, parse_url
+from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
 Rest = Callable[..., list[tuple[str | None, int]]]
@@ -157,7 +158,7 @@ def test_a_close_ends_the_delay_that_the_client_keeps(end: str) -> None:
 
 
 @pytest.mark.rule("TR-67")
-def test_a_lost_link_ends_the_delay(clock: ManualClock, wait_until: Callable[..., None]) -> None:
+def test_a_lost_link_ends_the_delay(clock: ManualClock) -> None:
     """The provider has the messages back, and when the delay is over nothing is settled a second time."""
     with ScriptedBackend() as backend:
         places = parse_places(f"failover:({backend.url})?initial_reconnect_delay=0", clock=clock)

@@ -15,8 +15,8 @@ import pytest
 from jmsclient import AcknowledgeMode, Connection, IllegalStateError, Session, connect
 from jmsclient.events import subscribe
 from jmsclient.testing.scripted.backend import ScriptedBackend
-
-from ..lightning import ENOUGH, GUARDED, SWALLOWED, Lightning, Season, Struck, lightning
+from tests.lightning import ENOUGH, GUARDED, SWALLOWED, Lightning, Season, Struck, lightning
+from tests.support.waiting import wait_until
 
 pytestmark = GUARDED
 SECONDS = 2.0
@@ -96,7 +96,7 @@ class Supply:
 @pytest.mark.rule("IF-40")
 @SWALLOWED
 @pytest.mark.parametrize(("mode", "work", "prefetch"), [case[1:] for case in CASES], ids=[case[0] for case in CASES])
-def test_nothing_is_stranded(url: str, mode: AcknowledgeMode, work: Any, prefetch: int, wait_until: Callable[..., None]) -> None:
+def test_nothing_is_stranded(url: str, mode: AcknowledgeMode, work: Any, prefetch: int) -> None:
     """Every message was seen, is still on the queue, or (acknowledged in AUTO, struck before the return, then its consumer
     closed) is named by an event."""
     box = Box()
@@ -251,7 +251,7 @@ def test_a_close_that_is_struck_before_it_begins_ends_with_its_demand(
 @pytest.mark.rule("IF-40")
 @SWALLOWED
 @pytest.mark.parametrize("what", ["consumer", "session", "connection"])
-def test_close_from_a_signal_handler(url: str, what: str, wait_until: Callable[..., None]) -> None:
+def test_close_from_a_signal_handler(url: str, what: str) -> None:
     """The receive that the handler interrupted returns None, and everything closes."""
     own = connect(url)
     session = own.create_session()

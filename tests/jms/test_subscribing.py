@@ -24,6 +24,7 @@ from jmsclient import (
     connect,
 )
 from jmsclient.testing.scripted.backend import ScriptedBackend
+from tests.support.waiting import wait_until
 
 PRICES = "topic:///prices"
 
@@ -207,7 +208,7 @@ def test_sharers_agree_on_the_selector(session: Session) -> None:
 
 
 @pytest.mark.parametrize("make", ["create_durable_consumer", "create_shared_consumer", "create_shared_durable_consumer"])
-def test_a_listener_can_be_given_at_once(session: Session, publish: Any, wait_until: Callable[..., None], make: str) -> None:
+def test_a_listener_can_be_given_at_once(session: Session, publish: Any, make: str) -> None:
     heard: list[str | None] = []
 
     def listen(message: Message) -> None:

@@ -16,8 +16,7 @@ from jmsclient.options import ConnectionOptions, ConsumerOptions
 from jmsclient.testing import ManualClock
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES, ScriptedBackend
 from jmsclient.transport.registry import parse_url
-
-from .conftest import fill
+from tests.jms.conftest import fill
 
 Put = Callable[..., list[str]]
 Rest = Callable[..., list[tuple[str | None, int]]]
@@ -61,7 +60,6 @@ def test_idle_kept_messages_go_back_uncounted(
     put: Put,
     rest: Rest,
     balanced: Balanced,
-    wait_until: Until,
     events: list[Event],
 ) -> None:
     put("a", "b", "c")
@@ -82,9 +80,7 @@ def test_idle_kept_messages_go_back_uncounted(
 
 
 @pytest.mark.rule("RA-13")
-def test_asking_again_brings_them_back(
-    timed: Connection, clock: ManualClock, put: Put, balanced: Balanced, wait_until: Until
-) -> None:
+def test_asking_again_brings_them_back(timed: Connection, clock: ManualClock, put: Put, balanced: Balanced) -> None:
     put("a", "b")
     session = timed.create_session()
     consumer = session.create_consumer("Q", options=ConsumerOptions(idle_timeout=4))
@@ -95,7 +91,7 @@ def test_asking_again_brings_them_back(
 
 
 @pytest.mark.rule("RA-13")
-def test_whoever_takes_is_not_idle(timed: Connection, clock: ManualClock, put: Put, balanced: Balanced, wait_until: Until) -> None:
+def test_whoever_takes_is_not_idle(timed: Connection, clock: ManualClock, put: Put, balanced: Balanced) -> None:
     put(*map(str, range(10)))
     session = timed.create_session()
     consumer = session.create_consumer("Q", options=ConsumerOptions(idle_timeout=4))
@@ -109,9 +105,7 @@ def test_whoever_takes_is_not_idle(timed: Connection, clock: ManualClock, put: P
 
 
 @pytest.mark.rule("RA-13")
-def test_on_a_stopped_connection_too(
-    timed: Connection, clock: ManualClock, put: Put, rest: Rest, balanced: Balanced, wait_until: Until
-) -> None:
+def test_on_a_stopped_connection_too(timed: Connection, clock: ManualClock, put: Put, rest: Rest, balanced: Balanced) -> None:
     """IF-20: a stopped connection keeps its buffer; RA-13 then applies."""
     put("a", "b")
     session = timed.create_session()
@@ -126,7 +120,7 @@ def test_on_a_stopped_connection_too(
 
 @pytest.mark.rule("RA-13")
 def test_taken_ones_stay_and_the_status_reads_backlog(
-    timed: Connection, clock: ManualClock, put: Put, balanced: Balanced, wait_until: Until, events: list[Event]
+    timed: Connection, clock: ManualClock, put: Put, balanced: Balanced, events: list[Event]
 ) -> None:
     put("n1", "n2", persistent=False)
     put("p3")
@@ -144,7 +138,7 @@ def test_taken_ones_stay_and_the_status_reads_backlog(
 
 @pytest.mark.rule("RA-11")
 def test_purge_drops_taken_ones_and_gives_kept_ones_back(
-    timed: Connection, clock: ManualClock, put: Put, rest: Rest, balanced: Balanced, wait_until: Until, events: list[Event]
+    timed: Connection, clock: ManualClock, put: Put, rest: Rest, balanced: Balanced, events: list[Event]
 ) -> None:
     ids = put("n1", persistent=False) + put("p2")
     session = timed.create_session()
@@ -165,9 +159,7 @@ def test_purge_drops_taken_ones_and_gives_kept_ones_back(
 
 
 @pytest.mark.rule("RA-11")
-def test_without_purge_after_nothing_is_purged(
-    timed: Connection, clock: ManualClock, put: Put, balanced: Balanced, wait_until: Until
-) -> None:
+def test_without_purge_after_nothing_is_purged(timed: Connection, clock: ManualClock, put: Put, balanced: Balanced) -> None:
     put("n", persistent=False)
     session = timed.create_session()
     consumer = session.create_consumer(TAKES, options=ConsumerOptions(idle_timeout=0))
@@ -180,7 +172,7 @@ def test_without_purge_after_nothing_is_purged(
 @pytest.mark.rule("RA-11")
 @pytest.mark.parametrize("persistent", [True, False])
 def test_an_expired_message_is_never_handed_over(
-    timed: Connection, clock: ManualClock, balanced: Balanced, wait_until: Until, persistent: bool
+    timed: Connection, clock: ManualClock, balanced: Balanced, persistent: bool
 ) -> None:
     session = timed.create_session()
     session.create_producer("Q", persistent=persistent, time_to_live=5).send("old")
@@ -193,7 +185,7 @@ def test_an_expired_message_is_never_handed_over(
 
 
 @pytest.mark.rule("RA-15")
-def test_a_kept_message_goes_back_at_half_the_hold_limit(clock: ManualClock, events: list[Event], wait_until: Until) -> None:
+def test_a_kept_message_goes_back_at_half_the_hold_limit(clock: ManualClock, events: list[Event]) -> None:
     """RA-15: so that the provider's lock never ends while it waits; a taken one has nobody's lock, and stays."""
     capabilities = replace(DEFAULT_CAPABILITIES, hold_limit=20.0)
     with ScriptedBackend(capabilities) as backend:
@@ -214,7 +206,7 @@ def test_a_kept_message_goes_back_at_half_the_hold_limit(clock: ManualClock, eve
 
 
 @pytest.mark.rule("RA-15")
-def test_without_a_limit_nothing_is_given_back(timed: Connection, clock: ManualClock, put: Put, wait_until: Until) -> None:
+def test_without_a_limit_nothing_is_given_back(timed: Connection, clock: ManualClock, put: Put) -> None:
     put("a")
     consumer = timed.create_session().create_consumer("Q", options=ConsumerOptions(idle_timeout=0))
     fill(consumer, 1)

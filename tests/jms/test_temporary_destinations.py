@@ -19,6 +19,7 @@ from jmsclient import (
     connect,
 )
 from jmsclient.testing.scripted.backend import ScriptedBackend
+from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
 
@@ -91,7 +92,7 @@ def test_it_goes_with_its_connection(url: str, other: Connection) -> None:
         other.create_session().create_consumer(replies)
 
 
-def test_a_second_thread_inside_is_refused(session: Session, wait_until: Callable[..., None]) -> None:
+def test_a_second_thread_inside_is_refused(session: Session) -> None:
     consumer = session.create_consumer("Q")
     waiting = threading.Thread(target=consumer.receive)
     waiting.start()

@@ -8,15 +8,15 @@ import pytest
 
 from jmsclient import BufferCounters, Connection
 from jmsclient.jms.receiving.totals import NOTHING, added
-
-from .conftest import fill
+from tests.jms.conftest import fill
+from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
 Until = Callable[..., None]
 
 
 @pytest.mark.rule("RA-27")
-def test_sums_by_destination_and_in_all(connection: Connection, put: Put, wait_until: Until) -> None:
+def test_sums_by_destination_and_in_all(connection: Connection, put: Put) -> None:
     assert connection.read_ahead.total == NOTHING
     put("a", "b", "c", "d", queue="Q1")
     put("e", queue="Q2")
@@ -39,7 +39,7 @@ def test_sums_by_destination_and_in_all(connection: Connection, put: Put, wait_u
 
 
 @pytest.mark.rule("RA-27")
-def test_the_closed_connection_still_says_what_became_of_all(connection: Connection, put: Put, wait_until: Until) -> None:
+def test_the_closed_connection_still_says_what_became_of_all(connection: Connection, put: Put) -> None:
     put("a", "b", "c", persistent=False)
     consumer = connection.create_session().create_consumer("queue:///Q?readAheadAllowed=YES")
     fill(consumer, 3, taken=True)

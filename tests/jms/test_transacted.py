@@ -27,6 +27,7 @@ from jmsclient.testing import ManualClock
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES, ScriptedBackend
 from jmsclient.transport.contract import Verb
 from jmsclient.transport.registry import parse_url
+from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
 Rest = Callable[..., list[tuple[str | None, int]]]
@@ -256,7 +257,7 @@ def test_a_delay_that_is_none_is_refused(session: Session, connection: Connectio
     assert session.redelivery_delay == 0.0
 
 
-def test_the_delay_belongs_to_the_message_only(clock: ManualClock, wait_until: Callable[..., None]) -> None:
+def test_the_delay_belongs_to_the_message_only(clock: ManualClock) -> None:
     """Others pass it, to every consumer; closing a session never delays."""
     endpoint = replace(parse_url(f"embedded:test-{secrets.token_hex(8)}"), clock=clock)
     with connect_to(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
@@ -290,7 +291,7 @@ def test_the_delay_belongs_to_the_message_only(clock: ManualClock, wait_until: C
 # -- listeners -----------------------------------------------------------------------------------------------------------
 
 
-def test_a_listener_commits_and_rolls_back_its_own_message(session: Session, put: Put, wait_until: Callable[..., None]) -> None:
+def test_a_listener_commits_and_rolls_back_its_own_message(session: Session, put: Put) -> None:
     put("a", "b", "c")
     heard: list[tuple[str | None, int]] = []
 
@@ -306,9 +307,7 @@ def test_a_listener_commits_and_rolls_back_its_own_message(session: Session, put
     assert heard == [("a", 1), ("b", 1), ("b", 2), ("c", 1)]
 
 
-def test_a_message_whose_listener_raised_is_part_of_the_transaction(
-    session: Session, put: Put, rest: Rest, wait_until: Callable[..., None]
-) -> None:
+def test_a_message_whose_listener_raised_is_part_of_the_transaction(session: Session, put: Put, rest: Rest) -> None:
     """JM 8.7: the next one is delivered; the application commits or rolls back."""
     put("a", "b", "c")
     heard: list[tuple[str | None, int]] = []

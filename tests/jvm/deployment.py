@@ -7,7 +7,7 @@ import time
 import uuid
 from pathlib import Path
 
-from ..brokers.launching import mortal
+from tests.brokers.launching import mortal
 
 PROGRAMS = Path(__file__).with_name("programs")
 PRELUDE = """

@@ -5,10 +5,10 @@ from contextlib import contextmanager
 
 import pytest
 
-from ..brokers.fixtures import started
-from ..brokers.jms_providers import QpidJms
-from ..brokers.wildfly import WildFly
-from .deployment import Deployment
+from tests.brokers.fixtures import started
+from tests.brokers.jms_providers import QpidJms
+from tests.brokers.wildfly import WildFly
+from tests.jvm.deployment import Deployment
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(900)]
 

@@ -6,9 +6,7 @@ import pytest
 
 from jmsclient import connect
 from jmsclient.outbox import Outbox
-
-from ..history.conftest import events, history, postgresql, postgresql_url, valkey_url  # noqa: F401
-from ..trigger.conftest import until  # noqa: F401
+from tests.history.conftest import events, history, postgresql, postgresql_url, valkey_url  # noqa: F401
 
 
 @pytest.fixture

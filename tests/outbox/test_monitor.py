@@ -13,8 +13,8 @@ from jmsclient.outbox import relay
 from jmsclient.outbox.records import new_content, to_record
 from jmsclient.worker import health
 from jmsclient_embedded.local.sender import EmbeddedSender
-
-from ..seen import named
+from tests.seen import named
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture(autouse=True)
@@ -38,14 +38,14 @@ def gauge(worker, name):
     return max(map(float, re.findall(rf"(?m)^jmsclient_{name}\S* (\S+)$", text)), default=None)
 
 
-def test_idle_relays_leave_the_polling_to_one_thread(url, receive, monkeypatch, until):
+def test_idle_relays_leave_the_polling_to_one_thread(url, receive, monkeypatch):
     with open_history("memory:") as history:
         worker, askers, destinations = Worker(url, history=history), [], history.outbox.destinations
         monkeypatch.setattr(history.outbox, "destinations", lambda one: askers.append(threading.get_ident()) or destinations(one))
         for name in "abc":
             worker.trigger(name, name=name, outbox=True)(lambda: None)
         with worker:
-            until(lambda: len(askers) > 30)
+            wait_until(lambda: len(askers) > 30)
             assert len(set(askers)) == 1
             left = to_record(Queue("out"), new_content(Queue("out"), "left by a dead worker", {}), None)
             history.exchange([Complete(trigger="b", id="1", token="dead", outgoing=[left])])
@@ -53,7 +53,7 @@ def test_idle_relays_leave_the_polling_to_one_thread(url, receive, monkeypatch, 
 
 
 @pytest.mark.parametrize(("failing", "waiting"), [("waiting", None), ("take", 1)], ids=["unreadable", "read-only"])
-def test_a_failing_database_is_a_standstill(worker, outbox, database, receive, events, monkeypatch, until, failing, waiting):
+def test_a_failing_database_is_a_standstill(worker, outbox, database, receive, events, monkeypatch, failing, waiting):
     attempts, working = [], getattr(outbox.store, failing)
 
     def fail(*_):
@@ -64,16 +64,16 @@ def test_a_failing_database_is_a_standstill(worker, outbox, database, receive, e
         outbox.send("orders", "tea", connection=database)
     monkeypatch.setattr(outbox.store, failing, fail)
     with worker:
-        until(lambda: len(attempts) > 3 and gauge(worker, "outbox_waiting") == waiting)
+        wait_until(lambda: len(attempts) > 3 and gauge(worker, "outbox_waiting") == waiting)
         assert health.Health(worker).standstill() == "outbox: disk full"
         assert gauge(worker, "standstill_seconds") > 0
         monkeypatch.setattr(outbox.store, failing, working)
         receive("orders", 1)
-        until(lambda: (gauge(worker, "standstill_seconds"), gauge(worker, "outbox_waiting")) == (0, 0))
+        wait_until(lambda: (gauge(worker, "standstill_seconds"), gauge(worker, "outbox_waiting")) == (0, 0))
     assert len(named(events, "outbox_unavailable")) == 1
 
 
-def test_a_paused_destination_is_a_standstill(worker, outbox, database, broker, receive, events, until):
+def test_a_paused_destination_is_a_standstill(worker, outbox, database, broker, receive, events):
     administration = broker.administration
     administration.create_queue("orders")
     administration.pause_production(Queue("orders"))
@@ -81,21 +81,21 @@ def test_a_paused_destination_is_a_standstill(worker, outbox, database, broker, 
         outbox.send("orders", "tea", connection=database)
     with worker:
         standstill = health.Health(worker).standstill
-        until(lambda: str(standstill()).startswith("relay: cannot send to queue:///orders"))
+        wait_until(lambda: str(standstill()).startswith("relay: cannot send to queue:///orders"))
         administration.resume_production(Queue("orders"))
         receive("orders", 1)
-        until(lambda: standstill() is None)
+        wait_until(lambda: standstill() is None)
     assert len(named(events, "outbox_delayed")) == 1
 
 
-def test_the_backlog_is_counted_while_a_send_hangs(worker, outbox, database, receive, monkeypatch, until):
+def test_the_backlog_is_counted_while_a_send_hangs(worker, outbox, database, receive, monkeypatch):
     confirmed, send = threading.Event(), EmbeddedSender.send
     monkeypatch.setattr(EmbeddedSender, "send", lambda *arguments, **limits: confirmed.wait(30) and send(*arguments, **limits))
     with worker:
         for count in (1, 2):
             with database:
                 outbox.send("orders", "tea", connection=database)
-            until(lambda count=count: gauge(worker, "outbox_waiting") == count)
-        until(lambda: health.Health(worker).standstill() == "relay: the broker has not confirmed a send to queue:///orders")
+            wait_until(lambda count=count: gauge(worker, "outbox_waiting") == count)
+        wait_until(lambda: health.Health(worker).standstill() == "relay: the broker has not confirmed a send to queue:///orders")
         confirmed.set()
         receive("orders", 2)

@@ -13,6 +13,7 @@ from jmsclient.cli.main import main
 from jmsclient.outbox import Outbox, relay
 from jmsclient.outbox.records import from_record, new_content, to_record
 from jmsclient_embedded.local.sender import EmbeddedSender
+from tests.support.waiting import wait_until
 
 BROKERS = [pytest.param(name, marks=pytest.mark.real) for name in ("rabbitmq42_url", "artemis_url")]
 
@@ -93,7 +94,7 @@ def test_an_unconfirmed_message_is_repeated_before_its_successor(outbox, store, 
     assert {one.properties["uuid"] for one in received} == set(uuids)
 
 
-def test_a_database_outage_after_the_send_repeats_nothing(outbox, store, broker, receive, monkeypatch, until):
+def test_a_database_outage_after_the_send_repeats_nothing(outbox, store, broker, receive, monkeypatch):
     settle = outbox.store.settle
 
     def fail_once(*_):
@@ -103,7 +104,7 @@ def test_a_database_outage_after_the_send_repeats_nothing(outbox, store, broker,
     monkeypatch.setattr(outbox.store, "settle", fail_once)
     store("a")
     with outbox.relay(broker):
-        until(lambda: not outbox.backlog())
+        wait_until(lambda: not outbox.backlog())
     assert receive("orders", 1)[0].body == "a"
 
 

@@ -5,6 +5,7 @@ import pytest
 from jmsclient.destination import parse_destination
 from jmsclient.history.outbox import OutboxQueue
 from jmsclient.outbox.records import destination_of, from_record, new_content, to_record
+from tests.support.waiting import wait_until
 
 OLD = OutboxQueue("", "queue:///orders?persistence=PERS")
 
@@ -38,11 +39,11 @@ def test_waiting_messages_of_an_older_release_go_first(upgraded, broker, receive
         assert [one.body for one in receive("orders", 5)] == ["a1", "a2", "a3", "b1", "a4"]
 
 
-def test_a_message_that_an_older_release_set_aside_still_blocks_its_key(upgraded, broker, receive, until):
+def test_a_message_that_an_older_release_set_aside_still_blocks_its_key(upgraded, broker, receive):
     store = upgraded.store
     store.settle(OLD, "old", [], {store.take(OLD, "old", 60)[0][0]: "too large"})
     with upgraded.relay(broker):
-        until(lambda: [(one.waiting, one.refused, one.held) for one in upgraded.backlog()] == [(0, 1, 1)] * 2)
+        wait_until(lambda: [(one.waiting, one.refused, one.held) for one in upgraded.backlog()] == [(0, 1, 1)] * 2)
     assert receive("orders", 1)[0].body == "b1"
     for queue in (OutboxQueue("", "queue:///orders"), OLD):
         store.resolve(store.refused(queue, 1)[0], retry=True)

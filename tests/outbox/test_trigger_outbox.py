@@ -8,6 +8,7 @@ from prometheus_client import CollectorRegistry
 from jmsclient import ConfigurationError, Delivery, Queue, Retry, TransientError, Worker
 from jmsclient.exporters.prometheus import TriggerCounters
 from jmsclient.history import HistoryTransaction, SqlHistory
+from tests.support.waiting import wait_until
 
 
 def plain(delivery: Delivery):
@@ -42,7 +43,7 @@ def send_orders(broker, count, **options):
     return [f"{number}.{part}" for number in range(count) for part in range(number % 3)]
 
 
-def test_another_worker_sends_what_the_first_one_left(history, url, broker, receive, until):
+def test_another_worker_sends_what_the_first_one_left(history, url, broker, receive):
     administration = broker.administration
     administration.create_queue("invoices")
     administration.pause_production(Queue("invoices"))
@@ -51,7 +52,7 @@ def test_another_worker_sends_what_the_first_one_left(history, url, broker, rece
     for worker in (first, second):
         worker.trigger("orders", name="book", outbox=True)(plain)
     with first:
-        until(lambda: first.triggers["book"].counters["completed"] == 6)
+        wait_until(lambda: first.triggers["book"].counters["completed"] == 6)
     assert history.outbox.backlog("book")[0].waiting == 6
     administration.resume_production(Queue("invoices"))
     with second:
@@ -82,7 +83,7 @@ def test_every_kind_of_handler_sends_once_and_in_order(url, broker, receive, tmp
 
 
 @pytest.mark.parametrize("order_by", ["customer", lambda message: message.properties["customer"]], ids=["property", "function"])
-def test_messages_are_held_behind_a_refused_one_with_their_order_key(url, broker, receive, until, tmp_path, order_by):
+def test_messages_are_held_behind_a_refused_one_with_their_order_key(url, broker, receive, tmp_path, order_by):
     broker.administration.create_queue("invoices", bytes_maximum=5000)
     for body in ("a" * 9000, "a2", "b1"):
         broker.send("orders", body, properties={"customer": body[0]})
@@ -94,7 +95,7 @@ def test_messages_are_held_behind_a_refused_one_with_their_order_key(url, broker
             delivery.send("invoices", delivery.message.body)
 
         with worker:
-            until(lambda: [(one.waiting, one.refused, one.held) for one in history.outbox.backlog("book")] == [(0, 1, 1)])
+            wait_until(lambda: [(one.waiting, one.refused, one.held) for one in history.outbox.backlog("book")] == [(0, 1, 1)])
             assert receive("invoices", 1)[0].body == "b1"
 
 
@@ -173,7 +174,7 @@ def test_a_failed_member_of_a_batch_sends_nothing(jms):
     assert [one.body for one in jms.sent("invoices")] == ["1.0", "5.0", "5.1"]
 
 
-def test_a_worker_relays_for_the_application_and_exports_the_backlog(outbox, database, url, broker, receive, until):
+def test_a_worker_relays_for_the_application_and_exports_the_backlog(outbox, database, url, broker, receive):
     broker.administration.create_queue("small", bytes_maximum=1)
     with database:
         for queue in ("orders", "small"):
@@ -183,8 +184,8 @@ def test_a_worker_relays_for_the_application_and_exports_the_backlog(outbox, dat
     registry.register(TriggerCounters(worker))
     with worker:
         assert receive("invoices", 1)[0].body == "1.0"
-        until(lambda: registry.get_sample_value("jmsclient_outbox_refused", {"trigger": ""}) == 1)
-        until(lambda: registry.get_sample_value("jmsclient_outbox_age_seconds", {"trigger": ""}) == 0)
+        wait_until(lambda: registry.get_sample_value("jmsclient_outbox_refused", {"trigger": ""}) == 1)
+        wait_until(lambda: registry.get_sample_value("jmsclient_outbox_age_seconds", {"trigger": ""}) == 0)
 
 
 def test_the_fixture_leaves_the_applications_outbox_alone(jms, outbox, database):

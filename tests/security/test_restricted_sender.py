@@ -13,20 +13,13 @@ from jmsclient import Delivery, JmsClientError, Queue, Worker, connect
 from jmsclient.cli.dead_letters import retry
 from jmsclient.transport.contract import Outcome, ReceiverSpec, Verb
 from jmsclient.transport.origin import FAILED_AT, ORIGINAL_DESTINATION
-
-from ..brokers.artemis import INBOX, SENDER
-from ..brokers.fixtures import started
-from ..brokers.wildfly import WildFly
-from ..jvm.deployment import Deployment
+from tests.brokers.artemis import INBOX, SENDER
+from tests.brokers.fixtures import started
+from tests.brokers.wildfly import WildFly
+from tests.jvm.deployment import Deployment
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + 30
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
 
 
 def restrict_on_rabbitmq(broker):

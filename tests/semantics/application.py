@@ -17,10 +17,9 @@ from typing import Any
 
 from jmsclient import ConsumerOptions, Message, MessageConsumer, QueueBrowser, Session, Topic
 from jmsclient.destination import Destination
-
-from .model import Delivery
-from .providers import Provider
-from .table import Case, Mode, Place, Way, Window
+from tests.semantics.model import Delivery
+from tests.semantics.providers import Provider
+from tests.semantics.table import Case, Mode, Place, Way, Window
 
 IDLE = 30.0
 """Seconds after which a consumer gives back what it does not take."""

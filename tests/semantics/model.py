@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from math import inf
 
-from .table import Case, Mode, Place, Way, Window
+from tests.semantics.table import Case, Mode, Place, Way, Window
 
 FIRST_PAUSE = 0.1
 """Seconds that a message waits whose listener has raised twice; doubled each time, at most `LONGEST_PAUSE` (IF-12)."""

@@ -18,11 +18,10 @@ from jmsclient.jms.connection import connect_to
 from jmsclient.testing import ManualClock
 from jmsclient.transport.registry import parse_url
 from jmsclient_embedded.transport import EmbeddedTransport
-
-from ..embedded.invariants import check
-from .faces import Face, synchronous
-from .model import Delivery
-from .table import Place
+from tests.embedded.invariants import check
+from tests.semantics.faces import Face, synchronous
+from tests.semantics.model import Delivery
+from tests.semantics.table import Place
 
 Counts = Literal["exact", "derived", "none"]
 

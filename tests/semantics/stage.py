@@ -13,11 +13,10 @@ from typing import Any
 
 from jmsclient import Queue, Topic
 from jmsclient.destination import Destination
-
-from .application import APPLICATIONS
-from .model import Delivery, Model
-from .providers import Provider
-from .table import Case, Held, Place
+from tests.semantics.application import APPLICATIONS
+from tests.semantics.model import Delivery, Model
+from tests.semantics.providers import Provider
+from tests.semantics.table import Case, Held, Place
 
 LIMIT = 2
 """Redeliveries, where there is a limit."""

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from .model import Delivery
-from .providers import Provider
-from .stage import Stage
-from .table import Case, Event, Feature, Place, Way
+from tests.semantics.model import Delivery
+from tests.semantics.providers import Provider
+from tests.semantics.stage import Stage
+from tests.semantics.table import Case, Event, Feature, Place, Way
 
 SHORT, LONG = 10.0, 150.0
 """Seconds: of a delay; and of a life that ends in the application's hands."""

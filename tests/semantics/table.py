@@ -12,8 +12,7 @@ from itertools import product
 from typing import NamedTuple
 
 from jmsclient import AcknowledgeMode
-
-from .covering import covering
+from tests.semantics.covering import covering
 
 Mode = AcknowledgeMode
 

@@ -8,11 +8,10 @@ from contextlib import closing
 import pytest
 
 from jmsclient import UnsupportedFeatureError
-
-from .faces import asynchronous
-from .providers import BROKERS, Broker, Row
-from .story import play
-from .table import AWAITED_PAIRS, PAIRS, Case, needs
+from tests.semantics.faces import asynchronous
+from tests.semantics.providers import BROKERS, Broker, Row
+from tests.semantics.story import play
+from tests.semantics.table import AWAITED_PAIRS, PAIRS, Case, needs
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
 

@@ -6,8 +6,8 @@ from itertools import combinations
 
 import pytest
 
-from .covering import covering
-from .table import EVERY, Case
+from tests.semantics.covering import covering
+from tests.semantics.table import EVERY, Case
 
 
 @pytest.mark.parametrize("strength", [2, 3])

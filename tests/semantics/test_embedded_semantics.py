@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from .covering import covering
-from .faces import asynchronous
-from .providers import embedded
-from .story import play
-from .table import AWAITED, AWAITED_PAIRS, PAIRS, TRIPLES, Case
+from tests.semantics.covering import covering
+from tests.semantics.faces import asynchronous
+from tests.semantics.providers import embedded
+from tests.semantics.story import play
+from tests.semantics.table import AWAITED, AWAITED_PAIRS, PAIRS, TRIPLES, Case
 
 
 @pytest.mark.parametrize("case", TRIPLES, ids=str)

@@ -11,10 +11,10 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule, run_state_machine_as_test
 
-from .faces import asynchronous
-from .providers import BROKERS, Broker, Provider, embedded
-from .stage import Stage
-from .table import EVERY, Case, Event, Feature, Held, Place, Way, Window
+from tests.semantics.faces import asynchronous
+from tests.semantics.providers import BROKERS, Broker, Provider, embedded
+from tests.semantics.stage import Stage
+from tests.semantics.table import EVERY, Case, Event, Feature, Held, Place, Way, Window
 
 CASES = [
     case

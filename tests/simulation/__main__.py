@@ -15,9 +15,8 @@ from functools import partial
 from greenlet import GreenletExit
 
 from jmsclient.testing.fixture.environment import settings_of_a_test
-
-from .planted import PLANTED
-from .schedule import Schedule
+from tests.simulation.planted import PLANTED
+from tests.simulation.schedule import Schedule
 
 
 def parse_arguments() -> argparse.Namespace:

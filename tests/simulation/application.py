@@ -8,12 +8,11 @@ from typing import Any
 from jmsclient import Message, Queue, ResolverRequest, Retry, Status, Topic, TriggerOptions, Worker
 from jmsclient.destination import ReadAheadAllowed
 from jmsclient.worker.definition import TriggerSettings
-
-from .handler import OUTPUTS, Handler
-from .middleware import middleware_of
-from .orders import Order, order_in
-from .settings import FEATURES, draw_settings
-from .world import World
+from tests.simulation.handler import OUTPUTS, Handler
+from tests.simulation.middleware import middleware_of
+from tests.simulation.orders import Order, order_in
+from tests.simulation.settings import FEATURES, draw_settings
+from tests.simulation.world import World
 
 TRIGGER = "book"
 ORDERS, PAYMENTS, DEAD_LETTERS = map(Queue, ("orders", "payments", "DLQ"))

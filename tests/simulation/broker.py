@@ -30,12 +30,11 @@ from jmsclient.transport.contract import Arrival, Outcome, ReceiverSpec, Sink, T
 from jmsclient_embedded.broker.core import Broker
 from jmsclient_embedded.settings import QueueSettings
 from jmsclient_embedded.transport import EmbeddedTransport
-
-from ..embedded import invariants
-from .handler import OVERSIZED
-from .network import Link, UnansweredError
-from .scheduler import Process
-from .world import World
+from tests.embedded import invariants
+from tests.simulation.handler import OVERSIZED
+from tests.simulation.network import Link, UnansweredError
+from tests.simulation.scheduler import Process
+from tests.simulation.world import World
 
 
 class BrokerClock(SystemClock):

@@ -15,14 +15,13 @@ from jmsclient.message import PlainContent
 from jmsclient.transport.registry import register
 from jmsclient.trigger.execution.dead_letters import REASON
 from jmsclient.trigger.state.parked_sends import outgoing_of, send_again
-
-from .application import DEAD_LETTERS, ORDERS, PAYMENTS, TRIGGER, Application
-from .broker import SimulatedBroker
-from .handler import OUTPUTS
-from .history import HistoryServer, SimulatedHistory
-from .host import SCHEME, Host
-from .orders import Order, order_in
-from .world import World
+from tests.simulation.application import DEAD_LETTERS, ORDERS, PAYMENTS, TRIGGER, Application
+from tests.simulation.broker import SimulatedBroker
+from tests.simulation.handler import OUTPUTS
+from tests.simulation.history import HistoryServer, SimulatedHistory
+from tests.simulation.host import SCHEME, Host
+from tests.simulation.orders import Order, order_in
+from tests.simulation.world import World
 
 
 class Deployment:

@@ -9,7 +9,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any
 
-from .scheduler import Scheduler, SimpleQueue, Thread
+from tests.simulation.scheduler import Scheduler, SimpleQueue, Thread
 
 
 class EventLoop(asyncio.BaseEventLoop):

@@ -6,11 +6,11 @@ fault is called on whatever thread has reached the point where it strikes, so it
 
 from __future__ import annotations
 
-from .application import ORDERS
-from .deployment import Deployment
-from .handler import PARCELS
-from .host import Host
-from .scheduler import Process
+from tests.simulation.application import ORDERS
+from tests.simulation.deployment import Deployment
+from tests.simulation.handler import PARCELS
+from tests.simulation.host import Host
+from tests.simulation.scheduler import Process
 
 DURATIONS = (0.01, 0.01, 1.0, 1.0, 3.0, 8.0, 40.0, 100.0)
 """Seconds that a fault lasts: less and more than a drain, a lease, a request and the recording of a completion may take."""

@@ -12,10 +12,9 @@ from typing import Any
 
 from jmsclient import Delivery, JmsClientError, Message, Queue, Session, TransientError, aio
 from jmsclient.history import HistoryTransaction
-
-from .middleware import Call, current_call
-from .orders import Order, Run
-from .world import World
+from tests.simulation.middleware import Call, current_call
+from tests.simulation.orders import Order, Run
+from tests.simulation.world import World
 
 OUTPUTS = INVOICES, PARCELS = Queue("invoices"), Queue("parcels")
 NUMBER = "number"

@@ -18,12 +18,11 @@ from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory, Histo
 from jmsclient.history.entries import KNOWN, Claim, Command, Complete, Entry, Park, Reply, State
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.message.envelope import decode
-
-from .middleware import Call
-from .network import Pipe
-from .orders import order_in
-from .scheduler import SimpleQueue
-from .world import World
+from tests.simulation.middleware import Call
+from tests.simulation.network import Pipe
+from tests.simulation.orders import order_in
+from tests.simulation.scheduler import SimpleQueue
+from tests.simulation.world import World
 
 OUTBOX_CALLS = ("prepare", "destinations", "take", "settle", "backlog", "waiting")
 

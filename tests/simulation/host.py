@@ -10,13 +10,12 @@ from jmsclient import Worker
 from jmsclient.errors import ConnectionLostError, RequestTimeoutError
 from jmsclient.trigger.running import RunningTrigger
 from jmsclient.worker import StopReport
-
-from .application import TRIGGER, Application
-from .broker import SimulatedBroker
-from .history import SimulatedHistory
-from .network import Link
-from .scheduler import Process, SimpleQueue
-from .world import World
+from tests.simulation.application import TRIGGER, Application
+from tests.simulation.broker import SimulatedBroker
+from tests.simulation.history import SimulatedHistory
+from tests.simulation.network import Link
+from tests.simulation.scheduler import Process, SimpleQueue
+from tests.simulation.world import World
 
 SCHEME = "simulated"
 

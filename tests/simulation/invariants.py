@@ -9,11 +9,10 @@ from itertools import combinations
 from jmsclient.errors import CloseTimeout, RequestTimeoutError
 from jmsclient.trigger.declaration.rates import parse_rate
 from jmsclient.trigger.execution.dead_letters import REASON
-
-from .deployment import Deployment
-from .handler import NUMBER
-from .middleware import STAMP
-from .orders import Order, Run
+from tests.simulation.deployment import Deployment
+from tests.simulation.handler import NUMBER
+from tests.simulation.middleware import STAMP
+from tests.simulation.orders import Order, Run
 
 HARMLESS = {"set_clock", "suspend", "recall", "send_again"}
 """Faults that cut off no run and lose no answer."""

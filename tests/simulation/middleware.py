@@ -11,9 +11,8 @@ from types import SimpleNamespace
 
 from jmsclient import HandlerCall, Middleware, TransientError
 from jmsclient.trigger.delivery import PendingMessage
-
-from .orders import Order, Run
-from .world import World
+from tests.simulation.orders import Order, Run
+from tests.simulation.world import World
 
 STAMP = "stamp"
 

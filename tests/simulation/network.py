@@ -8,9 +8,8 @@ from typing import Any
 
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.errors import ConnectionLostError, JmsClientError, RequestTimeoutError
-
-from .scheduler import Process, SimpleQueue
-from .world import World
+from tests.simulation.scheduler import Process, SimpleQueue
+from tests.simulation.world import World
 
 
 class UnansweredError(ConnectionLostError):

@@ -6,7 +6,7 @@ import math
 import re
 from dataclasses import dataclass, field
 
-from .scheduler import Process
+from tests.simulation.scheduler import Process
 
 
 @dataclass(eq=False)

@@ -9,7 +9,7 @@ import inspect
 import pkgutil
 from typing import Any
 
-from .faults import (
+from tests.simulation.faults import (
     cut_link,
     disable,
     fill_queue,

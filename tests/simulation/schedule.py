@@ -8,13 +8,12 @@ from contextlib import ExitStack
 from typing import Any
 
 from jmsclient.events import subscribe
-
-from . import substitutes
-from .deployment import Deployment
-from .faults import Nemesis
-from .invariants import breaches
-from .scheduler import StuckError
-from .world import World
+from tests.simulation import substitutes
+from tests.simulation.deployment import Deployment
+from tests.simulation.faults import Nemesis
+from tests.simulation.invariants import breaches
+from tests.simulation.scheduler import StuckError
+from tests.simulation.world import World
 
 PATIENCE = 1000.0
 """Simulated seconds in which all faults are over, and all that they left is done."""

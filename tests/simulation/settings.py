@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-from .world import World
+from tests.simulation.world import World
 
 COMMON = {
     "transacted": (False, False, True),

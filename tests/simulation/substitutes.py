@@ -27,9 +27,8 @@ from jmsclient.outbox import relay
 from jmsclient.trigger.declaration.binding import takes_transaction
 from jmsclient.trigger.execution.threads import InlineMode
 from jmsclient_embedded.queues.consumer import BrokerConsumer
-
-from .event_loop import EventLoop, Executor
-from .scheduler import Lock, Scheduler, SimpleQueue, Thread
+from tests.simulation.event_loop import EventLoop, Executor
+from tests.simulation.scheduler import Lock, Scheduler, SimpleQueue, Thread
 
 _scheduler: Scheduler
 _MAIN_THREAD = SimpleNamespace(ident=0)  # none of the simulated ones: there are no signals here

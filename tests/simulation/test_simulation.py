@@ -15,10 +15,9 @@ import pytest
 
 from jmsclient import TriggerOptions
 from jmsclient.worker.definition import TriggerSettings
-
-from .faults import FAULTS
-from .planted import PLANTED
-from .settings import COMMON, EXEMPT, FEATURES
+from tests.simulation.faults import FAULTS
+from tests.simulation.planted import PLANTED
+from tests.simulation.settings import COMMON, EXEMPT, FEATURES
 
 ROOT = Path(__file__).parents[2]
 SCHEDULES, IN_ONE_TEST = 10_000, 1000

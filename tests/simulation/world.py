@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from random import Random
 from typing import Any
 
-from .scheduler import Process, Scheduler
+from tests.simulation.scheduler import Process, Scheduler
 
 
 class World:

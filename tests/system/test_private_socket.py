@@ -17,8 +17,7 @@ import pytest
 from jmsclient.system import sockets as private_socket
 from jmsclient.system import unix_sockets
 from jmsclient.system.sockets import PrivateListener, connect_privately
-
-PATIENCE = 30.0
+from tests.support.waiting import TIMEOUT
 
 
 @pytest.fixture
@@ -43,7 +42,7 @@ def listen(path: Path) -> Iterator[Callable[..., list[Exception]]]:
     yield listen
     for listener, thread in running:
         listener.stop()
-        thread.join(PATIENCE)
+        thread.join(TIMEOUT)
         assert not thread.is_alive()
     assert not path.exists()
 
@@ -54,7 +53,7 @@ def answer(connected: socket.socket) -> None:
 
 
 def ask(path: Path) -> bytes:
-    with closing(connect_privately(path, PATIENCE)) as connected:
+    with closing(connect_privately(path, TIMEOUT)) as connected:
         return connected.recv(4)
 
 
@@ -127,7 +126,7 @@ def test_a_forked_child_does_not_seem_to_listen_after_its_parent(path: Path) -> 
         assert ours.recv(6) == b"I live"
         listener.disown()  # as the end of the process does
         with pytest.raises(ConnectionRefusedError):
-            connect_privately(path, PATIENCE)
+            connect_privately(path, TIMEOUT)
     assert os.waitpid(child, 0)[1] == 0
 
 
@@ -138,7 +137,7 @@ def test_the_socket_of_another_user_is_not_trusted(
     monkeypatch.setattr(os, "geteuid", lambda: 12345)
     monkeypatch.setattr(unix_sockets, "_CREDENTIALS", Someone)
     with pytest.raises(PermissionError, match=r"user \(4711\) is listening on"):
-        connect_privately(path, PATIENCE)
+        connect_privately(path, TIMEOUT)
 
 
 class Someone:

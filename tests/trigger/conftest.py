@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
@@ -17,6 +16,7 @@ from jmsclient.history.entries import Command, Renew
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.worker.worker import config_of
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture
@@ -36,24 +36,11 @@ def events() -> Iterator[list[Event]]:
 
 
 @pytest.fixture
-def until() -> Callable[[Callable[[], Any]], None]:
-    """Wait for a condition, at most half a minute of real time."""
-
-    def wait(condition: Callable[[], Any], timeout: float = 30.0) -> None:
-        end = time.monotonic() + timeout
-        while not condition():
-            assert time.monotonic() < end, "the condition did not come true in time"
-            time.sleep(0.005)
-
-    return wait
-
-
-@pytest.fixture
-def when(until: Callable[..., None]) -> Callable[[Callable[[], Any], Callable[[], Any]], None]:
+def when() -> Callable[[Callable[[], Any], Callable[[], Any]], None]:
     """Have something done by another thread once a condition is true."""
 
     def when(condition: Callable[[], Any], call: Callable[[], Any]) -> None:
-        threading.Thread(target=lambda: (until(condition), call()), daemon=True).start()
+        threading.Thread(target=lambda: (wait_until(condition), call()), daemon=True).start()
 
     return when
 
@@ -77,9 +64,9 @@ def by_hand(clock: ManualClock) -> Callable[[Worker], Worker]:
 class Leased(MemoryHistory):
     """Its leases end by hand, and it counts how often they were renewed."""
 
-    def __init__(self, clock: ManualClock, until: Callable[..., None]) -> None:
+    def __init__(self, clock: ManualClock, wait_until: Callable[..., None]) -> None:
         super().__init__(clock=clock)
-        self._by_hand, self._until = clock, until
+        self._by_hand, self._until = clock, wait_until
         self._renewals = 0
 
     def exchange(self, commands: Sequence[Command]) -> list[Reply]:
@@ -98,8 +85,8 @@ class Leased(MemoryHistory):
 
 
 @pytest.fixture
-def leased(clock: ManualClock, until: Callable[..., None]) -> Leased:
-    return Leased(clock, until)
+def leased(clock: ManualClock) -> Leased:
+    return Leased(clock, wait_until)
 
 
 class Switchable(DocumentHistory):

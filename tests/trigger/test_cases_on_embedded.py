@@ -10,6 +10,7 @@ import pytest
 
 from jmsclient import Delivery, Message, Retry, TransientError, Worker
 from jmsclient.testing import TestBroker
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 DLQ = "queue:///DLQ"
@@ -65,7 +66,7 @@ def test_the_shortened_text_of_an_error_is_one_line() -> None:
 
 
 @pytest.mark.rule("TR-57")
-def test_a_copy_waits_while_the_first_waits_for_its_retry_and_is_then_a_duplicate(until: Until) -> None:
+def test_a_copy_waits_while_the_first_waits_for_its_retry_and_is_then_a_duplicate() -> None:
     attempts: list[int] = []
     worker = Worker(history="memory:")
 
@@ -79,9 +80,9 @@ def test_a_copy_waits_while_the_first_waits_for_its_retry_and_is_then_a_duplicat
     with TestBroker(worker) as broker:
         counters = worker.triggers[Q].pipeline.counters
         broker.send(Q, "a", properties={"uuid": "1"})
-        until(lambda: counters.retrying == 1)
+        wait_until(lambda: counters.retrying == 1)
         broker.send(Q, "a", properties={"uuid": "1"})
-        until(lambda: counters.in_progress == 1)
-        until(lambda: counters.duplicate == 1)
-        until(lambda: broker.messages(Q) == [])
+        wait_until(lambda: counters.in_progress == 1)
+        wait_until(lambda: counters.duplicate == 1)
+        wait_until(lambda: broker.messages(Q) == [])
     assert attempts == [1, 2]

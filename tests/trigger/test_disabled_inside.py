@@ -13,6 +13,7 @@ from jmsclient.events import Event
 from jmsclient.history import open_history
 from jmsclient.testing import TestBroker
 from jmsclient.worker.worker import config_of
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 OUT = "queue:///invoices"
@@ -21,7 +22,7 @@ Until = Callable[..., None]
 
 @pytest.mark.rule("TR-61")
 @pytest.mark.parametrize("sends", ["nothing", "by delivery", "by session", "is awaited"])
-def test_what_a_disable_rolled_back_is_new_again_and_no_failure(until: Until, events: list[Event], sends: str) -> None:
+def test_what_a_disable_rolled_back_is_new_again_and_no_failure(events: list[Event], sends: str) -> None:
     history = open_history("memory:")
     attempts: list[int] = []
     worker = Worker(history=history)
@@ -51,7 +52,7 @@ def test_what_a_disable_rolled_back_is_new_again_and_no_failure(until: Until, ev
         worker.trigger(Q, transacted=True, options=soon)(book_awaited if sends == "is awaited" else book)
         with worker:
             broker.send(Q, "a", properties={"uuid": "a"})
-            until(lambda: attempts == [1, 2] and not broker.messages(Q))
+            wait_until(lambda: attempts == [1, 2] and not broker.messages(Q))
         assert attempts == [1, 2]
         assert [message.body for message in broker.messages(OUT)] == (["a"] if sends.startswith("by") else [])
         assert not broker.messages("queue:///DLQ")
@@ -61,7 +62,7 @@ def test_what_a_disable_rolled_back_is_new_again_and_no_failure(until: Until, ev
 
 
 @pytest.mark.parametrize("mode", ["serial", "threads", "async", "transacted"])
-def test_a_handler_that_stops_its_own_worker_is_told_what_to_call(until: Until, mode: str) -> None:
+def test_a_handler_that_stops_its_own_worker_is_told_what_to_call(mode: str) -> None:
     told: list[str] = []
     worker = Worker(history="memory:", grace=600.0)  # what it would have waited for itself
 
@@ -88,7 +89,7 @@ def test_a_handler_that_stops_its_own_worker_is_told_what_to_call(until: Until, 
         assert not broker.messages(Q)
 
 
-def test_a_handler_may_stop_another_worker(until: Until) -> None:
+def test_a_handler_may_stop_another_worker() -> None:
     stopped = threading.Event()
     with TestBroker() as broker:
         other = Worker(broker.url)

@@ -7,16 +7,17 @@ import pytest
 from jmsclient import Delivery, Worker
 from jmsclient.errors import RequestTimeoutError
 from jmsclient.trigger.lane_pool import LanePool
+from tests.support.waiting import wait_until
 
 
-def test_a_join_whose_first_lane_has_already_sent_ends_its_publisher(backend, until, monkeypatch):
+def test_a_join_whose_first_lane_has_already_sent_ends_its_publisher(backend, monkeypatch):
     real, worker = LanePool.open, Worker(backend.url, history="memory:")
 
     def open_only_the_first(pool):
         if backend.waiting("out"):
             raise RequestTimeoutError("no answer")
         real(pool)
-        until(lambda: backend.waiting("out"))
+        wait_until(lambda: backend.waiting("out"))
 
     @worker.join(["orders", "payments"], "or", "order", name="half-open")
     def book(delivery: Delivery):
@@ -26,4 +27,4 @@ def test_a_join_whose_first_lane_has_already_sent_ends_its_publisher(backend, un
     backend.deliver("orders", "order")
     with pytest.raises(RequestTimeoutError):
         worker.start()
-    until(lambda: not [thread for thread in threading.enumerate() if "half-open" in thread.name])
+    wait_until(lambda: not [thread for thread in threading.enumerate() if "half-open" in thread.name])

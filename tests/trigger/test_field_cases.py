@@ -20,6 +20,7 @@ from jmsclient import Delivery, Status, Worker, connect
 from jmsclient.history import State, open_history
 from jmsclient.testing import TestBroker
 from jmsclient.worker.worker import config_of
+from tests.support.waiting import wait_until
 
 PROGRAM = Path(__file__).with_name("kill_program.py")
 Q = "queue:///orders"
@@ -29,7 +30,7 @@ Until = Callable[..., None]
 @pytest.mark.real
 @pytest.mark.parametrize("resolves", [False, True])
 def test_a_killed_workers_marker_holds_for_its_lease_and_not_for_the_history_ttl(
-    redis_url: str, tmp_path: Path, until: Until, resolves: bool
+    redis_url: str, tmp_path: Path, resolves: bool
 ) -> None:
     store, effects, trigger = tmp_path / "shop.db", tmp_path / "effects", f"orders-{uuid4().hex}"
     uuid = uuid4().hex
@@ -61,10 +62,10 @@ def test_a_killed_workers_marker_holds_for_its_lease_and_not_for_the_history_ttl
             time.sleep(0.05)
         assert counters.in_progress <= 3  # a bounded pace, no busy loop
         if resolves:
-            until(lambda: counters.completed == 1)
+            wait_until(lambda: counters.completed == 1)
             assert history.lookup(trigger, uuid, source="uuid").state is State.COMPLETED  # type: ignore[union-attr]
         else:
-            until(lambda: counters.parked == 1)
+            wait_until(lambda: counters.parked == 1)
             assert [(one.id, one.reason, one.delivery_count) for one in history.in_doubt(trigger)] == [(uuid, "abandoned", 2)]
     assert ran == ([(2, 2)] if resolves else [])
     with connect(f"embedded:kill?store={store}") as connection:
@@ -72,7 +73,7 @@ def test_a_killed_workers_marker_holds_for_its_lease_and_not_for_the_history_ttl
 
 
 @pytest.mark.real
-def test_a_handler_longer_than_its_lease_runs_once_and_its_copy_waits(redis_url: str, until: Until, tmp_path: Path) -> None:
+def test_a_handler_longer_than_its_lease_runs_once_and_its_copy_waits(redis_url: str, tmp_path: Path) -> None:
     entered: list[str] = []
     workers = [Worker(history=redis_url, name=tmp_path.name) for _ in range(2)]
 
@@ -86,7 +87,7 @@ def test_a_handler_longer_than_its_lease_runs_once_and_its_copy_waits(redis_url:
             worker.trigger(Q, lease=2.0, prefetch=1)(book)
         with workers[0], workers[1]:
             broker.send(Q, "slow", properties={"uuid": "x"})
-            until(lambda: entered == ["slow"])
+            wait_until(lambda: entered == ["slow"])
             broker.send(Q, "slow", properties={"uuid": "x"})  # a second copy: the other worker has it
             with open_history(redis_url, namespace=tmp_path.name) as history:
                 end = time.monotonic() + 3.0
@@ -95,13 +96,13 @@ def test_a_handler_longer_than_its_lease_runs_once_and_its_copy_waits(redis_url:
                     assert entry is not None
                     assert (entry.state, entry.lease_alive, entry.attempt) == (State.PROCESSING, True, 1)
                     time.sleep(0.1)
-            until(lambda: sum(worker.triggers[Q].pipeline.counters.duplicate for worker in workers) == 1)
+            wait_until(lambda: sum(worker.triggers[Q].pipeline.counters.duplicate for worker in workers) == 1)
             assert sum(worker.triggers[Q].pipeline.counters.completed for worker in workers) == 1
-            until(lambda: broker.messages(Q) == [])
+            wait_until(lambda: broker.messages(Q) == [])
     assert entered == ["slow"]
 
 
-def test_each_message_waits_as_its_own_count_says(until: Until) -> None:
+def test_each_message_waits_as_its_own_count_says() -> None:
     seen: dict[str, list[tuple[int, float]]] = {}
     worker = Worker(history="memory:")
 
@@ -120,7 +121,7 @@ def test_each_message_waits_as_its_own_count_says(until: Until) -> None:
         with TestBroker(worker, url=url) as broker:
             for number in range(20):
                 broker.send(Q, str(number))
-            until(lambda: len(broker.messages("queue:///E")) == 20)
+            wait_until(lambda: len(broker.messages("queue:///E")) == 20)
             assert time.monotonic() - started < 15.0  # one after the other it would be half a minute
     assert len(seen) == 20
     for times in seen.values():

@@ -7,8 +7,6 @@ import json
 import os
 import signal
 import subprocess
-import time
-from collections.abc import Callable
 from pathlib import Path
 from uuid import uuid4
 
@@ -19,8 +17,8 @@ from jmsclient.exporters.journal_check import JournalCheck
 from jmsclient.history import State, open_history
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import encode
-
-from ..forking import run_python
+from tests.forking import run_python
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -309,10 +307,3 @@ def test_killed_while_it_joins_it_joins_again_and_the_set_runs_once(shop: Shop, 
     assert shop.lives()["completed"] >= 1
     assert shop.effects() == ["order payment"]
     assert (shop.waiting("orders"), shop.waiting("payments"), shop.in_doubt()) == ([], [], [])
-
-
-def wait_until(condition: Callable[[], bool]) -> None:
-    end = time.monotonic() + 30
-    while not condition():
-        assert time.monotonic() < end
-        time.sleep(0.02)

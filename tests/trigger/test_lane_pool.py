@@ -9,6 +9,7 @@ from jmsclient import JmsClientError, Worker
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.trigger import lane_pool, running
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 JMS = replace(DEFAULT_CAPABILITIES, transactions=True, commit_takes_delivered=True, prefetch_by_default=False)
@@ -47,39 +48,39 @@ def shop(monkeypatch):
             shop.go.set()
 
 
-def test_lanes_follow_the_load_and_their_counts_remain(shop, until):
+def test_lanes_follow_the_load_and_their_counts_remain(shop):
     for burst in (1, 2):
         assert shop.lanes == 1
         shop.go.clear()
         shop.deliver(10)
-        until(lambda: shop.trigger.calls == CONCURRENCY)
+        wait_until(lambda: shop.trigger.calls == CONCURRENCY)
         assert shop.lanes == CONCURRENCY
         shop.go.set()
-        until(lambda burst=burst: shop.trigger.counters["completed"] == 10 * burst and shop.lanes == 1)
+        wait_until(lambda burst=burst: shop.trigger.counters["completed"] == 10 * burst and shop.lanes == 1)
     assert (len(shop.started), shop.trigger.buffer["fetched"], shop.trigger.running) == (20, 20, True)
 
 
-def test_one_lane_waits_beside_the_occupied_ones(shop, until):
+def test_one_lane_waits_beside_the_occupied_ones(shop):
     shop.deliver(2)
-    until(lambda: len(shop.started) == 2 and shop.lanes == 3)
+    wait_until(lambda: len(shop.started) == 2 and shop.lanes == 3)
 
 
-def test_a_suspended_trigger_closes_its_spare_lanes_and_resumes(shop, until):
+def test_a_suspended_trigger_closes_its_spare_lanes_and_resumes(shop):
     shop.deliver(10)
-    until(lambda: len(shop.started) == CONCURRENCY)
+    wait_until(lambda: len(shop.started) == CONCURRENCY)
     shop.trigger.suspend()
-    until(lambda: all(pipeline.suspended for pipeline in shop.trigger.pipelines))
+    wait_until(lambda: all(pipeline.suspended for pipeline in shop.trigger.pipelines))
     shop.go.set()
-    until(lambda: shop.lanes == 1)
+    wait_until(lambda: shop.lanes == 1)
     assert (shop.trigger.state, len(shop.started)) == ("suspended", CONCURRENCY)
     shop.trigger.resume()
-    until(lambda: len(shop.started) == 10 and shop.trigger.state == "enabled")
+    wait_until(lambda: len(shop.started) == 10 and shop.trigger.state == "enabled")
 
 
 @pytest.mark.parametrize(
     "halt", [lambda trigger: trigger.suspend(), lambda trigger: trigger.disable(0)], ids=["suspend", "disable"]
 )
-def test_a_lane_that_opens_while_the_trigger_halts_runs_nothing(shop, until, monkeypatch, halt):
+def test_a_lane_that_opens_while_the_trigger_halts_runs_nothing(shop, monkeypatch, halt):
     discarded = threading.Event()
 
     class LateLane(running.Lane):
@@ -97,12 +98,12 @@ def test_a_lane_that_opens_while_the_trigger_halts_runs_nothing(shop, until, mon
     assert (shop.lanes, set(shop.started) - {"0"}) == (1, set())
 
 
-def test_a_lane_that_cannot_open_is_reported_and_tried_again(shop, until, monkeypatch, events):
+def test_a_lane_that_cannot_open_is_reported_and_tried_again(shop, monkeypatch, events):
     def refuse(*_, **__):
         raise JmsClientError("no room")
 
     with monkeypatch.context() as patch:
         patch.setattr(running, "Lane", refuse)
         shop.deliver(2)
-        until(lambda: any(event.name == "concurrency_limited" for event in events))
-    until(lambda: len(shop.started) == 2)
+        wait_until(lambda: any(event.name == "concurrency_limited" for event in events))
+    wait_until(lambda: len(shop.started) == 2)

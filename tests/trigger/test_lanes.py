@@ -14,6 +14,7 @@ from jmsclient.history import open_history
 from jmsclient.history.entries import Claim, Command, Reply
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock, ScriptedBackend
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 LANES = 3
@@ -27,7 +28,7 @@ def told(events: list[Event], *names: str) -> list[tuple[str, Any]]:
 
 @pytest.mark.rule("TR-59")
 def test_used_up_retries_suspend_all_lanes_in_one_event_and_one_monitor_is_asked(
-    backend: ScriptedBackend, by_hand: ByHand, clock: ManualClock, until: Until, events: list[Event]
+    backend: ScriptedBackend, by_hand: ByHand, clock: ManualClock, events: list[Event]
 ) -> None:
     ready = threading.Event()
     asked: list[int] = []
@@ -49,33 +50,31 @@ def test_used_up_retries_suspend_all_lanes_in_one_event_and_one_monitor_is_asked
     with worker:
         trigger = worker.triggers[Q]
         backend.deliver(Q, "1")
-        until(lambda: all(lane.pipeline.suspended for lane in trigger._lanes))
+        wait_until(lambda: all(lane.pipeline.suspended for lane in trigger._lanes))
         assert (trigger.state, trigger.reason) == ("suspended", "retry_failure")
         assert told(events, "suspended", "resumed") == [("suspended", "retry_failure")]
         ready.set()
         for number in (1, 2, 3):
-            until(lambda: trigger.pipeline._parts.monitor.due())
+            wait_until(lambda: trigger.pipeline._parts.monitor.due())
             clock.advance(10.0)
-            until(lambda number=number: len(asked) == number)
-        until(lambda: ran == ["1"])
+            wait_until(lambda number=number: len(asked) == number)
+        wait_until(lambda: ran == ["1"])
         assert trigger.state == "enabled"
     assert len(asked) == 3
     assert told(events, "suspended", "resumed") == [("suspended", "retry_failure"), ("resumed", "retry_failure")]
 
 
 @pytest.mark.rule("TR-59")
-def test_the_application_suspends_and_resumes_it_in_one_event_each(
-    backend: ScriptedBackend, until: Until, events: list[Event]
-) -> None:
+def test_the_application_suspends_and_resumes_it_in_one_event_each(backend: ScriptedBackend, events: list[Event]) -> None:
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, transacted=True, concurrency=LANES)(lambda: None)
     with worker:
         trigger = worker.triggers[Q]
         for _ in range(3):
             trigger.suspend("operator")
-            until(lambda: all(lane.pipeline.suspended for lane in trigger._lanes))
+            wait_until(lambda: all(lane.pipeline.suspended for lane in trigger._lanes))
             trigger.resume("operator")
-            until(lambda: not any(lane.pipeline.suspended for lane in trigger._lanes))
+            wait_until(lambda: not any(lane.pipeline.suspended for lane in trigger._lanes))
     assert told(events, "suspended", "resumed") == [("suspended", "application"), ("resumed", "application")] * 3
 
 
@@ -85,7 +84,6 @@ def test_an_outage_is_told_once_though_each_lane_finds_out(
     backend: ScriptedBackend,
     by_hand: ByHand,
     clock: ManualClock,
-    until: Until,
     events: list[Event],
     switchable: Any,
     policy: Any,
@@ -105,29 +103,29 @@ def test_an_outage_is_told_once_though_each_lane_finds_out(
         history.off = Claim
         for number in range(LANES):  # one for each: a lane that is suspended takes none
             backend.deliver(Q, str(number))
-            until(lambda number=number: trigger.counters["store_errors"] >= number + 1 or policy == "run")
-        until(lambda: policy == "suspend" or trigger.counters["completed"] == LANES)
+            wait_until(lambda number=number: trigger.counters["store_errors"] >= number + 1 or policy == "run")
+        wait_until(lambda: policy == "suspend" or trigger.counters["completed"] == LANES)
         found_out = [lane for lane in trigger._lanes if lane.pipeline._parts.outage.due()]
         assert len(found_out) >= 2
         assert (trigger.state == "suspended") is (policy == "suspend")
         history.off = None
-        until(lambda: clock.waiters >= len(found_out))
+        wait_until(lambda: clock.waiters >= len(found_out))
         clock.advance(1.0)
-        until(lambda: trigger.counters["completed"] == LANES)
-        until(lambda: not any(lane.pipeline._parts.outage.due() for lane in trigger._lanes))
+        wait_until(lambda: trigger.counters["completed"] == LANES)
+        wait_until(lambda: not any(lane.pipeline._parts.outage.due() for lane in trigger._lanes))
         assert trigger.state == "enabled"
     assert [one.name for one in events if one.name in names] == list(names)
 
 
 @pytest.mark.rule("TR-59")
-def test_it_is_suspended_when_a_lane_other_than_the_first_is(backend: ScriptedBackend, until: Until, events: list[Event]) -> None:
+def test_it_is_suspended_when_a_lane_other_than_the_first_is(backend: ScriptedBackend, events: list[Event]) -> None:
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, transacted=True, concurrency=LANES)(lambda: None)
     with worker:
         trigger = worker.triggers[Q]
         last = trigger._lanes[-1].pipeline
         last.suspend("operator")
-        until(lambda: last.suspended)
+        wait_until(lambda: last.suspended)
         assert (trigger.state, trigger.running, trigger.reason) == ("suspended", False, "application")
         trigger.disable()
         trigger.enable()
@@ -136,9 +134,7 @@ def test_it_is_suspended_when_a_lane_other_than_the_first_is(backend: ScriptedBa
 
 
 @pytest.mark.rule("TR-67")
-def test_in_a_concurrent_transacted_trigger_a_held_copy_delays_no_other_message(
-    backend: ScriptedBackend, until: Until, by_hand: ByHand
-) -> None:
+def test_in_a_concurrent_transacted_trigger_a_held_copy_delays_no_other_message(backend: ScriptedBackend, by_hand: ByHand) -> None:
     """Nor does one that waits for its retry (TR-57): each lane has one handler, but the trigger is not serial."""
     history = open_history("memory:")
     history.claim(Q, "held", source="uuid", lease=1000.0)
@@ -155,16 +151,14 @@ def test_in_a_concurrent_transacted_trigger_a_held_copy_delays_no_other_message(
     with worker:
         trigger = worker.triggers[Q]
         backend.deliver(Q, [Message(name, properties={"uuid": name}) for name in names])
-        until(lambda: len(ran) == 20)  # though no time passes
+        wait_until(lambda: len(ran) == 20)  # though no time passes
         assert (trigger.counters["in_progress"], trigger.counters["retrying"]) == (1, 1)
         assert len(backend.unsettled(Q)) == 2
     history.close()
 
 
 @pytest.mark.rule("TR-67")
-def test_a_copy_in_another_lane_is_decided_when_its_original_has_ended(
-    backend: ScriptedBackend, until: Until, by_hand: ByHand
-) -> None:
+def test_a_copy_in_another_lane_is_decided_when_its_original_has_ended(backend: ScriptedBackend, by_hand: ByHand) -> None:
     go_on = threading.Event()
     ran: list[str] = []
     worker = by_hand(Worker(backend.url, history="memory:"))
@@ -177,10 +171,10 @@ def test_a_copy_in_another_lane_is_decided_when_its_original_has_ended(
     with worker:
         trigger = worker.triggers[Q]
         backend.deliver(Q, [Message("first", properties={"uuid": "1"}) for _ in range(LANES)])
-        until(lambda: trigger.counters["in_progress"] == LANES - 1)
+        wait_until(lambda: trigger.counters["in_progress"] == LANES - 1)
         go_on.set()
-        until(lambda: trigger.counters["duplicate"] == LANES - 1)  # though no time passes
-        until(lambda: not backend.unsettled(Q))
+        wait_until(lambda: trigger.counters["duplicate"] == LANES - 1)  # though no time passes
+        wait_until(lambda: not backend.unsettled(Q))
     assert ran == ["first"]
 
 
@@ -202,7 +196,7 @@ class Slow(MemoryHistory):
 @pytest.mark.rule("TR-67")
 @pytest.mark.parametrize("kind", ["transacted", "join"])
 def test_a_copy_answered_as_its_original_leaves_another_lane_is_decided_at_once(
-    backend: ScriptedBackend, until: Until, by_hand: ByHand, clock: ManualClock, kind: str
+    backend: ScriptedBackend, by_hand: ByHand, clock: ManualClock, kind: str
 ) -> None:
     """The store said that it runs; it had ended, and left, before that answer was read: there is nobody left to tell."""
     history = Slow(clock=clock)
@@ -224,22 +218,22 @@ def test_a_copy_answered_as_its_original_leaves_another_lane_is_decided_at_once(
 
         def original_leaves() -> None:
             go_on.set()
-            until(lambda: trigger.counters["completed"] == 1)
-            until(lambda: not any(lane.pipeline._parts.in_flight.running for lane in trigger._lanes))
+            wait_until(lambda: trigger.counters["completed"] == 1)
+            wait_until(lambda: not any(lane.pipeline._parts.in_flight.running for lane in trigger._lanes))
 
         history.meanwhile = original_leaves
         backend.deliver(places[0], Message("first", properties={"uuid": "1"}))
-        until(lambda: ran)
+        wait_until(lambda: ran)
         backend.deliver(places[1], Message("copy", properties={"uuid": "1"}))
-        until(lambda: trigger.counters["duplicate"] == 1)  # though no time passes
-        until(lambda: not any(backend.unsettled(place) for place in places))
+        wait_until(lambda: trigger.counters["duplicate"] == 1)  # though no time passes
+        wait_until(lambda: not any(backend.unsettled(place) for place in places))
         assert trigger.counters["in_progress"] == 1
     assert ran == ["first"]
 
 
 @pytest.mark.rule("TR-67")
 def test_a_run_that_left_its_entry_as_it_was_is_waited_for_like_any_other(
-    backend: ScriptedBackend, until: Until, by_hand: ByHand, clock: ManualClock
+    backend: ScriptedBackend, by_hand: ByHand, clock: ManualClock
 ) -> None:
     """An entry with this trigger's own token is checked once more, in case its run has just ended, but not in a loop."""
     ran: list[str] = []
@@ -254,13 +248,13 @@ def test_a_run_that_left_its_entry_as_it_was_is_waited_for_like_any_other(
         trigger = worker.triggers[Q]
         history.claim(Q, "1", source="uuid", lease=7.0, token=trigger.pipeline._parts.in_flight.awaited.new_token())
         backend.deliver(Q, Message("first", properties={"uuid": "1"}))
-        until(lambda: trigger.counters["in_progress"] == 2)
+        wait_until(lambda: trigger.counters["in_progress"] == 2)
         backend.deliver(Q, [Message("other", properties={"uuid": str(number)}) for number in range(2, 6)])
-        until(lambda: trigger.counters["completed"] == 4)
-        until(lambda: len(trigger.pipeline._parts.deferred) == 1)
+        wait_until(lambda: trigger.counters["completed"] == 4)
+        wait_until(lambda: len(trigger.pipeline._parts.deferred) == 1)
         assert trigger.counters["in_progress"] == 2
         clock.advance(5.0)
-        until(lambda: trigger.counters["in_progress"] == 3)
+        wait_until(lambda: trigger.counters["in_progress"] == 3)
         clock.advance(2.0)
-        until(lambda: trigger.counters["in_doubt"] == 1)
+        wait_until(lambda: trigger.counters["in_doubt"] == 1)
     assert ran == ["other"] * 4

@@ -14,6 +14,7 @@ from jmsclient.events import Event
 from jmsclient.history import State, open_history
 from jmsclient.testing import TestBroker
 from jmsclient.worker.worker import config_of
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 Until = Callable[..., None]
@@ -21,7 +22,7 @@ When = Callable[[Callable[[], Any], Callable[[], Any]], None]
 
 
 @pytest.mark.rule("TR-45")
-def test_a_failed_message_is_on_the_queues_error_destination_and_completed_in_the_history(tmp_path: Path, until: Until) -> None:
+def test_a_failed_message_is_on_the_queues_error_destination_and_completed_in_the_history(tmp_path: Path) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
     worker = Worker(history=history)
 
@@ -40,7 +41,7 @@ def test_a_failed_message_is_on_the_queues_error_destination_and_completed_in_th
         text = str(dead.properties["JMS_jmsclient_error_text"])
         assert "\n" not in text
         assert len(text) <= 500
-        until(lambda: worker.triggers[Q].pipeline.counters.completed == 1)
+        wait_until(lambda: worker.triggers[Q].pipeline.counters.completed == 1)
         assert broker.messages(Q) == []
     entry = history.lookup(Q, "1", source="uuid")
     assert entry is not None
@@ -49,7 +50,7 @@ def test_a_failed_message_is_on_the_queues_error_destination_and_completed_in_th
 
 
 @pytest.mark.rule("TR-67")
-def test_a_copy_in_progress_waits_at_the_broker_and_is_then_a_duplicate(until: Until) -> None:
+def test_a_copy_in_progress_waits_at_the_broker_and_is_then_a_duplicate() -> None:
     history = open_history("memory:")
     claim = history.claim(Q, "1", source="uuid", token="somebody", lease=2.0)
     ran: list[str] = []
@@ -62,15 +63,15 @@ def test_a_copy_in_progress_waits_at_the_broker_and_is_then_a_duplicate(until: U
     with TestBroker(worker) as broker:
         broker.send(Q, "copy", properties={"uuid": "1"})
         broker.send(Q, "other", properties={"uuid": "2"})
-        until(lambda: ran == ["other"])
+        wait_until(lambda: ran == ["other"])
         history.complete(Q, "1", source="uuid", token=claim.token)
-        until(lambda: worker.triggers[Q].pipeline.counters.duplicate == 1)
-        until(lambda: broker.messages(Q) == [])
+        wait_until(lambda: worker.triggers[Q].pipeline.counters.duplicate == 1)
+        wait_until(lambda: broker.messages(Q) == [])
     assert ran == ["other"]
 
 
 @pytest.mark.parametrize(("policy", "ran_all"), [("DELIVER_ALL", True), ("DELIVER_CURRENT", False)])
-def test_taken_messages_end_as_the_close_policy_says(policy: str, ran_all: bool, until: Until, when: When) -> None:
+def test_taken_messages_end_as_the_close_policy_says(policy: str, ran_all: bool, when: When) -> None:
     started, go_on = threading.Event(), threading.Event()
     ran: list[str] = []
     worker = Worker()
@@ -88,7 +89,7 @@ def test_taken_messages_end_as_the_close_policy_says(policy: str, ran_all: bool,
             producer.send_many(["1", "2", "3", "4", "5"])
         worker.start()
         assert started.wait(30)
-        until(lambda: broker.messages(Q) == [])
+        wait_until(lambda: broker.messages(Q) == [])
         pipeline = worker.triggers[Q].pipeline
         when(lambda: pipeline._parts.shutdown.asked, go_on.set)
         (report,) = worker.stop(30.0).triggers
@@ -98,7 +99,7 @@ def test_taken_messages_end_as_the_close_policy_says(policy: str, ran_all: bool,
 
 
 @pytest.mark.rule("TR-28")
-def test_with_a_history_nothing_is_taken_ahead_unless_bypassed(until: Until) -> None:
+def test_with_a_history_nothing_is_taken_ahead_unless_bypassed() -> None:
     """TR-64: every buffered message of a checking trigger is still held by the broker."""
     started, go_on = threading.Event(), threading.Event()
     worker = Worker(history="memory:")
@@ -115,13 +116,13 @@ def test_with_a_history_nothing_is_taken_ahead_unless_bypassed(until: Until) -> 
         worker.start()
         assert started.wait(30)
         go_on.set()
-        until(lambda: worker.triggers[Q].pipeline.counters.completed == 3)
+        wait_until(lambda: worker.triggers[Q].pipeline.counters.completed == 3)
         assert worker.triggers[Q].pipeline._parts.intake.counters.taken == 0
         worker.stop()
 
 
 @pytest.mark.rule("IF-39")
-def test_a_taken_message_whose_handler_failed_is_gone_and_said_to_be(until: Until, events: list[Event]) -> None:
+def test_a_taken_message_whose_handler_failed_is_gone_and_said_to_be(events: list[Event]) -> None:
     worker = Worker()
 
     @worker.trigger(f"{Q}?readAheadAllowed=YES", on_error="redeliver")
@@ -131,7 +132,7 @@ def test_a_taken_message_whose_handler_failed_is_gone_and_said_to_be(until: Unti
     with TestBroker(worker) as broker:
         with connect(broker.url) as connection:
             connection.create_session().create_producer(Q, persistent=False).send("1")
-        until(lambda: any(one.name == "taken_message_gone" for one in events))
+        wait_until(lambda: any(one.name == "taken_message_gone" for one in events))
         assert broker.messages(Q) == []
 
 

@@ -11,8 +11,7 @@ from jmsclient import Worker
 from jmsclient.events import Event
 from jmsclient.options import DefaultReadAhead, WorkerOptions
 from jmsclient.testing import ScriptedBackend
-
-from ..seen import named
+from tests.seen import named
 
 Q = "queue:///orders"
 ASKED = f"{Q}?readAheadAllowed=YES"

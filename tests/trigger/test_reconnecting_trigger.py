@@ -17,6 +17,7 @@ from jmsclient.events import Event, subscribe
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.worker.worker import current_run
+from tests.support.waiting import wait_until
 
 Until = Callable[..., None]
 SETTINGS = "initial_reconnect_delay=0.001&max_reconnect_delay=0.005"
@@ -30,15 +31,13 @@ def link_of(worker: Worker) -> Any:
     return current_run(worker).transport
 
 
-def lose(backend: ScriptedBackend, worker: Worker, until: Until) -> None:
+def lose(backend: ScriptedBackend, worker: Worker, wait_until: Until) -> None:
     dead = link_of(worker).present
     backend.lose_link()
-    until(lambda: link_of(worker).present not in (None, dead))
+    wait_until(lambda: link_of(worker).present not in (None, dead))
 
 
-def test_a_message_in_hand_completes_and_its_copy_is_a_duplicate(
-    backend: ScriptedBackend, until: Until, events: list[Event]
-) -> None:
+def test_a_message_in_hand_completes_and_its_copy_is_a_duplicate(backend: ScriptedBackend, events: list[Event]) -> None:
     ran: list[str] = []
     running, go_on = threading.Event(), threading.Event()
     worker = Worker(url_of(backend), history="memory:")
@@ -53,12 +52,12 @@ def test_a_message_in_hand_completes_and_its_copy_is_a_duplicate(
     backend.deliver("Q", [f"m{number}" for number in range(30)])
     with worker:
         assert running.wait(30)
-        lose(backend, worker, until)
+        lose(backend, worker, wait_until)
         go_on.set()
-        until(lambda: len(ran) == 30)
+        wait_until(lambda: len(ran) == 30)
         (trigger,) = worker.triggers.values()
-        until(lambda: trigger.counters["duplicate"] == 1)
-        until(lambda: not backend.waiting("Q") and not backend.unsettled("Q"))
+        wait_until(lambda: trigger.counters["duplicate"] == 1)
+        wait_until(lambda: not backend.waiting("Q") and not backend.unsettled("Q"))
         assert trigger.running
     assert ran == [f"m{number}" for number in range(30)]
     assert not {event.name for event in events} & {"in_doubt", "delivery_limit"}
@@ -67,7 +66,7 @@ def test_a_message_in_hand_completes_and_its_copy_is_a_duplicate(
 
 @pytest.mark.parametrize("concurrency", [1, 3])
 @pytest.mark.timeout(60)
-def test_each_message_runs_once_through_many_losses(concurrency: int, backend: ScriptedBackend, until: Until) -> None:
+def test_each_message_runs_once_through_many_losses(concurrency: int, backend: ScriptedBackend) -> None:
     seed = random.randrange(1 << 32)
     print(f"seed {seed}")
     chance = random.Random(seed)
@@ -85,17 +84,17 @@ def test_each_message_runs_once_through_many_losses(concurrency: int, backend: S
             sent += fresh
             enough = len(ran) + chance.randrange(len(fresh))  # first, or it may count handled messages twice and never be reached
             backend.deliver("Q", list(fresh))
-            until(lambda enough=enough: len(ran) >= enough)
-            lose(backend, worker, until)
-        until(lambda: len(ran) >= len(sent))
-        until(lambda: not backend.waiting("Q") and not backend.unsettled("Q"))
+            wait_until(lambda enough=enough: len(ran) >= enough)
+            lose(backend, worker, wait_until)
+        wait_until(lambda: len(ran) >= len(sent))
+        wait_until(lambda: not backend.waiting("Q") and not backend.unsettled("Q"))
     assert Counter(ran) == Counter(sent), seed
     assert backend.dead_letters == []
 
 
 @pytest.mark.rule("TR-62")
 @pytest.mark.timeout(60)
-def test_a_transacted_trigger_sends_once_through_many_losses(backend: ScriptedBackend, until: Until) -> None:
+def test_a_transacted_trigger_sends_once_through_many_losses(backend: ScriptedBackend) -> None:
     """What was received over one link and sent over the next is rolled back; the message comes again, and is New."""
     seed = random.randrange(1 << 32)
     print(f"seed {seed}")
@@ -115,15 +114,15 @@ def test_a_transacted_trigger_sends_once_through_many_losses(backend: ScriptedBa
             sent += fresh
             enough = len(ran) + chance.randrange(len(fresh))  # first, or it may count handled messages twice and never be reached
             backend.deliver("Q", list(fresh))
-            until(lambda enough=enough: len(ran) >= enough)
-            lose(backend, worker, until)
-        until(lambda: len(backend.waiting("R")) >= len(sent))
-        until(lambda: not backend.waiting("Q") and not backend.unsettled("Q"))
+            wait_until(lambda enough=enough: len(ran) >= enough)
+            lose(backend, worker, wait_until)
+        wait_until(lambda: len(backend.waiting("R")) >= len(sent))
+        wait_until(lambda: not backend.waiting("Q") and not backend.unsettled("Q"))
     assert Counter(one.body() for one in backend.waiting("R")) == Counter(sent), seed
 
 
 @pytest.mark.rule("TR-62")
-def test_a_loss_between_receiving_and_sending_rolls_back(backend: ScriptedBackend, until: Until) -> None:
+def test_a_loss_between_receiving_and_sending_rolls_back(backend: ScriptedBackend) -> None:
     worker = Worker(url_of(backend), history="memory:")
     ran: list[int] = []
 
@@ -131,18 +130,18 @@ def test_a_loss_between_receiving_and_sending_rolls_back(backend: ScriptedBacken
     def handle(text: str, delivery: Delivery) -> None:
         ran.append(delivery.delivery_count)
         if len(ran) == 1:
-            lose(backend, worker, until)
+            lose(backend, worker, wait_until)
         delivery.send("R", text)
 
     backend.deliver("Q", "m")
     with worker:
-        until(lambda: len(backend.waiting("R")) == 1)
-        until(lambda: not backend.waiting("Q") and not backend.unsettled("Q"))
+        wait_until(lambda: len(backend.waiting("R")) == 1)
+        wait_until(lambda: not backend.waiting("Q") and not backend.unsettled("Q"))
     assert ran == [1, 2]
     assert len(backend.waiting("R")) == 1
 
 
-def test_a_commit_in_doubt_stays_so(backend: ScriptedBackend, until: Until, events: list[Event]) -> None:
+def test_a_commit_in_doubt_stays_so(backend: ScriptedBackend, events: list[Event]) -> None:
     worker = Worker(url_of(backend), history="memory:")
 
     @worker.trigger("Q", transacted=True, in_doubt="dead_letter")
@@ -152,13 +151,13 @@ def test_a_commit_in_doubt_stays_so(backend: ScriptedBackend, until: Until, even
     backend.refuse_commits(TransactionInDoubtError("the link was lost"), applied=True)
     backend.deliver("Q", "m")
     with worker:
-        until(lambda: any(event.name == "commit_in_doubt" for event in events))
+        wait_until(lambda: any(event.name == "commit_in_doubt" for event in events))
         backend.refuse_commits(None)
-        lose(backend, worker, until)
+        lose(backend, worker, wait_until)
         assert len(backend.waiting("R")) == 1
 
 
-def test_a_worker_stops_during_an_outage(backend: ScriptedBackend, until: Until) -> None:
+def test_a_worker_stops_during_an_outage(backend: ScriptedBackend) -> None:
     ran: list[str] = []
     worker = Worker(url_of(backend), history="memory:", grace=5.0)
     before = set(threading.enumerate())
@@ -169,16 +168,16 @@ def test_a_worker_stops_during_an_outage(backend: ScriptedBackend, until: Until)
 
     with worker:
         backend.deliver("Q", "m")
-        until(lambda: ran)
+        wait_until(lambda: ran)
         backend.refuse_connect(ConnectionLostError("nobody listens"))
         backend.lose_link()
-        until(lambda: link_of(worker).present is None)
+        wait_until(lambda: link_of(worker).present is None)
         report = worker.stop(20.0)
     assert report.clean
-    until(lambda: not [one for one in set(threading.enumerate()) - before if "reconnect" in one.name])
+    wait_until(lambda: not [one for one in set(threading.enumerate()) - before if "reconnect" in one.name])
 
 
-def test_a_worker_ends_when_the_tries_are_used_up(backend: ScriptedBackend, until: Until) -> None:
+def test_a_worker_ends_when_the_tries_are_used_up(backend: ScriptedBackend) -> None:
     ran: list[str] = []
     worker = Worker(url_of(backend, "&max_reconnect_attempts=2"), history="memory:")
 
@@ -209,7 +208,7 @@ def counting(worker: Worker) -> list[str]:
     return ran
 
 
-def test_a_worker_that_runs_waits_for_its_first_broker(backend: ScriptedBackend, until: Until) -> None:
+def test_a_worker_that_runs_waits_for_its_first_broker(backend: ScriptedBackend) -> None:
     worker = Worker(url_of(backend), history="memory:")
     ran = counting(worker)
     told: list[Event] = []
@@ -219,7 +218,7 @@ def test_a_worker_that_runs_waits_for_its_first_broker(backend: ScriptedBackend,
     reports: list[Any] = []
     running = threading.Thread(target=lambda: reports.append(worker.run()))
     running.start()
-    until(lambda: [event for event in told if event.name == "waiting"])
+    wait_until(lambda: [event for event in told if event.name == "waiting"])
     backend.refuse_connect(RequestTimeoutError("no answer"))
     backend.refuse_connect(None)
     running.join(10.0)
@@ -232,7 +231,7 @@ def test_a_worker_that_runs_waits_for_its_first_broker(backend: ScriptedBackend,
     assert "nobody listens" in waits[0].text
 
 
-def test_a_stop_ends_the_wait_for_the_first_broker(backend: ScriptedBackend, until: Until) -> None:
+def test_a_stop_ends_the_wait_for_the_first_broker(backend: ScriptedBackend) -> None:
     worker = Worker(f"failover:({backend.url})?initial_reconnect_delay=1000&max_reconnect_delay=1000", history="memory:")
     counting(worker)
     told: list[str] = []
@@ -241,7 +240,7 @@ def test_a_stop_ends_the_wait_for_the_first_broker(backend: ScriptedBackend, unt
     reports: list[Any] = []
     running = threading.Thread(target=lambda: reports.append(worker.run()))
     running.start()
-    until(lambda: "waiting" in told)
+    wait_until(lambda: "waiting" in told)
     worker.request_stop()
     running.join(10.0)
     unsubscribe()
@@ -278,7 +277,7 @@ def test_a_first_broker_that_is_not_waited_for(backend: ScriptedBackend, paramet
 # -- to another product -------------------------------------------------------------------------------------------------
 
 
-def test_after_a_failover_nothing_is_given_back_later_where_the_provider_cannot_delay(until: Until) -> None:
+def test_after_a_failover_nothing_is_given_back_later_where_the_provider_cannot_delay() -> None:
     """TR-67: what the present provider can do decides, not what the first one could."""
     seen: list[str] = []
     with (
@@ -293,12 +292,12 @@ def test_after_a_failover_nothing_is_given_back_later_where_the_provider_cannot_
 
         with worker:
             one.deliver("Q", "a", 2)
-            until(lambda: [one for one in one.settlements if one.outcome.back_off])
+            wait_until(lambda: [one for one in one.settlements if one.outcome.back_off])
             one.refuse_connect(ConnectionLostError("gone"))
             one.lose_link()
-            until(lambda: link_of(worker).present is not None and not link_of(worker).capabilities.delayed_release)
+            wait_until(lambda: link_of(worker).present is not None and not link_of(worker).capabilities.delayed_release)
             two.deliver("Q", "b", 2)
-            until(lambda: two.settlements)
+            wait_until(lambda: two.settlements)
             assert not [settled for settled in two.settlements if settled.outcome.back_off]
         assert (one.violations, two.violations) == ([], [])
     assert seen == []

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import pytest
 
 from jmsclient import Message, Worker
 from jmsclient.errors import InvalidSelectorError
 from jmsclient.testing import TestBroker
+from tests.support.waiting import wait_until
 
 
-def test_it_handles_only_what_it_selects_and_the_rest_waits(until: Callable[..., None]) -> None:
+def test_it_handles_only_what_it_selects_and_the_rest_waits() -> None:
     worker = Worker()
     handled: list[object] = []
 
@@ -27,7 +26,7 @@ def test_it_handles_only_what_it_selects_and_the_rest_waits(until: Callable[...,
         for amount in (50, 150, 70, 170):
             broker.send("orders", Message("", properties={"amount": amount}))
         broker.send("orders", Message("", properties={"weight": 1}))
-        until(lambda: len(handled) == 4)
+        wait_until(lambda: len(handled) == 4)
         assert ["amount" in message.properties for message in broker.messages("orders")] == [False]
     assert sorted(handled, key=str) == [150, 170, "small 50", "small 70"]
 

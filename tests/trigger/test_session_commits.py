@@ -7,6 +7,7 @@ import pytest
 from jmsclient import AcknowledgeMode, ConfigurationError, Message, Worker, connect
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 JMS = replace(DEFAULT_CAPABILITIES, transactions=True, commit_takes_delivered=True, prefetch_by_default=False, max_unsettled=8)
@@ -35,7 +36,7 @@ def test_the_window_of_a_consumer(backend, mode, prefetch, window):
 
 
 @pytest.mark.parametrize("settings", [{}, {"prefetch": 5}, {"batch": 4}])
-def test_a_transacted_trigger_never_has_its_commit_refused(backend, until, settings):
+def test_a_transacted_trigger_never_has_its_commit_refused(backend, settings):
     worker, calls = Worker(backend.url, history="memory:"), []
 
     @worker.trigger(Q, transacted=True, **settings)
@@ -43,12 +44,12 @@ def test_a_transacted_trigger_never_has_its_commit_refused(backend, until, setti
         calls.append(message)
 
     with worker:
-        until(lambda: worker.triggers[Q].counters["duplicate"] >= 20)
+        wait_until(lambda: worker.triggers[Q].counters["duplicate"] >= 20)
     assert len(calls) == 20
     assert [one.delivery_count for one in backend.settlements] == [1] * 40
 
 
-def test_a_trigger_fetches_no_more_than_its_handlers_can_run(backend, until):
+def test_a_trigger_fetches_no_more_than_its_handlers_can_run(backend):
     worker, held = Worker(backend.url), []
 
     @worker.trigger(Q, concurrency=3)
@@ -56,7 +57,7 @@ def test_a_trigger_fetches_no_more_than_its_handlers_can_run(backend, until):
         held.append(len(backend.unsettled(Q)))
 
     with worker:
-        until(lambda: len(held) == 40)
+        wait_until(lambda: len(held) == 40)
     assert max(held) <= 3
 
 

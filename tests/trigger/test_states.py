@@ -15,6 +15,7 @@ from jmsclient.events import Event
 from jmsclient.history import State, open_history
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.transport.contract import Verb
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 Until = Callable[..., None]
@@ -27,9 +28,7 @@ def changes(events: list[Event]) -> list[tuple[str, str, str]]:
 
 
 @pytest.mark.rule("TR-59")
-def test_suspended_fetches_nothing_and_runs_what_is_buffered(
-    backend: ScriptedBackend, until: Until, when: When, events: list[Event]
-) -> None:
+def test_suspended_fetches_nothing_and_runs_what_is_buffered(backend: ScriptedBackend, when: When, events: list[Event]) -> None:
     ran: list[str] = []
     started, go_on = threading.Event(), threading.Event()
     worker = Worker(backend.url, history="memory:")
@@ -45,27 +44,25 @@ def test_suspended_fetches_nothing_and_runs_what_is_buffered(
         assert (trigger.state, trigger.running, trigger.reason) == ("enabled", True, None)
         backend.deliver(Q, ["1", "2", "3"])
         assert started.wait(30)
-        until(lambda: len(backend.unsettled(Q)) == 3)
+        wait_until(lambda: len(backend.unsettled(Q)) == 3)
         trigger.suspend("ada")
-        until(lambda: trigger.state == "suspended")
+        wait_until(lambda: trigger.state == "suspended")
         assert (trigger.running, trigger.reason) == (False, "application")
-        until(lambda: backend.demand(Q) == 0)
+        wait_until(lambda: backend.demand(Q) == 0)
         backend.deliver(Q, ["4"])
         go_on.set()
-        until(lambda: ran == ["1", "2", "3"])
-        until(lambda: len(backend.settlements) == 3)
+        wait_until(lambda: ran == ["1", "2", "3"])
+        wait_until(lambda: len(backend.settlements) == 3)
         assert [one.body() for one in backend.waiting(Q)] == ["4"]
         trigger.suspend("again")  # nothing changes
         trigger.resume("bob")
-        until(lambda: ran == ["1", "2", "3", "4"])
+        wait_until(lambda: ran == ["1", "2", "3", "4"])
         assert trigger.running
     assert changes(events) == [("suspended", "application", "ada"), ("resumed", "application", "bob")]
 
 
 @pytest.mark.rule("TR-61")
-def test_disable_waits_for_the_grace_and_closes_the_receiver(
-    backend: ScriptedBackend, until: Until, when: When, events: list[Event]
-) -> None:
+def test_disable_waits_for_the_grace_and_closes_the_receiver(backend: ScriptedBackend, when: When, events: list[Event]) -> None:
     ran: list[str] = []
     started, go_on = threading.Event(), threading.Event()
     worker = Worker(backend.url, history="memory:")
@@ -87,8 +84,8 @@ def test_disable_waits_for_the_grace_and_closes_the_receiver(
         assert [one.outcome.verb for one in backend.settlements] == [Verb.RELEASE, Verb.ACCEPT]
         assert [one.body() for one in backend.waiting(Q)] == ["2"]
         trigger.enable()
-        until(lambda: ran == ["1", "2"])
-        until(lambda: trigger.counters["completed"] == 2)  # they go on
+        wait_until(lambda: ran == ["1", "2"])
+        wait_until(lambda: trigger.counters["completed"] == 2)  # they go on
         trigger.enable()
     assert changes(events) == [("disabled", "disabled", "application"), ("enabled", "enabled", "application")]
     with pytest.raises(IllegalStateError):
@@ -99,7 +96,6 @@ def test_disable_waits_for_the_grace_and_closes_the_receiver(
 @pytest.mark.parametrize("durable", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_a_handler_that_outlasts_the_grace_completes_and_its_copy_is_a_duplicate(
     backend: ScriptedBackend,
-    until: Until,
     events: list[Event],
     by_hand: Callable[[Worker], Worker],
     leased: Any,
@@ -126,11 +122,11 @@ def test_a_handler_that_outlasts_the_grace_completes_and_its_copy_is_a_duplicate
         assert trigger.disable(grace=0.0) == 1
         assert len(backend.waiting(Q)) == 1
         trigger.enable()
-        until(lambda: trigger.counters["in_progress"] >= 1)
+        wait_until(lambda: trigger.counters["in_progress"] >= 1)
         threading.Event().wait(2.5) if durable else leased.outlast(2.0)  # it is renewed
         go_on.set()
-        until(lambda: clock.advance(1.0) or trigger.counters["duplicate"] == 1)  # the copy is looked at again
-        until(lambda: backend.waiting(Q) == backend.unsettled(Q) == [])
+        wait_until(lambda: clock.advance(1.0) or trigger.counters["duplicate"] == 1)  # the copy is looked at again
+        wait_until(lambda: backend.waiting(Q) == backend.unsettled(Q) == [])
         assert trigger.counters["completed"] == 1
     assert ran == [1]
     assert [one.name for one in events].count("stale_acknowledge") == 1
@@ -141,7 +137,7 @@ def test_a_handler_that_outlasts_the_grace_completes_and_its_copy_is_a_duplicate
 
 
 @pytest.mark.rule("TR-61")
-def test_a_stop_ends_what_lingers_after_a_disable(backend: ScriptedBackend, until: Until) -> None:
+def test_a_stop_ends_what_lingers_after_a_disable(backend: ScriptedBackend) -> None:
     started, go_on = threading.Event(), threading.Event()
     worker = Worker(backend.url, history="memory:")
 
@@ -160,7 +156,7 @@ def test_a_stop_ends_what_lingers_after_a_disable(backend: ScriptedBackend, unti
 
 
 @pytest.mark.rule("TR-61")
-def test_a_handler_may_disable_its_own_trigger(backend: ScriptedBackend, until: Until) -> None:
+def test_a_handler_may_disable_its_own_trigger(backend: ScriptedBackend) -> None:
     said: list[int] = []
     worker = Worker(backend.url, history="memory:")
 
@@ -170,12 +166,12 @@ def test_a_handler_may_disable_its_own_trigger(backend: ScriptedBackend, until: 
 
     with worker:
         backend.deliver(Q, ["1", "2"])
-        until(lambda: said == [1])
-        until(lambda: [one.body() for one in backend.waiting(Q)] == ["1", "2"])
+        wait_until(lambda: said == [1])
+        wait_until(lambda: [one.body() for one in backend.waiting(Q)] == ["1", "2"])
 
 
 @pytest.mark.rule("TR-65")
-def test_a_reset_gives_the_old_values_back_and_loses_nothing(backend: ScriptedBackend, until: Until) -> None:
+def test_a_reset_gives_the_old_values_back_and_loses_nothing(backend: ScriptedBackend) -> None:
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, resolver=lambda request: None)(lambda: None)
     with worker:
@@ -184,7 +180,7 @@ def test_a_reset_gives_the_old_values_back_and_loses_nothing(backend: ScriptedBa
         seen = 0.0
         while seen < 20:
             seen += trigger.reset_counters()["new"]
-        until(lambda: len(backend.settlements) == 20)
+        wait_until(lambda: len(backend.settlements) == 20)
         assert seen == 20
         assert trigger.counters["new"] == 0
         assert trigger.pipeline.counters.new == 20
@@ -195,7 +191,7 @@ def test_a_reset_gives_the_old_values_back_and_loses_nothing(backend: ScriptedBa
 
 
 @pytest.mark.rule("TR-65")
-def test_times_and_what_the_sweeper_removed(backend: ScriptedBackend, until: Until) -> None:
+def test_times_and_what_the_sweeper_removed(backend: ScriptedBackend) -> None:
     history = open_history("memory:")
     worker = Worker(backend.url, history=history)
 
@@ -206,14 +202,14 @@ def test_times_and_what_the_sweeper_removed(backend: ScriptedBackend, until: Unt
     with worker:
         trigger = worker.triggers[Q]
         backend.deliver(Q, [str(number) for number in range(5)])
-        until(lambda: trigger.counters["sweeper_removed"] >= 5)
+        wait_until(lambda: trigger.counters["sweeper_removed"] >= 5)
         assert trigger.counters["store_time"] > 0
         assert trigger.reset_counters()["sweeper_removed"] >= 5
         assert trigger.counters["sweeper_removed"] == 0
 
 
 @pytest.mark.rule("TR-56")
-def test_a_resolver_that_never_returns_keeps_nobody_who_disables_or_stops(backend: ScriptedBackend, until: Until) -> None:
+def test_a_resolver_that_never_returns_keeps_nobody_who_disables_or_stops(backend: ScriptedBackend) -> None:
     """Its message was decided without it."""
     go_on = threading.Event()
     history = open_history("memory:")
@@ -228,8 +224,8 @@ def test_a_resolver_that_never_returns_keeps_nobody_who_disables_or_stops(backen
         worker.start()
         trigger = worker.triggers[Q]
         backend.deliver(Q, Message("tea", properties={"uuid": "1"}))
-        until(lambda: trigger.counters["resolver_errors"] == 1)
-        until(lambda: backend.settlements)
+        wait_until(lambda: trigger.counters["resolver_errors"] == 1)
+        wait_until(lambda: backend.settlements)
         began = time.monotonic()
         trigger.disable(0.1)
         assert worker.stop(0.1).clean

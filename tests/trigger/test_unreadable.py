@@ -16,8 +16,8 @@ from jmsclient.message import MessageKind, PlainContent, envelope
 from jmsclient.message.unreadable import UNREADABLE
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
-
-from ..seen import verbs
+from tests.seen import verbs
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 ERRORS = "queue:///errors"
@@ -67,13 +67,13 @@ def raises(message: Message) -> None:
 @pytest.mark.parametrize("raw", [RAW, None], ids=["raw", "no raw"])
 @pytest.mark.parametrize("part", PARTS)
 def test_the_copy_that_goes_to_the_error_destination_has_the_bytes_as_they_came(
-    backend: ScriptedBackend, until: Until, part: str, raw: bytes | None
+    backend: ScriptedBackend, part: str, raw: bytes | None
 ) -> None:
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, error_destination=ERRORS)(raises)
     with worker:
         backend.deliver(Q, Garbled(part, raw))
-        until(lambda: backend.settlements)
+        wait_until(lambda: backend.settlements)
     assert verbs(backend) == [Verb.ACCEPT]
     (copy,) = backend.waiting(ERRORS)
     assert (copy.message_id, copy.correlation_id) == ("ID:1", "c")
@@ -86,7 +86,7 @@ def test_the_copy_that_goes_to_the_error_destination_has_the_bytes_as_they_came(
 @pytest.mark.rule("TR-34")
 @pytest.mark.parametrize("part", ["body", "header"])
 def test_one_that_is_in_doubt_is_parked_as_it_came_and_can_be_decided(
-    backend: ScriptedBackend, until: Until, part: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    backend: ScriptedBackend, part: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jmsclient.trigger.pipeline.parked.LOOK_INTERVAL", 0.05)
     ran: list[Any] = []
@@ -99,20 +99,20 @@ def test_one_that_is_in_doubt_is_parked_as_it_came_and_can_be_decided(
             ran.append((message.body, message.properties[UNREADABLE]))
 
         with worker:
-            until(lambda: (entry := history.lookup(Q, "ID:1")) is not None and not entry.lease_alive)
+            wait_until(lambda: (entry := history.lookup(Q, "ID:1")) is not None and not entry.lease_alive)
             backend.deliver(Q, Garbled(part), delivery_count=2)
-            until(lambda: backend.settlements)
+            wait_until(lambda: backend.settlements)
             (parked,) = history.in_doubt()
             assert envelope.decode(parked.envelope).body() == RAW
             history.decide(Q, "ID:1", Status.NEW, "ada")
-            until(lambda: ran)
+            wait_until(lambda: ran)
     assert verbs(backend) == [Verb.ACCEPT]
     assert ran == [(RAW, f"its {part} is garbled")]
 
 
 @pytest.mark.rule("TR-63")
 @pytest.mark.parametrize("part", PARTS)
-def test_one_cannot_be_joined_and_is_dead_lettered(backend: ScriptedBackend, until: Until, part: str, tmp_path: Path) -> None:
+def test_one_cannot_be_joined_and_is_dead_lettered(backend: ScriptedBackend, part: str, tmp_path: Path) -> None:
     worker = Worker(backend.url, history=f"sqlite:{tmp_path / 'history.db'}")
 
     @worker.join([Q, "queue:///payments"], "and", lambda message: "x", error_destination=ERRORS)
@@ -121,28 +121,26 @@ def test_one_cannot_be_joined_and_is_dead_lettered(backend: ScriptedBackend, unt
 
     with worker:
         backend.deliver(Q, Garbled(part))
-        until(lambda: backend.settlements)
+        wait_until(lambda: backend.settlements)
     assert verbs(backend) == [Verb.ACCEPT]
     assert [one.body() for one in backend.waiting(ERRORS)] == [RAW]
 
 
 @pytest.mark.rule("TR-47")
-def test_one_whose_id_is_of_a_body_that_can_be_read_is_dead_lettered(backend: ScriptedBackend, until: Until) -> None:
+def test_one_whose_id_is_of_a_body_that_can_be_read_is_dead_lettered(backend: ScriptedBackend) -> None:
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, error_destination=ERRORS, options=TriggerOptions(body_check=True))(raises)
     with worker:
         backend.deliver(Q, Garbled("body"))
-        until(lambda: backend.settlements)
+        wait_until(lambda: backend.settlements)
     assert [one.body() for one in backend.waiting(ERRORS)] == [RAW]
 
 
 @pytest.mark.rule("TR-45")
-def test_one_that_no_handler_saw_goes_back_counted_so_that_the_providers_limit_ends_it(
-    backend: ScriptedBackend, until: Until
-) -> None:
+def test_one_that_no_handler_saw_goes_back_counted_so_that_the_providers_limit_ends_it(backend: ScriptedBackend) -> None:
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, on_error="redeliver")(raises)
     with worker:
         backend.deliver(Q, Garbled("properties"))
-        until(lambda: len(backend.settlements) >= 2)
+        wait_until(lambda: len(backend.settlements) >= 2)
     assert verbs(backend)[:2] == [Verb.RETRY] * 2

@@ -12,8 +12,7 @@ import pytest
 
 from jmsclient.errors import ConfigurationError
 from jmsclient.web.server import HttpServer
-
-from ..forking import run_python
+from tests.forking import run_python
 
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n"
 

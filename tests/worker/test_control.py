@@ -7,7 +7,7 @@ import socket
 import stat
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -19,6 +19,7 @@ from jmsclient.options import WorkerOptions
 from jmsclient.testing import ScriptedBackend
 from jmsclient.worker.control import ask
 from jmsclient.worker.worker import current_run
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 OTHER = "queue:///invoices"
@@ -43,13 +44,6 @@ def worker_on(backend: ScriptedBackend, control: Path) -> Worker:
     return worker
 
 
-def until(condition: Callable[[], object]) -> None:
-    end = time.monotonic() + 30
-    while not condition():
-        assert time.monotonic() < end
-        time.sleep(0.005)
-
-
 @pytest.mark.rule("TR-59")
 def test_triggers_are_seen_and_changed_and_each_change_names_who_did_it(backend: ScriptedBackend, control: Path) -> None:
     heard: list[Event] = []
@@ -57,7 +51,7 @@ def test_triggers_are_seen_and_changed_and_each_change_names_who_did_it(backend:
     with worker_on(backend, control) as worker:
         assert stat.S_IMODE(control.stat().st_mode) == 0o600
         backend.deliver(Q, ["1", "2"])
-        until(lambda: worker.triggers[Q].counters["completed"] == 2)
+        wait_until(lambda: worker.triggers[Q].counters["completed"] == 2)
         shown = ask(control, "list", [], by="ada")
         assert [(one["name"], one["destination"], one["state"], one["running"], one["reason"]) for one in shown] == [
             (Q, Q, "enabled", True, None),
@@ -145,11 +139,11 @@ def test_a_stop_waits_for_nobody_who_is_connected(backend: ScriptedBackend, cont
     worker.start()
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as idle:
         idle.connect(str(control))
-        until(lambda: current_run(worker)._control is not None and current_run(worker)._control._peer)
+        wait_until(lambda: current_run(worker)._control is not None and current_run(worker)._control._peer)
         begun = time.monotonic()
         worker.stop(60.0)
         assert time.monotonic() - begun < 30.0
-    until(lambda: not any(thread.name == "jmsclient-control" for thread in set(threading.enumerate()) - before))
+    wait_until(lambda: not any(thread.name == "jmsclient-control" for thread in set(threading.enumerate()) - before))
 
 
 def test_a_trigger_that_is_not_there_is_refused_with_those_that_are(backend: ScriptedBackend, control: Path) -> None:

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import pytest
@@ -18,16 +17,10 @@ from jmsclient.history.entries import Reply
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.worker.health import Health
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 LONG = 3600.0
-
-
-def until(condition: Callable[[], object]) -> None:
-    end = time.monotonic() + 30
-    while not condition():
-        assert time.monotonic() < end
-        time.sleep(0.005)
 
 
 @pytest.fixture
@@ -94,7 +87,7 @@ def test_a_long_handler_counts_as_alive(backend: ScriptedBackend, settings: dict
         assert held.reached.wait(30.0)
         for _ in range(3):
             assert health.stands() == []
-            until(lambda: not health._asked)
+            wait_until(lambda: not health._asked)
             clock.advance(LONG)
 
 
@@ -114,7 +107,7 @@ def test_so_does_one_on_the_thread_of_a_pipeline_whose_handlers_were_quick(backe
         assert held.reached.wait(30.0)
         for _ in range(3):
             assert health.stands() == []
-            until(lambda: not health._asked)
+            wait_until(lambda: not health._asked)
             clock.advance(LONG)
 
 
@@ -132,16 +125,16 @@ def test_a_pipeline_that_takes_no_turn_is_named_once_and_forgiven_when_it_goes_o
         backend.deliver(Q, ["1"])
         assert held.reached.wait(30.0)
         assert health.stands() == []  # it is asked only now
-        until(lambda: len(health._asked) == 1)
+        wait_until(lambda: len(health._asked) == 1)
         clock.advance(30.0)
         assert health.stands() == []  # the provider may take so long
-        until(lambda: len(health._asked) == 1)
+        wait_until(lambda: len(health._asked) == 1)
         clock.advance(LONG)
         assert health.stands() == health.stands() == [Q]
         assert [one.fields["trigger"] for one in heard] == [Q]
         history.held = None
         held.go_on.set()
-        until(lambda: not health._asked)
+        wait_until(lambda: not health._asked)
         assert health.stands() == []
     unsubscribe()
 
@@ -170,22 +163,22 @@ def test_ready_is_who_is_connected_and_subscribed(backend: ScriptedBackend) -> N
     with worker:
         assert health.readiness() == "ready"
         worker.triggers[Q].suspend()
-        until(lambda: worker.triggers[Q].state == "suspended")
+        wait_until(lambda: worker.triggers[Q].state == "suspended")
         assert health.readiness() == "ready"  # somebody wants it so
         worker.triggers[Q].resume()
 
         backend.refuse_attach(ConnectionError("not now"))
         backend.close_receivers()
-        until(lambda: health.readiness() == "unsubscribed")
+        wait_until(lambda: health.readiness() == "unsubscribed")
         backend.refuse_attach(None)
-        until(lambda: health.readiness() == "ready")
+        wait_until(lambda: health.readiness() == "ready")
 
         backend.refuse_connect(ConnectionError("gone"))
         backend.lose_link()
-        until(lambda: health.readiness() == "disconnected")
+        wait_until(lambda: health.readiness() == "disconnected")
         assert health.stands() == []
         backend.refuse_connect(None)
-        until(lambda: health.readiness() == "ready")
+        wait_until(lambda: health.readiness() == "ready")
         worker.request_stop()
         assert health.readiness() == "stopping"
 

@@ -17,10 +17,10 @@ from jmsclient.errors import ConfigurationError, ConnectionLostError, IllegalSta
 from jmsclient.events import Event
 from jmsclient.testing import Jms, ScriptedBackend
 from jmsclient.transport.contract import Verb
-
-from ..seen import named, verbs
-from . import test_starting
-from .test_starting import Silent, open_of, worker_of
+from tests.seen import named, verbs
+from tests.support.waiting import async_wait_until
+from tests.worker import test_starting
+from tests.worker.test_starting import Silent, open_of, worker_of
 
 Q, OUT = "queue:///orders", "queue:///invoices"
 AGAIN = "?reconnect=yes&initial_reconnect_delay=0.01&max_reconnect_delay=0.05&max_reconnect_attempts=100000"
@@ -55,11 +55,6 @@ def on_a_loop(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
     return run
 
 
-async def until(condition: Callable[[], Any]) -> None:
-    while not condition():
-        await asyncio.sleep(0.002)
-
-
 def cancel_handlers() -> None:
     for task in asyncio.all_tasks():
         if task.get_name().startswith("jmsclient-"):
@@ -88,7 +83,7 @@ async def test_handlers_share_the_applications_locks_and_get_a_copy_of_its_conte
         async with lock:
             for body in "abcd":
                 jms.send(Q, body)
-            await until(lambda: tenants)
+            await async_wait_until(lambda: tenants)
             with pytest.raises(IllegalStateError, match="to_thread"):
                 jms.settled()
         await asyncio.to_thread(jms.settled)
@@ -114,7 +109,7 @@ async def test_batches_resolvers_and_a_trigger_that_is_enabled_again_are_on_that
         await asyncio.to_thread(worker.triggers[Q].disable)
         await asyncio.to_thread(worker.triggers[Q].enable)
         backend.deliver(Q, "a", delivery_count=2)
-        await until(lambda: backend.settlements)
+        await async_wait_until(lambda: backend.settlements)
     assert loops == [asyncio.get_running_loop()] * 2
 
 
@@ -154,7 +149,7 @@ async def test_the_application_starts_and_ends_while_the_broker_is_away(backend:
     assert not worker.running
     async with worker:
         backend.refuse_connect(None)
-        await until(lambda: backend.settlements)
+        await async_wait_until(lambda: backend.settlements)
 
 
 @pytest.mark.rule("TR-72")
@@ -165,7 +160,7 @@ async def test_nor_does_a_silent_broker_keep_it_waiting(backend: ScriptedBackend
     backend.deliver(Q, "a")
     async with worker_of(backend.url):
         silent.go_on.set()
-        await until(lambda: backend.settlements)
+        await async_wait_until(lambda: backend.settlements)
 
 
 @pytest.mark.parametrize("at_once", [True, False])
@@ -176,7 +171,7 @@ async def test_a_cancelled_start_leaves_nothing_open(
     monkeypatch.setattr("jmsclient.worker.connector.SILENCE", 600)
     silent, worker = Silent(backend, monkeypatch), worker_of(backend.url)
     entering = asyncio.create_task(worker.__aenter__())
-    await (asyncio.sleep(0) if at_once else until(silent.reached.is_set))
+    await (asyncio.sleep(0) if at_once else async_wait_until(silent.reached.is_set))
     entering.cancel()
     with pytest.raises(asyncio.CancelledError):
         await entering
@@ -197,7 +192,7 @@ async def test_what_waiting_does_not_mend_raises_at_the_start_or_is_told_later(
     backend.refuse_connect(ConnectionLostError("away"))
     await worker.__aenter__()
     backend.refuse_connect(ConfigurationError("wrong password"))
-    await until(lambda: named(events, "ended"))
+    await async_wait_until(lambda: named(events, "ended"))
     assert not worker.running
     with pytest.raises(ConfigurationError, match="wrong password"):
         await worker.__aexit__(None, None, None)
@@ -244,7 +239,7 @@ async def test_a_cancelled_application_gives_its_handlers_the_grace_period(
     running, bystander = asyncio.create_task(application()), asyncio.create_task(asyncio.sleep(600))
     await begun.wait()
     running.cancel()
-    await until(lambda: worker.stopping)
+    await async_wait_until(lambda: worker.stopping)
     if then == "finishes":
         go_on.set()
     elif then == "cancelled again":
@@ -299,7 +294,7 @@ async def test_a_handler_that_has_returned_is_completed_whoever_cancels_its_task
     async with worker:
         backend.hold_confirmations()
         backend.deliver(Q, ["its send is under way", "its send waits behind that"])
-        await until(lambda: backend.sent and len(returned) == 2)
+        await async_wait_until(lambda: backend.sent and len(returned) == 2)
         cancel_handlers()
         await asyncio.sleep(0)
         backend.release_confirmations()

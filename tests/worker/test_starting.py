@@ -6,7 +6,6 @@ import logging
 import os
 import signal
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -23,15 +22,9 @@ from jmsclient.testing import ScriptedBackend
 from jmsclient.trigger.running import RunningTrigger
 from jmsclient.worker.run import WorkerRun
 from jmsclient.worker.worker import current_run
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-
-
-def until(condition: Callable[[], Any]) -> None:
-    end = time.monotonic() + 30
-    while not condition():
-        assert time.monotonic() < end, "the condition did not come true in time"
-        time.sleep(0.005)
 
 
 @pytest.fixture
@@ -91,7 +84,7 @@ def test_a_stop_waits_for_no_peer_that_says_nothing(
         running.join(30.0)
         assert [(one.clean, one.lines()) for one in reports] == [(True, [])]
         silent.go_on.set()
-        until(lambda: not [one for one in threading.enumerate() if one.name == "jmsclient-reaching"])
+        wait_until(lambda: not [one for one in threading.enumerate() if one.name == "jmsclient-reaching"])
         assert silent.closed == ([True] if error is None else [])  # what it came to after all is not left open
 
 
@@ -314,4 +307,4 @@ def test_a_forks_child_stops_its_parents_worker_at_once_and_leaves_it_alone(tmp_
             assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
             assert (tmp_path / "control.sock").exists()
             backend.deliver(Q, "a")
-            until(lambda: ran == ["a"])
+            wait_until(lambda: ran == ["a"])

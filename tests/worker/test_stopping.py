@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import secrets
 import threading
-import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -17,15 +15,9 @@ from jmsclient.testing import ScriptedBackend
 from jmsclient.worker.run import WorkerRun
 from jmsclient.worker.worker import current_run
 from jmsclient_embedded.store.database import Store
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-
-
-def until(condition: Callable[[], Any]) -> None:
-    end = time.monotonic() + 30
-    while not condition():
-        assert time.monotonic() < end, "the condition did not come true in time"
-        time.sleep(0.005)
 
 
 @pytest.mark.parametrize("concurrency", [1, 3])
@@ -110,7 +102,7 @@ def test_a_stop_while_the_run_fails_to_start_returns(monkeypatch: pytest.MonkeyP
         assert begun.wait(30)
         stopping = threading.Thread(target=lambda: reports.append(worker.stop()))
         stopping.start()
-        until(lambda: worker.stopping)
+        wait_until(lambda: worker.stopping)
         go_on.set()
         for thread in (running, stopping):
             thread.join(30)

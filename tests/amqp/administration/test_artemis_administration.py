@@ -26,12 +26,11 @@ from jmsclient.errors import (
 )
 from jmsclient.transport.administration import Administration
 from jmsclient_amqp.administration.artemis.control import BROKER, ArtemisControl
-
-from ...brokers.artemis import CLERK, VISITOR
-from ..faults import cut
+from tests.amqp.faults import cut
+from tests.brokers.artemis import CLERK, VISITOR
+from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to fetch the broker
-PATIENCE = 20.0
 
 
 @pytest.fixture
@@ -66,13 +65,6 @@ def send(connection: Connection, queue: str, count: int, **options: Any) -> list
     return [producer.send(f"body {n}", properties={"n": n}, **options) for n in range(count)]
 
 
-def until(condition: Callable[[], object]) -> None:
-    end = time.monotonic() + PATIENCE
-    while not condition():
-        assert time.monotonic() < end, "it did not come to be"
-        time.sleep(0.01)
-
-
 # -- looking -------------------------------------------------------------------------------------------------------------
 
 
@@ -91,7 +83,7 @@ def test_statistics_count_by_kind_and_say_none_where_nobody_knows(connection: Co
     send(connection, name, 5)
     send(connection, name, 1, delivery_delay=3600)
     consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer(name, prefetch=0)
-    assert consumer.receive(PATIENCE) is not None
+    assert consumer.receive(TIMEOUT) is not None
     found = admin.statistics(name)
     assert (found.messages_current, found.messages_pending, found.messages_received) == (4, 2, 6)
     assert (found.pending_by_kind.unborn, found.pending_by_kind.unacknowledged, found.consumers_current) == (1, 1, 1)
@@ -115,7 +107,7 @@ def test_messages_in_each_state_with_their_owner(connection: Connection, admin: 
     ids = send(connection, name, 3)
     later = send(connection, name, 1, delivery_delay=3600, persistent=False, priority=7)
     consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer(name, prefetch=0)
-    assert consumer.receive(PATIENCE) is not None
+    assert consumer.receive(TIMEOUT) is not None
     found = {one.message_id: one for one in admin.messages(name)}
     assert [found[one].state for one in (*ids, *later)] == ["receive", "visible", "visible", "delayed"]
     assert (found[ids[1]].owner, found[ids[1]].delivery_count, found[ids[1]].persistent) == (None, 0, True)
@@ -145,7 +137,7 @@ def test_a_paused_queue_hands_nothing_out(connection: Connection, admin: Adminis
     assert consumer.receive(0.3) is None
     assert admin.resume_consumption(name)
     assert not admin.resume_consumption(name)
-    assert consumer.receive(PATIENCE) is not None
+    assert consumer.receive(TIMEOUT) is not None
 
 
 # -- moving and deleting -------------------------------------------------------------------------------------------------
@@ -174,7 +166,7 @@ def test_if_35_a_move_names_what_it_did_and_what_it_did_not(
     ids = send(connection, name, 4)
     later = send(connection, name, 1, delivery_delay=3600)
     consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer(name, prefetch=0)
-    assert consumer.receive(PATIENCE) is not None
+    assert consumer.receive(TIMEOUT) is not None
     admin.pause_consumption(name)
     some = admin.move(name, target, "n <> 2", message_ids=[ids[0], ids[1], ids[2], "ID:unknown"])
     assert some.done == (ids[1],)
@@ -251,13 +243,13 @@ def test_a_target_that_drops_what_does_not_fit_is_refused(
 def test_drain_leaves_what_consumers_hold(connection: Connection, admin: Administration, name: str) -> None:
     ids = send(connection, name, 4)
     session = connection.create_session(AcknowledgeMode.CLIENT)
-    message = session.create_consumer(name, prefetch=0).receive(PATIENCE)
+    message = session.create_consumer(name, prefetch=0).receive(TIMEOUT)
     assert message is not None
     admin.pause_consumption(name)
     result = admin.drain(name)
     assert (result.done, result.refused) == (tuple(ids[1:]), ((ids[0], "receive"),))
     message.acknowledge()
-    until(lambda: admin.statistics(name).messages_pending == 0)
+    wait_until(lambda: admin.statistics(name).messages_pending == 0)
     assert admin.messages(name) == []
 
 
@@ -279,14 +271,14 @@ def test_if_7_nothing_is_lost_or_doubled_by_a_move_beside_consumers(
     threads = [threading.Thread(target=work) for _ in range(2)]
     for thread in threads:
         thread.start()
-    until(lambda: len(worked) > 50)
+    wait_until(lambda: len(worked) > 50)
     admin.pause_consumption(name)
     admin.move(name, target)
     admin.resume_consumption(name)
-    until(lambda: admin.statistics(name).messages_current == 0)
+    wait_until(lambda: admin.statistics(name).messages_current == 0)
     over.set()
     for thread in threads:
-        thread.join(PATIENCE * 2)
+        thread.join(TIMEOUT * 2)
     moved = [one.message_id for one in admin.messages(target)]
     assert sorted(map(str, [*worked, *moved])) == sorted(sent)
 
@@ -302,8 +294,8 @@ def test_a_holder_is_known_by_machine_and_process_and_can_be_freed(
     with jmsclient.connect(f"{artemis_url}?reconnect=no") as hung:
         session = hung.create_session(AcknowledgeMode.CLIENT)
         stuck = session.create_consumer(name)
-        assert stuck.receive(PATIENCE) is not None
-        until(lambda: sum(one.messages for one in admin.holders(name)) == 3)
+        assert stuck.receive(TIMEOUT) is not None
+        wait_until(lambda: sum(one.messages for one in admin.holders(name)) == 3)
         (holder,) = admin.holders(name)
         assert holder.destination == f"queue:///{name}"
         assert (holder.host, holder.process) == (socket.gethostname(), os.getpid())
@@ -317,7 +309,7 @@ def test_a_holder_is_known_by_machine_and_process_and_can_be_freed(
         assert admin.recover_stuck(holder.owner, "release") == 3
         assert not stuck.closed
         consumer = connection.create_session().create_consumer(name)
-        found = [consumer.receive(PATIENCE) for _ in ids]
+        found = [consumer.receive(TIMEOUT) for _ in ids]
         assert [(one.message_id, one.delivery_count) for one in found if one is not None] == [(one, 1) for one in ids]
 
 
@@ -337,9 +329,9 @@ def test_if_13_a_queue_is_made_with_its_settings_or_given_them(connection: Conne
     session = connection.create_session(AcknowledgeMode.CLIENT)
     consumer = session.create_consumer(name)
     for _ in range(2):
-        assert consumer.receive(PATIENCE) is not None
+        assert consumer.receive(TIMEOUT) is not None
         session.recover()
-    until(lambda: admin.statistics(f"dead.{name}").messages_current)
+    wait_until(lambda: admin.statistics(f"dead.{name}").messages_current)
     assert [one.message_id for one in admin.messages(f"dead.{name}")] == [sent]
 
 
@@ -379,7 +371,7 @@ def test_a_setting_that_artemis_has_not_is_refused_by_name(admin: Administration
 def test_a_destination_with_consumers_is_not_deleted(connection: Connection, admin: Administration, name: str) -> None:
     with connection.create_session().create_consumer(name), pytest.raises(IllegalStateError, match="consumers"):
         admin.delete_destination(name)
-    until(lambda: admin.statistics(name).consumers_current == 0)
+    wait_until(lambda: admin.statistics(name).consumers_current == 0)
     admin.delete_destination(name)
     assert f"queue:///{name}" not in [one.address for one in admin.destinations()]
 
@@ -422,7 +414,7 @@ def test_who_may_not_administer_hears_what_is_missing_and_works_on(artemis: Any,
         queue = Queue(f"live.{secrets.token_hex(6)}")
         session = one.create_session()
         session.create_producer(queue).send("x")
-        assert session.create_consumer(queue).receive(PATIENCE) is not None
+        assert session.create_consumer(queue).receive(TIMEOUT) is not None
 
 
 def test_many_threads_ask_at_once_and_a_lost_link_fails_them(connection: Connection, name: str) -> None:
@@ -433,7 +425,7 @@ def test_many_threads_ask_at_once_and_a_lost_link_fails_them(connection: Connect
 
     def ask() -> None:
         assert admin.statistics(name).messages_current == 0
-        asked.wait(PATIENCE)
+        asked.wait(TIMEOUT)
         try:
             while True:
                 admin.statistics(name)
@@ -443,10 +435,10 @@ def test_many_threads_ask_at_once_and_a_lost_link_fails_them(connection: Connect
     threads = [threading.Thread(target=ask) for _ in range(4)]
     for thread in threads:
         thread.start()
-    asked.wait(PATIENCE)
+    asked.wait(TIMEOUT)
     cut(connection._core.transport.present)  # type: ignore[attr-defined]
     for thread in threads:
-        thread.join(PATIENCE)
+        thread.join(TIMEOUT)
     assert [type(one) for one in failures] == [ConnectionLostError] * 4
-    until(lambda: connection._core.transport.present)  # type: ignore[attr-defined]
+    wait_until(lambda: connection._core.transport.present)  # type: ignore[attr-defined]
     assert connection.administration.statistics(name).messages_current == 0

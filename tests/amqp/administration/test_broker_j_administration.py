@@ -23,11 +23,10 @@ from jmsclient.errors import (
     UnsupportedFeatureError,
 )
 from jmsclient.transport.administration import Administration
-
-from ...brokers.broker_j import CLERK
+from tests.brokers.broker_j import CLERK
+from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to fetch the broker
-PATIENCE = 20.0
 
 
 @pytest.fixture
@@ -62,13 +61,6 @@ def send(connection: Connection, queue: str, count: int, **options: Any) -> list
     return [producer.send(f"body {n}", properties={"n": n}, **options) for n in range(count)]
 
 
-def until(condition: Callable[[], object]) -> None:
-    end = time.monotonic() + PATIENCE
-    while not condition():
-        assert time.monotonic() < end, "it did not come to be"
-        time.sleep(0.01)
-
-
 def ids(admin: Administration, queue: str) -> list[str | None]:
     return [one.message_id for one in admin.messages(queue)]
 
@@ -89,7 +81,7 @@ def test_statistics_and_their_reset(connection: Connection, admin: Administratio
     """IF-15; what the broker does not tell is None."""
     send(connection, name, 5)
     consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer(name, prefetch=0)
-    assert consumer.receive(PATIENCE) is not None
+    assert consumer.receive(TIMEOUT) is not None
     found = admin.statistics(name)
     assert (found.messages_current, found.messages_pending, found.messages_high, found.messages_received) == (4, 1, 5, 5)
     assert (found.pending_by_kind.unborn, found.pending_by_kind.unacknowledged, found.consumers_current) == (0, 1, 1)
@@ -106,7 +98,7 @@ def test_of_a_topic_no_number_is_known(admin: Administration) -> None:
 def test_messages_in_each_state_with_their_owner(connection: Connection, admin: Administration, name: str) -> None:
     first, second, third = send(connection, name, 3)
     consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer(name, prefetch=0)
-    assert consumer.receive(PATIENCE) is not None
+    assert consumer.receive(TIMEOUT) is not None
     found = admin.messages(name)
     assert [(one.message_id, one.state) for one in found] == [(second, "visible"), (third, "visible"), (first, "receive")]
     (holder,) = admin.holders(name)
@@ -124,7 +116,7 @@ def test_if_35_a_move_beside_a_consumer_leaves_what_that_holds(
     sent = send(connection, name, 5)
     session = connection.create_session(AcknowledgeMode.CLIENT)
     consumer = session.create_consumer(name, prefetch=0)
-    message = consumer.receive(PATIENCE)
+    message = consumer.receive(TIMEOUT)
     assert message is not None
     some = admin.move(name, target, "n <> 2", message_ids=[*sent[:3], "ID:unknown"])
     assert some.done == (sent[1],)
@@ -133,7 +125,7 @@ def test_if_35_a_move_beside_a_consumer_leaves_what_that_holds(
     assert (rest.done, rest.refused, rest.unnamed) == (tuple(sent[2:]), ((sent[0], "receive"),), 0)
     assert ids(admin, target) == sent[1:]
     message.acknowledge()
-    until(lambda: ids(admin, name) == [])
+    wait_until(lambda: ids(admin, name) == [])
 
 
 def test_if_35_a_move_of_many_counts_them_all(connection: Connection, admin: Administration, name: str, target: str) -> None:
@@ -162,12 +154,12 @@ def test_deleted_messages_are_no_dead_letters_and_never_taken_from_a_consumer(
     sent = send(connection, name, 5)
     session = connection.create_session(AcknowledgeMode.CLIENT)
     consumer = session.create_consumer(name, prefetch=0)
-    assert consumer.receive(PATIENCE) is not None
+    assert consumer.receive(TIMEOUT) is not None
     assert admin.delete(name, "n = 3").done == (sent[3],)
     result = admin.drain(name)
     assert (result.done, result.refused) == ((sent[1], sent[2], sent[4]), ((sent[0], "receive"),))
     session.recover()
-    again = consumer.receive(PATIENCE)
+    again = consumer.receive(TIMEOUT)
     assert again is not None
     assert again.message_id == sent[0]
     assert ids(admin, f"dead.{name}") == []
@@ -192,12 +184,12 @@ def test_if_7_nothing_is_lost_or_doubled_by_a_move_beside_consumers(
     threads = [threading.Thread(target=work) for _ in range(2)]
     for thread in threads:
         thread.start()
-    until(lambda: len(worked) > 50)
+    wait_until(lambda: len(worked) > 50)
     result = admin.move(name, target)
-    until(lambda: admin.statistics(name).messages_current == 0)
+    wait_until(lambda: admin.statistics(name).messages_current == 0)
     over.set()
     for thread in threads:
-        thread.join(PATIENCE * 2)
+        thread.join(TIMEOUT * 2)
     moved = ids(admin, target)
     assert sorted(map(str, [*worked, *moved])) == sorted(sent)
     assert len(result.done) + result.unnamed == len(moved)
@@ -214,8 +206,8 @@ def test_a_holder_is_known_by_machine_and_process_and_can_be_freed(
     sent = send(connection, name, 3)
     with jmsclient.connect(f"{broker_j_url}?reconnect=no") as hung:
         stuck = hung.create_session(AcknowledgeMode.CLIENT).create_consumer(name)
-        assert stuck.receive(PATIENCE) is not None
-        until(lambda: sum(one.messages for one in admin.holders(name)) == 3)
+        assert stuck.receive(TIMEOUT) is not None
+        wait_until(lambda: sum(one.messages for one in admin.holders(name)) == 3)
         (holder,) = admin.holders()
         assert (holder.destination, holder.host, holder.process) == (f"queue:///{name}", socket.gethostname(), os.getpid())
         assert holder.since is not None
@@ -227,7 +219,7 @@ def test_a_holder_is_known_by_machine_and_process_and_can_be_freed(
             admin.recover_stuck(holder.owner, "release")
         assert admin.recover_stuck(holder.owner) == 3
         consumer = connection.create_session().create_consumer(name)
-        found = [consumer.receive(PATIENCE) for _ in sent]
+        found = [consumer.receive(TIMEOUT) for _ in sent]
         assert [(one.message_id, one.delivery_count) for one in found if one is not None] == [(one, 2) for one in sent]
 
 
@@ -240,9 +232,9 @@ def test_if_13_a_queue_is_made_with_its_settings_or_given_them(connection: Conne
     session = connection.create_session(AcknowledgeMode.CLIENT)
     consumer = session.create_consumer(name)
     for _ in range(2):
-        assert consumer.receive(PATIENCE) is not None
+        assert consumer.receive(TIMEOUT) is not None
         session.recover()
-    until(lambda: ids(admin, f"dead.{name}") == [sent])
+    wait_until(lambda: ids(admin, f"dead.{name}") == [sent])
 
 
 def test_a_queue_is_deleted_with_its_messages_and_not_while_it_has_consumers(
@@ -252,7 +244,7 @@ def test_a_queue_is_deleted_with_its_messages_and_not_while_it_has_consumers(
     send(connection, name, 1)
     with connection.create_session().create_consumer(name, prefetch=0), pytest.raises(IllegalStateError, match="consumers"):
         admin.delete_destination(name)
-    until(lambda: admin.statistics(name).consumers_current == 0)
+    wait_until(lambda: admin.statistics(name).consumers_current == 0)
     admin.delete_destination(name)
     assert f"queue:///{name}" not in [one.address for one in admin.destinations()]
     assert ids(admin, f"dead.{name}") == []
@@ -264,7 +256,7 @@ def test_a_topic_is_made_and_deleted(connection: Connection, admin: Administrati
         admin.create_topic(f"news.{name}")
     consumer = connection.create_session().create_consumer(topic)
     connection.create_session().create_producer(topic).send("news")
-    assert consumer.receive(PATIENCE) is not None
+    assert consumer.receive(TIMEOUT) is not None
     consumer.close()
     admin.delete_destination(topic)
     assert topic not in [one.address for one in admin.destinations()]
@@ -313,4 +305,4 @@ def test_who_may_not_administer_hears_what_is_missing_and_works_on(broker_j: Any
                 forbidden()
         session = one.create_session()
         session.create_producer(name).send("x")
-        assert session.create_consumer(name).receive(PATIENCE) is not None
+        assert session.create_consumer(name).receive(TIMEOUT) is not None

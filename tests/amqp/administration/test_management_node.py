@@ -14,10 +14,9 @@ from jmsclient.errors import ConfigurationError, ConnectionLostError, JmsClientE
 from jmsclient.transport.administration import Administration
 from jmsclient_amqp.codec.sections import APPLICATION, PROPERTIES, VALUE, scan
 from jmsclient_amqp.primitives import NULL, described, listed, mapped, read, text
+from tests.amqp.peer import ATTACH, DISPOSITION, TRANSFER, TRUE, Conversation, Frame, Peer, answer, attach, uint
+from tests.support.waiting import TIMEOUT
 
-from ..peer import ATTACH, DISPOSITION, TRANSFER, TRUE, Conversation, Frame, Peer, answer, attach, uint
-
-PATIENCE = 20.0
 REPLIES = "answers.1"
 
 
@@ -148,5 +147,5 @@ def test_a_connection_that_ends_fails_who_waits(admin: Administration, peer: Pee
     asking.start()
     peer.last.wait_for(lambda: manager.held, "nothing was asked")
     peer.last.socket.shutdown(2)
-    asking.join(PATIENCE)
+    asking.join(TIMEOUT)
     assert [type(one) for one in failures] == [ConnectionLostError]

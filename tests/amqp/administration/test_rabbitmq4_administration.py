@@ -14,9 +14,9 @@ import jmsclient
 from jmsclient import AcknowledgeMode, Byte, Connection, Queue
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError, JmsClientError, UnsupportedFeatureError
 from jmsclient.transport.administration import Administration
+from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to fetch the broker
-PATIENCE = 20.0
 
 
 @pytest.fixture
@@ -52,15 +52,8 @@ def send(connection: Connection, queue: str, count: int, **options: Any) -> list
 
 def take(connection: Connection, queue: str, count: int) -> list[jmsclient.Message]:
     consumer = connection.create_session().create_consumer(Queue(queue))
-    found = [consumer.receive(PATIENCE) for _ in range(count)]
+    found = [consumer.receive(TIMEOUT) for _ in range(count)]
     return [one for one in found if one is not None]
-
-
-def until(condition: Callable[[], object]) -> None:
-    end = time.monotonic() + PATIENCE
-    while not condition():
-        assert time.monotonic() < end, "it did not come to be"
-        time.sleep(0.01)
 
 
 def test_statistics_tell_what_can_be_taken_and_who_consumes(connection: Connection, admin: Administration, name: str) -> None:
@@ -68,8 +61,8 @@ def test_statistics_tell_what_can_be_taken_and_who_consumes(connection: Connecti
     send(connection, name, 3)
     session = connection.create_session(AcknowledgeMode.CLIENT)
     consumer = session.create_consumer(Queue(name), prefetch=0)
-    assert consumer.receive(PATIENCE) is not None
-    until(lambda: admin.statistics(Queue(name)).messages_current == 2)
+    assert consumer.receive(TIMEOUT) is not None
+    wait_until(lambda: admin.statistics(Queue(name)).messages_current == 2)
     found = admin.statistics(Queue(name))
     assert (found.messages_current, found.consumers_current, found.messages_pending, found.bytes_current) == (2, 1, None, None)
 
@@ -81,8 +74,8 @@ def test_if_35_a_move_copies_each_message_whole_and_in_order(
     sent = send(connection, name, 250, properties={"small": Byte(7), "text": "ü"}, persistent=False, priority=7, type="order")
     holding = connection.create_session(AcknowledgeMode.CLIENT)
     consumer = holding.create_consumer(Queue(name), prefetch=0)
-    assert consumer.receive(PATIENCE) is not None
-    until(lambda: admin.statistics(Queue(name)).messages_current == 249)
+    assert consumer.receive(TIMEOUT) is not None
+    wait_until(lambda: admin.statistics(Queue(name)).messages_current == 249)
     result = admin.move(Queue(name), target)
     assert (result.done, result.refused) == (tuple(sent[1:]), ())
     found = take(connection, target, 249)
@@ -91,7 +84,7 @@ def test_if_35_a_move_copies_each_message_whole_and_in_order(
     first = found[0]
     assert (first.text, first.persistent, first.priority, first.type, first.delivery_count) == ("body 1", False, 7, "order", 1)
     holding.recover()
-    again = consumer.receive(PATIENCE)
+    again = consumer.receive(TIMEOUT)
     assert again is not None
     assert again.message_id == sent[0]
 
@@ -103,11 +96,11 @@ def test_a_dead_letter_goes_back_and_can_die_again(connection: Connection, admin
     for _ in range(2):
         session = connection.create_session(AcknowledgeMode.CLIENT)
         consumer = session.create_consumer(retried)
-        message = consumer.receive(PATIENCE)
+        message = consumer.receive(TIMEOUT)
         assert message is not None
         assert (message.message_id, message.delivery_count) == (sent, 1)
         session.recover()
-        until(lambda: admin.statistics(f"dead.{retried}").messages_current)
+        wait_until(lambda: admin.statistics(f"dead.{retried}").messages_current)
         session.close()
         assert admin.move(f"dead.{retried}", retried).done == (sent,)
 
@@ -143,12 +136,12 @@ def test_if_7_nothing_is_lost_or_doubled_by_a_move_beside_consumers(
     threads = [threading.Thread(target=work) for _ in range(2)]
     for thread in threads:
         thread.start()
-    until(lambda: len(worked) > 50)
+    wait_until(lambda: len(worked) > 50)
     result = admin.move(Queue(name), target)
-    until(lambda: admin.statistics(Queue(name)).messages_current == 0)
+    wait_until(lambda: admin.statistics(Queue(name)).messages_current == 0)
     over.set()
     for thread in threads:
-        thread.join(PATIENCE * 2)
+        thread.join(TIMEOUT * 2)
     assert sorted(map(str, [*worked, *result.done])) == sorted(sent)
     assert len(take(connection, target, len(result.done))) == len(result.done)
 
@@ -157,12 +150,12 @@ def test_drain_leaves_what_consumers_hold(connection: Connection, admin: Adminis
     send(connection, name, 4)
     session = connection.create_session(AcknowledgeMode.CLIENT)
     consumer = session.create_consumer(Queue(name), prefetch=0)
-    assert consumer.receive(PATIENCE) is not None
-    until(lambda: admin.statistics(Queue(name)).messages_current == 3)
+    assert consumer.receive(TIMEOUT) is not None
+    wait_until(lambda: admin.statistics(Queue(name)).messages_current == 3)
     result = admin.drain(Queue(name))
     assert (result.done, result.unnamed) == ((), 3)
     session.recover()
-    assert consumer.receive(PATIENCE) is not None
+    assert consumer.receive(TIMEOUT) is not None
 
 
 def test_a_queue_cannot_be_changed_and_not_be_deleted_while_it_has_consumers(
@@ -173,7 +166,7 @@ def test_a_queue_cannot_be_changed_and_not_be_deleted_while_it_has_consumers(
         admin.create_queue(name, messages_maximum=7)
     with connection.create_session().create_consumer(Queue(name)), pytest.raises(IllegalStateError, match="consumers"):
         admin.delete_destination(Queue(name))
-    until(lambda: admin.statistics(Queue(name)).consumers_current == 0)
+    wait_until(lambda: admin.statistics(Queue(name)).consumers_current == 0)
     admin.delete_destination(Queue(name))
     with pytest.raises(InvalidDestinationError, match="there is no queue"):
         admin.statistics(Queue(name))
@@ -225,4 +218,4 @@ def test_who_may_not_administer_hears_so_and_works_on(rabbitmq4: Any, admin: Adm
                 forbidden()
         session = one.create_session()
         session.create_producer("may").send("x")
-        assert session.create_consumer("may").receive(PATIENCE) is not None
+        assert session.create_consumer("may").receive(TIMEOUT) is not None

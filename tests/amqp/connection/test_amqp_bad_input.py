@@ -21,9 +21,8 @@ from jmsclient.errors import ConfigurationError, ConnectionLostError, JmsClientE
 from jmsclient.events import subscribe
 from jmsclient.transport.registry import parse_url
 from jmsclient_amqp.primitives import NULL, described, listed, mapped, symbol, symbols, text, uint
-
-from ..peer import Peer
-from .test_amqp_reach import QUOTED, SECRET, refused, says, server
+from tests.amqp.connection.test_amqp_reach import QUOTED, SECRET, refused, says, server
+from tests.amqp.peer import Peer
 
 
 def frame(kind: int, body: bytes) -> bytes:

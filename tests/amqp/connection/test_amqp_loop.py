@@ -15,9 +15,9 @@ from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient_amqp.connection.io_loop import MOST_AT_ONCE, Loop
 from jmsclient_amqp.engine.errors import Condition, EngineError
 from jmsclient_amqp.links.batch import SendBatch
+from tests.support.waiting import TIMEOUT
 
 ROOM = 1 << 14
-PATIENCE = 10.0
 
 
 class Engine:
@@ -73,7 +73,7 @@ def run(ours: socket.socket) -> Owner:
     owner = Owner(engine)
     loop = Loop(ours, engine, SYSTEM_CLOCK, owner, "loop-under-test")
     loop.start()
-    assert owner.over.wait(PATIENCE)
+    assert owner.over.wait(TIMEOUT)
     loop.join()
     return owner
 
@@ -124,7 +124,7 @@ def test_who_asks_as_the_thread_ends_is_told_and_not_left_to_wait(pair: tuple[so
     owner.ended = told_at_the_last_moment  # type: ignore[method-assign]
     loop.start()
     pair[1].close()
-    assert owner.over.wait(PATIENCE)
+    assert owner.over.wait(TIMEOUT)
     loop.join()
     if isinstance(waiting, SendBatch):
         assert waiting.bell.wait(0)

@@ -18,8 +18,7 @@ from jmsclient.errors import ConfigurationError, ConnectionLostError, JmsClientE
 from jmsclient.transport.contract import Transport
 from jmsclient.transport.registry import find_backend, parse_url
 from jmsclient_amqp.connection import connector
-
-from ..peer import Peer
+from tests.amqp.peer import Peer
 
 SECRET = "s3cret/@:%41+"
 QUOTED = "s3cret%2F%40%3A%2541%2B"
@@ -213,7 +212,7 @@ def test_a_broker_that_cannot_check_now() -> None:
 
 
 def test_a_broker_that_closes_instead_of_opening() -> None:
-    from ..peer import CLOSE, described, listed, symbol, text
+    from tests.amqp.peer import CLOSE, described, listed, symbol, text
 
     with Peer() as peer:
 

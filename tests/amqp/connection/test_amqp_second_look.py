@@ -12,10 +12,10 @@ import pytest
 
 import jmsclient
 from jmsclient.errors import ConfigurationError, RequestTimeoutError
+from tests.support.waiting import TIMEOUT
 
 HELLO, ALERT = b"\x16\x03", b"\x15\x03\x03\x00\x02\x02\x28"
 SASL_HEADER = b"AMQP\x03\x01\x00\x00"
-PATIENCE = 20.0
 
 
 @contextlib.contextmanager
@@ -48,8 +48,8 @@ def test_a_silent_port_that_wants_the_other_way_is_named(scheme: str, understood
     with waits_for(understood, answer) as port:
         began = time.monotonic()
         with pytest.raises(ConfigurationError, match=fix):
-            jmsclient.connect(f"{scheme}://user:secret@127.0.0.1:{port}", request_timeout=PATIENCE)
-        assert time.monotonic() - began < PATIENCE / 2
+            jmsclient.connect(f"{scheme}://user:secret@127.0.0.1:{port}", request_timeout=TIMEOUT)
+        assert time.monotonic() - began < TIMEOUT / 2
 
 
 @pytest.mark.parametrize("scheme", ["amqp", "amqps"])

@@ -6,9 +6,8 @@ import jmsclient
 from jmsclient.transport.registry import parse_url
 from jmsclient_amqp.connection.backups import announced_backups
 from jmsclient_amqp.primitives import NULL, described, listed, mapped, symbol, text
-
-from ...history.redis_program import until
-from ..peer import ATTACH, CLOSE, OPEN, Peer, attach
+from tests.amqp.peer import ATTACH, CLOSE, OPEN, Peer, attach
+from tests.history.redis_program import until
 
 
 def condition(name, description=""):

@@ -14,8 +14,7 @@ from jmsclient_amqp.engine.events import What
 from jmsclient_amqp.engine.performatives import Disposition, Source, Target, Transfer
 from jmsclient_amqp.engine.receiving import ReceivingLink
 from jmsclient_amqp.engine.sending import SendingLink
-
-from .pair import Pair, raw, said
+from tests.amqp.engine.pair import Pair, raw, said
 
 SENT = 40
 TOLD = 100_000

@@ -10,8 +10,7 @@ from jmsclient_amqp.engine.events import What
 from jmsclient_amqp.engine.frames import HEADER, LEAST_FRAME, SASL_HEADER
 from jmsclient_amqp.engine.performatives import Begin, Close, Open
 from jmsclient_amqp.engine.states import FRESH
-
-from .pair import Pair, bodies, frames, raw, said
+from tests.amqp.engine.pair import Pair, bodies, frames, raw, said
 
 
 def test_each_side_learns_what_the_other_says_of_itself() -> None:

@@ -23,8 +23,7 @@ from jmsclient_amqp.engine.errors import Condition
 from jmsclient_amqp.engine.events import What
 from jmsclient_amqp.engine.performatives import Disposition, Flow, Transfer
 from jmsclient_amqp.primitives import Described, described, listed, uint, ulong
-
-from .pair import Pair, bodies, raw, settle_all
+from tests.amqp.engine.pair import Pair, bodies, raw, settle_all
 
 
 def transfer(pair: Pair, link: object, payload: bytes, **fields: object) -> None:

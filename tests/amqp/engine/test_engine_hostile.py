@@ -32,8 +32,7 @@ from jmsclient_amqp.engine.performatives import (
 from jmsclient_amqp.engine.receiving import OVERDRAFT, ReceivingLink
 from jmsclient_amqp.engine.sending import SendingLink
 from jmsclient_amqp.primitives import listed
-
-from .pair import Pair, raw, said
+from tests.amqp.engine.pair import Pair, raw, said
 
 TAG = b"t"
 

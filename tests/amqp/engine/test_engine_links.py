@@ -5,8 +5,7 @@ from __future__ import annotations
 from jmsclient_amqp.engine.errors import Condition
 from jmsclient_amqp.engine.events import What
 from jmsclient_amqp.engine.performatives import Attach, Coordinator, Detach, Flow, Source, Target
-
-from .pair import Pair, bodies, frames, said
+from tests.amqp.engine.pair import Pair, bodies, frames, said
 
 
 def test_what_was_asked_for_and_what_the_peer_makes_of_it() -> None:

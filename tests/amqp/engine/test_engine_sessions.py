@@ -9,8 +9,7 @@ from jmsclient_amqp.engine.errors import EngineError
 from jmsclient_amqp.engine.events import What
 from jmsclient_amqp.engine.performatives import Begin, Detach, End, Flow, Source, Target, Transfer
 from jmsclient_amqp.engine.session import FOREVER
-
-from .pair import Pair, bodies, frames, raw, said, settle_all
+from tests.amqp.engine.pair import Pair, bodies, frames, raw, said, settle_all
 
 NEAR_THE_END = (1 << 32) - 3
 

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any
 
 import pytest
 
@@ -19,9 +17,9 @@ from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import Receipt
 from jmsclient_amqp.links import sender as sending
 from jmsclient_amqp.primitives import described, listed, symbol, uint
-
-from ..conftest import PATIENCE, QUEUE, Client
-from ..peer import ACCEPTED, DISPOSITION, TRANSFER, TRUE, Conversation, Frame, Peer, grant
+from tests.amqp.conftest import QUEUE, Client
+from tests.amqp.peer import ACCEPTED, DISPOSITION, TRANSFER, TRUE, Conversation, Frame, Peer, grant
+from tests.support.waiting import TIMEOUT, wait_until
 
 PART = 64
 """Messages of one part, in these tests: enough to fill none of the peer's windows."""
@@ -92,20 +90,13 @@ class Sending(threading.Thread):
             self.error = error
 
     def over(self) -> Sending:
-        self.join(PATIENCE)
+        self.join(TIMEOUT)
         assert not self.is_alive(), "it does not return"
         return self
 
 
 def bodies(count: int) -> list[bytes]:
     return [b"body-%d" % number for number in range(count)]
-
-
-def until(condition: Callable[[], Any], what: str) -> None:
-    end = time.monotonic() + PATIENCE
-    while not condition():
-        assert time.monotonic() < end, what
-        time.sleep(0.002)
 
 
 @pytest.fixture(autouse=True)
@@ -131,7 +122,7 @@ def test_if_30_the_next_part_is_on_its_way_while_one_waits(peer: Peer, connectio
     deciding.at_least = 10_000
     sent = bodies(4 * PART)
     running = Sending(producer, iter(sent))
-    until(lambda: len(deciding.heard) == 1 + 2 * PART, "the second part does not come before the first is confirmed")
+    wait_until(lambda: len(deciding.heard) == 1 + 2 * PART, message="the second part does not come before the first is confirmed")
     producer._core.session.transport_session.flush(None)
     assert len(deciding.heard) == 1 + 2 * PART, "two parts at most, whatever the iterable has"
     assert running.is_alive(), "it waits for all confirmations"
@@ -180,7 +171,7 @@ def test_parts_that_the_connection_does_not_survive_are_in_doubt(peer: Peer, con
     producer = attached(connection)
     deciding.at_least = 10_000
     running = Sending(producer, bodies(4 * PART))
-    until(lambda: len(deciding.heard) == 1 + 2 * PART, "two parts do not come")
+    wait_until(lambda: len(deciding.heard) == 1 + 2 * PART, message="two parts do not come")
     peer.last.socket.shutdown(2)
     error = running.over().error
     assert isinstance(error, SendError)
@@ -202,7 +193,7 @@ def test_what_the_link_lost_before_it_was_written_goes_out_in_order_on_the_next(
         yield from sent[2 * PART - 1 :]
 
     running = Sending(producer, some())
-    assert asked.wait(PATIENCE)
+    assert asked.wait(TIMEOUT)
     peer.credit = 1500
     peer.last.socket.shutdown(2)
     assert running.over().error is None
@@ -216,7 +207,7 @@ def test_what_is_behind_a_part_in_doubt_is_not_sent_on_the_next_link(peer: Peer,
     producer = attached(connection)
     deciding.at_least = 10_000
     running = Sending(producer, bodies(4 * PART))
-    until(lambda: len(deciding.heard) == 1 + 40, "what there is credit for does not come")
+    wait_until(lambda: len(deciding.heard) == 1 + 40, message="what there is credit for does not come")
     peer.last.socket.shutdown(2)
     error = running.over().error
     assert isinstance(error, SendError)
@@ -250,7 +241,7 @@ def test_a_part_has_its_time_from_when_it_is_waited_for(peer: Peer, connect: Cal
     sender = client.session.open_sender(QUEUE, None)
     deciding.at_least = 10_000
     begun = sender.begin([PlainContent(kind=MessageKind.BYTES, body=b"body-1", message_id="ID:1")])
-    until(lambda: deciding.heard == [b"body-1"], "it does not come")
+    wait_until(lambda: deciding.heard == [b"body-1"], message="it does not come")
     clock.advance(100.0)
     running = threading.Thread(target=lambda: found.extend(begun.finish(room_deadline=None, confirm_timeout=10.0)), daemon=True)
     found: list[Receipt] = []
@@ -258,7 +249,7 @@ def test_a_part_has_its_time_from_when_it_is_waited_for(peer: Peer, connect: Cal
     running.join(0.2)
     assert running.is_alive(), "it was written long ago, and waited for since now only"
     deciding.decide(peer.last)
-    running.join(PATIENCE)
+    running.join(TIMEOUT)
     assert [one.message_id for one in found] == ["ID:1"]
 
 
@@ -271,7 +262,7 @@ def test_an_iterable_that_raises_leaves_nothing_unconfirmed(peer: Peer, connecti
     producer = attached(connection)
     deciding.at_least = 10_000
     running = Sending(producer, some())
-    until(lambda: len(deciding.heard) == 1 + 2 * PART, "two parts do not come")
+    wait_until(lambda: len(deciding.heard) == 1 + 2 * PART, message="two parts do not come")
     assert running.is_alive(), "it waits for their confirmations"
     deciding.decide(peer.last)
     assert isinstance(running.over().error, LookupError)

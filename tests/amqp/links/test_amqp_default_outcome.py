@@ -12,12 +12,11 @@ import jmsclient
 from jmsclient import AcknowledgeMode, Message
 from jmsclient.errors import InvalidFieldError, NotImplementedOutcomeError
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY
-
-from ..conftest import Client, wait_for
-from ..peer import DETACH, DISPOSITION, Peer
+from tests.amqp.conftest import Client, wait_for
+from tests.amqp.peer import DETACH, DISPOSITION, Peer
+from tests.support.waiting import TIMEOUT
 
 Connect = Callable[..., Client]
-PATIENCE = 20.0
 MESSAGE = b"\x00\x53\x77\xa1\x01x"
 
 # -- what is said on the wire -------------------------------------------------------------------------------------------
@@ -102,7 +101,7 @@ def queue() -> str:
 
 
 def texts(consumer: Any, count: int) -> list[str | None]:
-    found = [consumer.receive(PATIENCE) for _ in range(count)]
+    found = [consumer.receive(TIMEOUT) for _ in range(count)]
     assert None not in found
     return [message.text for message in found]
 
@@ -140,7 +139,7 @@ def test_do_1_a_listener_that_raises_has_each_once(connection: jmsclient.Connect
         raise ValueError("no")
 
     consumer = session.create_consumer(queue, at_most_once=True, default_outcome="released", listener=listen)
-    assert last.wait(PATIENCE)
+    assert last.wait(TIMEOUT)
     consumer.close()
     assert heard == sent
     assert sorted(texts(session.create_consumer(queue), 10), key=str) == sent
@@ -156,5 +155,5 @@ def test_do_1_others_are_refused_as_on_the_embedded_broker(
     session.create_producer(queue).send("a")
     consumer = session.create_consumer(queue, at_most_once=True, default_outcome=outcome)
     with pytest.raises(error):
-        consumer.receive(PATIENCE)
+        consumer.receive(TIMEOUT)
     assert texts(session.create_consumer(queue), 1) == ["a"]

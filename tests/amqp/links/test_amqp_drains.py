@@ -19,9 +19,9 @@ from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT
 from jmsclient.transport.registry import parse_places
 from jmsclient_amqp.primitives import NULL, Described, described, text
-
-from ..conftest import PATIENCE, Client, wait_for
-from ..peer import ATTACH, DETACH, DISPOSITION, FLOW, TRANSFER, Conversation, Frame, Link, Peer, credited
+from tests.amqp.conftest import Client, wait_for
+from tests.amqp.peer import ATTACH, DETACH, DISPOSITION, FLOW, TRANSFER, Conversation, Frame, Link, Peer, credited
+from tests.support.waiting import TIMEOUT
 
 Connect = Callable[..., Client]
 MESSAGE = described(0x77, text("hello"))
@@ -67,7 +67,7 @@ class Draining:
             self.error = error
 
     def ended(self) -> BaseException | None:
-        self._thread.join(PATIENCE)
+        self._thread.join(TIMEOUT)
         assert not self._thread.is_alive()
         return self.error
 
@@ -223,7 +223,7 @@ def test_if_27_a_close_without_a_deadline_ends_all_the_same(silent: Peer, connec
     silent.last.wait_for(lambda: drains(silent.last), "no drain")
     assert silent.last.heard(DETACH) == []
     passed(clock, client.transport, 61.0)
-    closing.join(PATIENCE)
+    closing.join(TIMEOUT)
     assert not closing.is_alive()
     silent.last.wait_for(lambda: silent.last.heard(DETACH), "no detach")
 
@@ -282,7 +282,7 @@ class Receiving:
             self.result = error
 
     def ended(self) -> Any:
-        self._thread.join(PATIENCE)
+        self._thread.join(TIMEOUT)
         assert not self._thread.is_alive()
         return self.result
 
@@ -312,7 +312,7 @@ def test_if_18_a_consumer_goes_on_over_another_link(silent: Peer, clock: ManualC
         waited(clock, connection._core.transport, 0.3, conversation)
         passed(clock, connection._core.transport, 61.0)
         another_link(silent, clock, connection)
-        receiving = Receiving(consumer, PATIENCE)
+        receiving = Receiving(consumer, TIMEOUT)
         conversation.transfer(conversation.receiving_link(), MESSAGE)
         assert receiving.ended() == "hello"
         figures = consumer.read_ahead
@@ -331,7 +331,7 @@ def test_if_18_without_a_window_too(silent: Peer, clock: ManualClock) -> None:
         passed(clock, connection._core.transport, 61.0)
         assert receiving.ended() is None
         another_link(silent, clock, connection)
-        receiving = Receiving(consumer, PATIENCE)
+        receiving = Receiving(consumer, TIMEOUT)
         conversation.transfer(conversation.receiving_link(), MESSAGE)
         assert receiving.ended() == "hello"
 
@@ -368,7 +368,7 @@ def test_if_18_a_connection_that_does_not_reconnect_says_what_to_do(silent: Peer
         silent.on.clear()
         consumer.close()
         again = session.create_consumer("q", prefetch=0)
-        receiving = Receiving(again, PATIENCE)
+        receiving = Receiving(again, TIMEOUT)
         silent.last.transfer(silent.last.receiving_link(), MESSAGE)
         assert receiving.ended() == "hello"
 
@@ -388,7 +388,7 @@ def test_ra_7_a_browser_says_so(silent: Peer, clock: ManualClock) -> None:
         browsing.start()
         silent.last.wait_for(lambda: drains(silent.last), "no drain")
         passed(clock, connection._core.transport, 61.0)
-        browsing.join(PATIENCE)
+        browsing.join(TIMEOUT)
         assert len(failed) == 1
 
 
@@ -399,7 +399,7 @@ def test_if_18_what_was_handed_over_comes_again_counted(silent: Peer, clock: Man
         conversation = silent.last
         consumer._core.intake.asked()  # as whoever receives does
         conversation.transfer(conversation.receiving_link(), MESSAGE)
-        message = consumer.receive(PATIENCE)
+        message = consumer.receive(TIMEOUT)
         assert message is not None
         receiving = Receiving(consumer, 0.0)
         conversation.wait_for(lambda: drains(conversation), "no drain")

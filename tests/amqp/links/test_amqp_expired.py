@@ -8,7 +8,7 @@ from __future__ import annotations
 import secrets
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 import pytest
 
@@ -20,9 +20,9 @@ from jmsclient.options import ConnectionOptions
 from jmsclient.prefetch.buffer import BufferCounters
 from jmsclient.transport.registry import parse_places
 from jmsclient.worker.worker import config_of
+from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
-PATIENCE = 20.0
 
 
 class Leaping(SystemClock):
@@ -35,13 +35,6 @@ class Leaping(SystemClock):
 
     def wall(self) -> float:
         return time.time() + self.ahead
-
-
-def until(condition: Callable[[], bool]) -> None:
-    end = time.monotonic() + PATIENCE
-    while not condition():
-        assert time.monotonic() < end
-        time.sleep(0.005)
 
 
 @pytest.fixture
@@ -58,7 +51,7 @@ def queue() -> str:
 def leaping(url: str, clock: Leaping) -> Iterator[Connection]:
     """A connection by that clock."""
     places = parse_places(url, clock=clock)
-    with connect_to(places, start=True, request_timeout=PATIENCE, options=ConnectionOptions()) as one:
+    with connect_to(places, start=True, request_timeout=TIMEOUT, options=ConnectionOptions()) as one:
         yield one
 
 
@@ -74,13 +67,13 @@ def test_if_19_a_receive_refuses_each_once_and_keeps_its_time(url: str, queue: s
     with jmsclient.connect(url) as connection:
         connection.create_session().create_producer(queue).send("first")
     consumer = leaping.create_session().create_consumer(queue)
-    first = consumer.receive(PATIENCE)
+    first = consumer.receive(TIMEOUT)
     assert first is not None
     assert first.text == "first"
     send(url, queue)
-    until(lambda: consumer.read_ahead.buffered_messages == 11)
+    wait_until(lambda: consumer.read_ahead.buffered_messages == 11)
     clock.leap()
-    message = consumer.receive(PATIENCE)
+    message = consumer.receive(TIMEOUT)
     assert message is not None
     assert message.text == "lasts"
     began = time.monotonic()
@@ -102,7 +95,7 @@ def test_if_19_a_trigger_refuses_each_once(url: str, queue: str, clock: Leaping)
     @worker.trigger(queue, prefetch=20, error_destination=f"{queue}.failed")
     def handle(body: str) -> None:
         if not seen:
-            until(lambda: counters().fetched == 12)
+            wait_until(lambda: counters().fetched == 12)
             clock.leap()
         seen.append(body)
         if body == "lasts":
@@ -112,7 +105,7 @@ def test_if_19_a_trigger_refuses_each_once(url: str, queue: str, clock: Leaping)
         connection.create_session().create_producer(queue).send("first")
     with worker:
         send(url, queue)
-        assert ran.wait(PATIENCE)
+        assert ran.wait(TIMEOUT)
         assert (seen, counters().fetched, counters().expired) == (["first", "lasts"], 12, 10)
 
 

@@ -35,11 +35,10 @@ from jmsclient.message import MessageKind, PlainContent
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, RETRY_ELSEWHERE, Outcome, ReceiverSpec, Verb
 from jmsclient_amqp import transport as amqp
 from jmsclient_amqp.primitives import NULL, Described, binary, described, listed, symbol, text, uint
-
-from .. import conftest as tools
-from ..conftest import QUEUE, Client, wait_for
-from ..faults import cut
-from ..peer import (
+from tests.amqp import conftest as tools
+from tests.amqp.conftest import QUEUE, Client, wait_for
+from tests.amqp.faults import cut
+from tests.amqp.peer import (
     ACCEPTED,
     ATTACH,
     CLOSE,
@@ -58,10 +57,10 @@ from ..peer import (
     flow,
     grant,
 )
+from tests.support.waiting import TIMEOUT
 
 Connect = Callable[..., Client]
 MESSAGE = described(0x77, text("hello"))
-PATIENCE = tools.PATIENCE
 
 
 def error(name: str, said: str = "because") -> bytes:
@@ -257,7 +256,7 @@ def test_a_settlement_that_comes_too_late_is_counted_and_told_once(peer: Peer, c
     stop = subscribe(lambda event: heard.append(event.name))
     try:
         cut(client.transport)
-        end = time.monotonic() + PATIENCE
+        end = time.monotonic() + TIMEOUT
         while not client.listener.losses:
             assert time.monotonic() < end
             time.sleep(0.002)
@@ -650,7 +649,7 @@ def test_close_from_another_thread_ends_a_send_that_waits(peer: Peer, connect: C
     thread.start()
     peer.last.wait_for(lambda: peer.last.heard(ATTACH), "no sender")
     client.transport.close(client.deadline(2.0))
-    thread.join(PATIENCE)
+    thread.join(TIMEOUT)
     assert len(caught) == 1
 
 
@@ -678,11 +677,11 @@ def test_a_sender_that_the_peer_closed_is_attached_again(peer: Peer, connect: Co
     client = connect(peer.url)
     sender = client.session.open_sender(QUEUE, client.deadline())
     content = PlainContent(kind=MessageKind.TEXT, body="x", message_id="ID:x")
-    sender.send([content], room_deadline=client.deadline(), confirm_timeout=PATIENCE)
+    sender.send([content], room_deadline=client.deadline(), confirm_timeout=TIMEOUT)
     (link,) = peer.last.links.values()
     peer.last.detach(link, error("amqp:resource-deleted"))
     peer.last.wait_for(lambda: peer.last.heard(DETACH), "no answer to the detach")
-    sender.send([content], room_deadline=client.deadline(), confirm_timeout=PATIENCE)
+    sender.send([content], room_deadline=client.deadline(), confirm_timeout=TIMEOUT)
     assert len(peer.last.heard(ATTACH)) == 2
 
 

@@ -10,9 +10,9 @@ import pytest
 
 import jmsclient
 from jmsclient import AcknowledgeMode, Message
+from tests.support.waiting import TIMEOUT
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
-PATIENCE = 20.0
 
 
 @pytest.fixture
@@ -42,7 +42,7 @@ def test_a_listener_that_recovers_gets_its_message_again(
 
     connection.create_session().create_producer(queue).send_many(["a", "b"])
     session.create_consumer(queue, listener=listen)
-    found = [heard.get(timeout=PATIENCE) for _ in range(3)]
+    found = [heard.get(timeout=TIMEOUT) for _ in range(3)]
     assert found[0][0] == "a"
     assert ("a", seen_again(connection)) in found[1:]
     assert sorted(str(body) for body, _ in found) == ["a", "a", "b"]
@@ -55,10 +55,10 @@ def test_recover_has_the_sessions_delay(connection: jmsclient.Connection, queue:
     session = connection.create_session(AcknowledgeMode.CLIENT, redelivery_delay=0.5)
     session.create_producer(queue).send("a")
     consumer = session.create_consumer(queue)
-    assert consumer.receive(PATIENCE) is not None
+    assert consumer.receive(TIMEOUT) is not None
     began = time.monotonic()
     session.recover()
-    again = consumer.receive(PATIENCE)
+    again = consumer.receive(TIMEOUT)
     assert time.monotonic() - began >= 0.5
     assert again is not None
     assert (again.body, again.delivery_count) == ("a", seen_again(connection))
@@ -70,11 +70,11 @@ def test_closing_the_consumer_ends_the_delay(connection: jmsclient.Connection, q
     session = connection.create_session(AcknowledgeMode.CLIENT, redelivery_delay=3600.0)
     session.create_producer(queue).send("a")
     consumer = session.create_consumer(queue)
-    assert consumer.receive(PATIENCE) is not None
+    assert consumer.receive(TIMEOUT) is not None
     session.recover()
     consumer.close()
     other = connection.create_session()
-    again = other.create_consumer(queue).receive(PATIENCE)
+    again = other.create_consumer(queue).receive(TIMEOUT)
     assert again is not None
     assert (again.body, again.delivery_count) == ("a", seen_again(connection))
 
@@ -96,7 +96,7 @@ def test_a_listener_that_raises_is_called_again_later_and_later(
     session = connection.create_session()
     connection.create_session().create_producer(queue).send_many(["bad", "good"])
     session.create_consumer(queue, prefetch=prefetch, listener=listen)
-    end = time.monotonic() + PATIENCE
+    end = time.monotonic() + TIMEOUT
     while [body for body, _ in heard.queue].count("bad") < 5 or "good" not in dict(heard.queue):
         assert time.monotonic() < end, heard.queue
         time.sleep(0.01)
@@ -114,9 +114,9 @@ def test_what_is_recovered_comes_first_and_in_order(connection: jmsclient.Connec
         session = connection.create_session(AcknowledgeMode.CLIENT)
         session.create_producer(where).send_many(map(str, range(10)))
         consumer = session.create_consumer(where, prefetch=1 if number % 2 else 100)
-        assert [getattr(consumer.receive(PATIENCE), "body", None) for _ in range(3)] == ["0", "1", "2"]
+        assert [getattr(consumer.receive(TIMEOUT), "body", None) for _ in range(3)] == ["0", "1", "2"]
         session.recover()
-        assert [getattr(consumer.receive(PATIENCE), "body", None) for _ in range(10)] == list(map(str, range(10)))
+        assert [getattr(consumer.receive(TIMEOUT), "body", None) for _ in range(10)] == list(map(str, range(10)))
         session.acknowledge()
         session.close()
 
@@ -135,7 +135,7 @@ def test_a_serial_trigger_keeps_its_order_though_a_handler_fails(url: str, queue
     with jmsclient.connect(url) as connection:
         connection.create_session().create_producer(queue).send_many(map(str, range(8)))
         with worker:
-            end = time.monotonic() + PATIENCE
+            end = time.monotonic() + TIMEOUT
             while len(set(ran)) < 8 or len(ran) < 14:
                 assert time.monotonic() < end, ran
                 time.sleep(0.01)

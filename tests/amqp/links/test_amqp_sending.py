@@ -13,9 +13,9 @@ from jmsclient.message import MessageKind, PlainContent
 from jmsclient.transport.contract import Sender
 from jmsclient_amqp.links import sender as sending
 from jmsclient_amqp.primitives import described, listed, symbol, uint
-
-from ..conftest import PATIENCE, QUEUE, Client
-from ..peer import ACCEPTED, DISPOSITION, TRANSFER, TRUE, Conversation, Frame, Peer, accept, grant
+from tests.amqp.conftest import QUEUE, Client
+from tests.amqp.peer import ACCEPTED, DISPOSITION, TRANSFER, TRUE, Conversation, Frame, Peer, accept, grant
+from tests.support.waiting import TIMEOUT
 
 Connect = Callable[..., Client]
 REJECTED = described(0x25, listed([described(0x1D, listed([symbol("amqp:precondition-failed")]))]))
@@ -25,7 +25,7 @@ def contents(*names: str) -> list[PlainContent]:
     return [PlainContent(kind=MessageKind.TEXT, body=name, message_id=f"ID:{name}", persistent=False) for name in names]
 
 
-def send(client: Client, sender: Sender, *names: str, confirm: float = PATIENCE) -> list[str]:
+def send(client: Client, sender: Sender, *names: str, confirm: float = TIMEOUT) -> list[str]:
     receipts = sender.send(contents(*names), room_deadline=client.deadline(), confirm_timeout=confirm)
     return [receipt.message_id for receipt in receipts]
 
@@ -51,9 +51,9 @@ def test_if_30_outcomes_are_those_of_their_message_behind_one_that_nobody_waits_
     client.session.flush(client.deadline())
     for number, outcome in enumerate((ACCEPTED, ACCEPTED, REJECTED, ACCEPTED, REJECTED, ACCEPTED)):
         decide(peer, number, outcome)
-    assert [one.message_id for one in first.finish(room_deadline=None, confirm_timeout=PATIENCE)] == ["ID:a", "ID:b"]
+    assert [one.message_id for one in first.finish(room_deadline=None, confirm_timeout=TIMEOUT)] == ["ID:a", "ID:b"]
     with pytest.raises(SendError) as caught:
-        last.finish(room_deadline=None, confirm_timeout=PATIENCE)
+        last.finish(room_deadline=None, confirm_timeout=TIMEOUT)
     assert (caught.value.confirmed, caught.value.in_doubt, caught.value.unsent) == (("ID:f",), (), ("ID:e",))
     peer.on.clear()
     assert send(client, sender, "g") == ["ID:g"]
@@ -119,7 +119,7 @@ def test_long_messages_reach_the_peer_whole_and_in_order(peer: Peer, connect: Co
         PlainContent(kind=MessageKind.BYTES, body=body, message_id=f"ID:{number}", persistent=False)
         for number, body in enumerate(bodies)
     ]
-    sender.send(made, room_deadline=client.deadline(), confirm_timeout=PATIENCE)
+    sender.send(made, room_deadline=client.deadline(), confirm_timeout=TIMEOUT)
     assert len(got) == count
     for whole, body in zip(got, bodies, strict=True):
         assert whole.endswith(b"\x53\x75\xb0" + len(body).to_bytes(4, "big") + body)
@@ -135,7 +135,7 @@ def test_a_peer_that_does_not_read_gets_nothing_that_is_called_unsent(peer: Peer
 
     def wait(conversation: Conversation, frame: Frame) -> None:
         first.set()
-        assert reading.wait(PATIENCE)
+        assert reading.wait(TIMEOUT)
 
     peer.on[TRANSFER] = wait
     made = [

@@ -17,11 +17,10 @@ import pytest
 import jmsclient
 from jmsclient import AcknowledgeMode, Connection, Message, events
 from jmsclient.errors import ConnectionLostError, SendError, TransactionInDoubtError, TransactionRolledBackError
-
-from ...brokers.proxy import Proxy
+from tests.brokers.proxy import Proxy
+from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
-PATIENCE = 20.0
 TIME_OUT = 2.0
 
 Behind = Callable[[str], Proxy]
@@ -49,17 +48,10 @@ def left(url: str, *queues: str) -> list[str | None]:
             with connection.create_session() as session:
                 session.create_producer(one).send("end")
                 consumer = session.create_consumer(one)
-                while (message := consumer.receive(PATIENCE)) is not None and message.text != "end":
+                while (message := consumer.receive(TIMEOUT)) is not None and message.text != "end":
                     found.append(message.text)
                 assert message is not None
     return found
-
-
-def until(condition: Callable[[], object]) -> None:
-    end = time.monotonic() + PATIENCE
-    while not condition():
-        assert time.monotonic() < end
-        time.sleep(0.005)
 
 
 def sent_in_doubt(producer: Any, *bodies: str) -> SendError:
@@ -73,31 +65,31 @@ def test_a_send_whose_confirmation_is_swallowed_and_whose_link_is_then_lost(
 ) -> None:
     """The broker has it, and nobody has heard so: it is in doubt, and it is not sent again over the next link."""
     proxy = behind(url)
-    with jmsclient.connect(proxy.url, request_timeout=PATIENCE) as connection:
+    with jmsclient.connect(proxy.url, request_timeout=TIMEOUT) as connection:
         producer = connection.create_session().create_producer(queue)
         producer.send("known")
         proxy.swallow("from the broker")
         cutting = threading.Thread(target=lambda: (swallowed(proxy), proxy.heal()))
         cutting.start()
         error = sent_in_doubt(producer, "a", "b")
-        cutting.join(PATIENCE)
+        cutting.join(TIMEOUT)
         assert (len(error.in_doubt), error.confirmed, error.unsent) == (2, (), ())
-        assert link_back.wait(PATIENCE)
+        assert link_back.wait(TIMEOUT)
         producer.send("later")
     assert left(url, queue) == ["known", "a", "b", "later"], "never repeated"
 
 
 def test_a_send_that_never_arrives_is_as_much_in_doubt(url: str, queue: str, behind: Behind, link_back: threading.Event) -> None:
     proxy = behind(url)
-    with jmsclient.connect(proxy.url, request_timeout=PATIENCE) as connection:
+    with jmsclient.connect(proxy.url, request_timeout=TIMEOUT) as connection:
         producer = connection.create_session().create_producer(queue)
         producer.send("known")
         proxy.swallow("from the client")
         cutting = threading.Thread(target=lambda: (swallowed(proxy, "from the client"), proxy.heal()))
         cutting.start()
         assert len(sent_in_doubt(producer, "a").in_doubt) == 1
-        cutting.join(PATIENCE)
-        assert link_back.wait(PATIENCE)
+        cutting.join(TIMEOUT)
+        assert link_back.wait(TIMEOUT)
     assert left(url, queue) == ["known"]
 
 
@@ -117,7 +109,7 @@ def test_a_send_that_is_not_confirmed_in_time(url: str, queue: str, behind: Behi
 
 def swallowed(proxy: Proxy, direction: Any = "from the broker") -> None:
     """Something was."""
-    end = time.monotonic() + PATIENCE
+    end = time.monotonic() + TIMEOUT
     while not proxy.swallowed[direction]:
         assert time.monotonic() < end, f"nothing came {direction}"
         time.sleep(0.005)
@@ -127,7 +119,7 @@ def in_transaction(connection: Connection, queue: str) -> tuple[Any, Any]:
     """A session with m1 received and r1 sent, and its consumer."""
     session = connection.create_session(AcknowledgeMode.TRANSACTED)
     consumer = session.create_consumer(f"{queue}.m")
-    message = consumer.receive(PATIENCE)
+    message = consumer.receive(TIMEOUT)
     assert message is not None
     assert message.text == "m1"
     session.create_producer(f"{queue}.r").send("r1")
@@ -156,7 +148,7 @@ def test_a_commit_whose_answer_is_swallowed_is_in_doubt(
         assert not isinstance(caught.value, TransactionRolledBackError)
         assert TIME_OUT - 0.1 < time.monotonic() - start < TIME_OUT + 10
         proxy.heal()
-        assert link_back.wait(PATIENCE)
+        assert link_back.wait(TIMEOUT)
         session.commit()  # of nothing
         again = consumer.receive(1.0)
         if again is not None:
@@ -170,7 +162,7 @@ def test_a_commit_whose_answer_is_swallowed_is_in_doubt(
 
 def test_a_commit_that_its_link_does_not_survive_is_in_doubt(url: str, queue: str, behind: Behind) -> None:
     proxy = behind(url)
-    with jmsclient.connect(proxy.url, request_timeout=PATIENCE) as connection:
+    with jmsclient.connect(proxy.url, request_timeout=TIMEOUT) as connection:
         if not transactional(connection):
             return
         with connection.create_session() as first:  # closed by now: the answer to that is not what is to be swallowed
@@ -181,7 +173,7 @@ def test_a_commit_that_its_link_does_not_survive_is_in_doubt(url: str, queue: st
         cutting.start()
         with pytest.raises(TransactionInDoubtError):
             session.commit()
-        cutting.join(PATIENCE)
+        cutting.join(TIMEOUT)
         session.rollback()
     assert left(url, f"{queue}.m", f"{queue}.r") == ["r1"]
 
@@ -191,25 +183,25 @@ def test_a_connection_that_died_silently(url: str, queue: str, behind: Behind) -
     back."""
     proxy = behind(url)
     through = f"{proxy.url}{'&' if '?' in proxy.url else '?'}idle_timeout=2"
-    with jmsclient.connect(url) as direct, jmsclient.connect(through, request_timeout=PATIENCE) as connection:
+    with jmsclient.connect(url) as direct, jmsclient.connect(through, request_timeout=TIMEOUT) as connection:
         session = connection.create_session(AcknowledgeMode.CLIENT)
         consumer = session.create_consumer(queue)
         producer = direct.create_session().create_producer(queue)
         producer.send("a")
-        message = consumer.receive(PATIENCE)
+        message = consumer.receive(TIMEOUT)
         assert message is not None
         proxy.swallow("from the broker", "from the client")
         lost, start = threading.Event(), time.monotonic()
         end = events.subscribe(lambda event: lost.set() if event.name == "link_lost" else None)
-        healing = threading.Thread(target=lambda: (lost.wait(PATIENCE), proxy.heal()))
+        healing = threading.Thread(target=lambda: (lost.wait(TIMEOUT), proxy.heal()))
         healing.start()
-        again = consumer.receive(PATIENCE)
+        again = consumer.receive(TIMEOUT)
         end()
         assert lost.is_set()
         assert again is not None, f"nothing came within {time.monotonic() - start:.1f} s"
         assert again.text == "a"
         again.acknowledge()
-        healing.join(PATIENCE)
+        healing.join(TIMEOUT)
     assert left(url, queue) == []
 
 
@@ -226,7 +218,7 @@ def test_a_handler_that_takes_longer_than_the_idle_time_out(url: str, queue: str
     with jmsclient.connect(f"{url}{'&' if '?' in url else '?'}idle_timeout=2") as connection:
         connection.create_session().create_producer(queue).send("long")
         consumer = connection.create_session().create_consumer(queue, listener=listener)
-        assert done.wait(PATIENCE)
+        assert done.wait(TIMEOUT)
         consumer.close()
     end()
     assert lost == []
@@ -264,11 +256,11 @@ def test_if_18_a_drain_that_never_reaches_the_broker(url: str, queue: str, monke
         consumer = connection.create_session().create_consumer(queue, prefetch=10)
         connection.create_session().create_producer(queue).send_many(texts)
         consumer._core.intake.asked()  # as whoever receives does
-        until(lambda: consumer.read_ahead.buffered_messages == len(texts))
+        wait_until(lambda: consumer.read_ahead.buffered_messages == len(texts))
         with monkeypatch.context() as patched:
             patched.setattr("jmsclient_amqp.engine.receiving.ReceivingLink.drain", lambda link: None)
             consumer._core.intake.drain(None)  # as a receive does that finds nothing
-        found = [consumer.receive(PATIENCE) for _ in texts]
+        found = [consumer.receive(TIMEOUT) for _ in texts]
         assert [one.text for one in found if one is not None] == texts
         assert {one.delivery_count for one in found if one is not None} in ({1}, {-1})
         figures = consumer.read_ahead
@@ -281,7 +273,7 @@ def test_ra_7_a_browser_loop_whose_link_is_lost_ends_with_an_error(url: str, que
     proxy = behind(url)
     count = 250
     through = f"{proxy.url}{'&' if '?' in proxy.url else '?'}reconnect={reconnect}"
-    with jmsclient.connect(url) as direct, jmsclient.connect(through, request_timeout=PATIENCE) as connection:
+    with jmsclient.connect(url) as direct, jmsclient.connect(through, request_timeout=TIMEOUT) as connection:
         if not connection.capabilities.browse:
             return
         direct.create_session().create_producer(queue, persistent=False).send_many(str(number) for number in range(count))

@@ -11,11 +11,11 @@ import pytest
 
 import jmsclient
 from jmsclient import AcknowledgeMode, Connection, Message, MessageConsumer, Queue
+from tests.support.waiting import TIMEOUT
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
 
 COUNT = 300
-PATIENCE = 20.0
 OPTIONS = jmsclient.ConsumerOptions(read_ahead_messages=100)
 
 
@@ -36,7 +36,7 @@ def left(connection: Connection, queue: Queue) -> list[int]:
         session.create_producer(plain, persistent=False).send("end")
         found = []
         with session.create_consumer(plain) as consumer:
-            while (message := consumer.receive(PATIENCE)) is not None and message.text != "end":
+            while (message := consumer.receive(TIMEOUT)) is not None and message.text != "end":
                 assert not message.persistent
                 found.append(int(str(message.text)))
             assert message is not None, f"the mark did not come after {len(found)}"
@@ -54,7 +54,7 @@ def test_ra_16_a_synchronous_consumer_loses_what_it_took_and_says_how_many(conne
     queue = declared(policy)
     fill(connection, queue)
     consumer = consumer_of(connection, queue)
-    received = [consumer.receive(PATIENCE) for _ in range(50)]
+    received = [consumer.receive(TIMEOUT) for _ in range(50)]
     assert [int(str(one.text)) for one in received if one is not None] == list(range(50))
     assert consumer.read_ahead.buffered_taken == consumer.read_ahead.buffered_messages
     report = consumer.close()
@@ -66,10 +66,10 @@ def test_ra_17_quiesced_and_emptied_it_loses_nothing(connection: Connection) -> 
     queue = declared("deliver_all")
     fill(connection, queue)
     consumer = consumer_of(connection, queue)
-    assert consumer.receive(PATIENCE) is not None
+    assert consumer.receive(TIMEOUT) is not None
     waiting = consumer.quiesce()
-    received = [consumer.receive(PATIENCE) for _ in range(waiting)]
-    assert consumer.receive(PATIENCE) is None
+    received = [consumer.receive(TIMEOUT) for _ in range(waiting)]
+    assert consumer.receive(TIMEOUT) is None
     assert [int(str(one.text)) for one in received if one is not None] == list(range(1, waiting + 1))
     assert consumer.close().discarded == 0
     assert sorted([*range(waiting + 1), *left(connection, queue)]) == list(range(COUNT))
@@ -84,10 +84,10 @@ def test_ra_18_deliver_all_hands_every_taken_message_to_the_listener(connection:
         heard.append(int(str(message.text)))
         if len(heard) == 20:
             some.set()
-            go_on.wait(PATIENCE)
+            go_on.wait(TIMEOUT)
 
     consumer = consumer_of(connection, queue, listener=listener)
-    assert some.wait(PATIENCE)
+    assert some.wait(TIMEOUT)
     closing = threading.Thread(target=consumer.close)
     closing.start()
     go_on.set()
@@ -106,10 +106,10 @@ def test_ra_18_deliver_current_ends_with_the_running_call_and_counts_the_rest(co
         heard.append(int(str(message.text)))
         if len(heard) == 20:
             some.set()
-            go_on.wait(PATIENCE)
+            go_on.wait(TIMEOUT)
 
     consumer = consumer_of(connection, queue, listener=listener)
-    assert some.wait(PATIENCE)
+    assert some.wait(TIMEOUT)
     reports: list[Any] = []
     closing = threading.Thread(target=lambda: reports.append(consumer.close()))
     closing.start()
@@ -130,7 +130,7 @@ def test_ra_20_stopped_it_delivers_nothing_more_and_says_what_it_dropped(connect
         some.set()
 
     consumer = consumer_of(connection, queue, listener=listener)
-    assert some.wait(PATIENCE)
+    assert some.wait(TIMEOUT)
     connection.stop()
     before = len(heard)
     report = consumer.close()
@@ -144,7 +144,7 @@ def test_if_9_the_end_of_a_session_leaves_the_rest_to_others(connection: Connect
     fill(connection, queue)
     session = connection.create_session(AcknowledgeMode.DUPS_OK)
     consumer = session.create_consumer(queue, options=OPTIONS)
-    assert consumer.receive(PATIENCE) is not None
+    assert consumer.receive(TIMEOUT) is not None
     session.close()
     counted = consumer.read_ahead
     assert counted.fetched == counted.delivered + counted.discarded_on_close + counted.released
@@ -157,7 +157,7 @@ def test_at_most_once_loses_a_window_at_most_and_says_how_many(connection: Conne
     with connection.create_session() as session:
         session.create_producer(queue, persistent=False).send_many(str(number) for number in range(50))
     consumer = connection.create_session().create_consumer(queue, prefetch=5, at_most_once=True)
-    received = [consumer.receive(PATIENCE) for _ in range(20)]
+    received = [consumer.receive(TIMEOUT) for _ in range(20)]
     assert [int(str(one.text)) for one in received if one is not None] == list(range(20))
     report = consumer.close()
     assert (report.delivered, report.released) == (0, 0)

@@ -7,33 +7,23 @@ from __future__ import annotations
 
 import secrets
 import threading
-import time
 from collections.abc import Callable
-from typing import Any
 
 import pytest
 
 import jmsclient
 from jmsclient import AcknowledgeMode, Connection, ConsumerOptions, Message, MessageConsumer, events
 from jmsclient_amqp.primitives import described, text
-
-from ..conftest import Client, wait_for
-from ..peer import DISPOSITION, Conversation, Peer
+from tests.amqp.conftest import Client, wait_for
+from tests.amqp.peer import DISPOSITION, Conversation, Peer
+from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.timeout(300)  # the first test of a broker may have to fetch it
-PATIENCE = 20.0
 
 
 @pytest.fixture
 def queue() -> str:
     return f"queue:///live.{secrets.token_hex(6)}"
-
-
-def until(condition: Callable[[], Any], patience: float = PATIENCE) -> None:
-    end = time.monotonic() + patience
-    while not condition():
-        assert time.monotonic() < end
-        time.sleep(0.002)
 
 
 def fill(connection: Connection, queue: str, count: int) -> None:
@@ -42,7 +32,7 @@ def fill(connection: Connection, queue: str, count: int) -> None:
 
 
 def numbers(consumer: MessageConsumer, count: int) -> list[int]:
-    found = [consumer.receive(PATIENCE) for _ in range(count)]
+    found = [consumer.receive(TIMEOUT) for _ in range(count)]
     return [int(str(one.text)) for one in found if one is not None]
 
 
@@ -65,7 +55,7 @@ def test_if_17_what_is_granted_and_buffered_fits_into_the_window(connection: Con
     watching.start()
     assert numbers(consumer, 300) == list(range(300))
     over.set()
-    watching.join(PATIENCE)
+    watching.join(TIMEOUT)
     beyond = window if "rabbitmq" in connection.metadata.provider_name.lower() else 0  # it sends a few more than it was asked for
     assert 0 < most[0] <= window + beyond
 
@@ -97,7 +87,7 @@ def test_if_20_an_unread_window_goes_back_to_its_place(connection: Connection, q
         report = consumer.close()
         assert (report.delivered, report.discarded) == (0, 0)
     with session.create_consumer(queue) as last:
-        rest = [last.receive(PATIENCE) for _ in range(18)]
+        rest = [last.receive(TIMEOUT) for _ in range(18)]
         found += [int(str(one.text)) for one in rest if one is not None]
         assert sorted(found) == list(range(30)), "each once"
         if connection.metadata.provider_name.lower() != "activemq":
@@ -113,7 +103,7 @@ def test_if_20_a_stopped_connection_keeps_its_buffer(connection: Connection, que
     fill(connection, queue, 10)
     consumer = connection.create_session().create_consumer(queue, prefetch=5)
     consumer._core.intake.asked()  # as whoever receives does
-    until(lambda: consumer.read_ahead.buffered_messages == 5)
+    wait_until(lambda: consumer.read_ahead.buffered_messages == 5)
     connection.stop()
     assert consumer.receive(0.0) is None
     assert consumer.read_ahead.buffered_messages == 5
@@ -130,13 +120,13 @@ def test_if_21_an_idle_window_ages_out(connection: Connection, queue: str) -> No
     session = connection.create_session()
     idle = session.create_consumer(queue, options=ConsumerOptions(idle_timeout=0.3))
     idle._core.intake.asked()  # as whoever receives does
-    until(lambda: idle.read_ahead.buffered_messages == 5)
+    wait_until(lambda: idle.read_ahead.buffered_messages == 5)
     with connection.create_session() as another, another.create_consumer(queue) as other:
-        taken = [other.receive(PATIENCE) for _ in range(5)]
+        taken = [other.receive(TIMEOUT) for _ in range(5)]
         assert sorted(int(str(one.text)) for one in taken if one is not None) == list(range(5))
         if connection.capabilities.release_without_count:
             assert {one.delivery_count for one in taken if one is not None} == {1}
-        until(lambda: any("idle" in event.name and queue in event.text for event in heard))
+        wait_until(lambda: any("idle" in event.name and queue in event.text for event in heard))
         assert idle.read_ahead.released == 5
     end()
 
@@ -149,7 +139,7 @@ def left(url: str, queue: str) -> list[int]:
         session.create_producer(queue).send("-1")
         consumer = session.create_consumer(queue)
         found: list[int] = []
-        while (message := consumer.receive(PATIENCE)) is not None and message.text != "-1":
+        while (message := consumer.receive(TIMEOUT)) is not None and message.text != "-1":
             found.append(int(str(message.text)))
         assert message is not None
         return found
@@ -179,7 +169,7 @@ def test_if_39_an_exception_in_a_loop_gives_back_what_was_in_hand(url: str, queu
         with pytest.raises(ValueError):
             work()
         with connection.create_session() as session, session.create_consumer(queue) as again:
-            found = {message.text: message for message in (again.receive(PATIENCE), again.receive(PATIENCE)) if message is not None}
+            found = {message.text: message for message in (again.receive(TIMEOUT), again.receive(TIMEOUT)) if message is not None}
             assert set(found) == {"2", "3"}
             if connection.capabilities.delivery_count == "exact":
                 assert [(found[text].delivery_count, found[text].redelivered) for text in "23"] == [(2, True), (1, False)]
@@ -192,14 +182,14 @@ def test_if_39_individual_covers_one_message_and_close_retries_the_rest(url: str
         fill(connection, queue, 4)
         session = connection.create_session(AcknowledgeMode.INDIVIDUAL)
         consumer = session.create_consumer(queue)
-        found = [consumer.receive(PATIENCE) for _ in range(3)]
+        found = [consumer.receive(TIMEOUT) for _ in range(3)]
         assert found[1] is not None
         acknowledging = threading.Thread(target=found[1].acknowledge)
         acknowledging.start()
-        acknowledging.join(PATIENCE)
+        acknowledging.join(TIMEOUT)
         session.close()
         with connection.create_session() as session, session.create_consumer(queue) as again:
-            rest = [again.receive(PATIENCE) for _ in range(3)]
+            rest = [again.receive(TIMEOUT) for _ in range(3)]
             assert sorted(int(str(one.text)) for one in rest if one is not None) == [0, 2, 3]
             if connection.capabilities.delivery_count == "exact":
                 assert {one.text: one.delivery_count for one in rest if one is not None} == {"0": 2, "2": 2, "3": 1}
@@ -215,7 +205,7 @@ def served(peer: Peer, consumer: MessageConsumer, count: int) -> Conversation:
     link = conversation.receiving_link()
     for number in range(count):
         conversation.transfer(link, described(0x77, text(str(number))))
-    until(lambda: consumer.read_ahead.fetched == count)
+    wait_until(lambda: consumer.read_ahead.fetched == count)
     return conversation
 
 
@@ -229,8 +219,8 @@ def test_if_39_auto_accepts_before_receive_returns(peer: Peer) -> None:
         consumer = connection.create_session().create_consumer("q")
         conversation = served(peer, consumer, 3)
         for count in (1, 2, 3):
-            assert consumer.receive(PATIENCE) is not None
-            until(lambda count=count: settled(conversation) == count)  # type: ignore[misc]  # without a further call
+            assert consumer.receive(TIMEOUT) is not None
+            wait_until(lambda count=count: settled(conversation) == count)  # type: ignore[misc]  # without a further call
 
 
 def test_if_39_a_loop_accepts_when_the_next_is_asked_for(peer: Peer) -> None:
@@ -253,18 +243,18 @@ def test_if_39_a_listener_accepts_when_it_returns(peer: Peer) -> None:
 
     def listener(message: Message) -> None:
         inside.set()
-        go_on.wait(PATIENCE)
+        go_on.wait(TIMEOUT)
 
     with jmsclient.connect(peer.url) as connection:
         session = connection.create_session()
         consumer = session.create_consumer("q", listener=listener)
         conversation = served(peer, consumer, 1)
-        assert inside.wait(PATIENCE)
+        assert inside.wait(TIMEOUT)
         with connection.create_session() as other:
             other._core.transport_session.flush(None)
         assert settled(conversation) == 0
         go_on.set()
-        until(lambda: settled(conversation) == 1)
+        wait_until(lambda: settled(conversation) == 1)
 
 
 def test_if_39_dups_ok_gathers_and_flushes_before_it_waits(peer: Peer) -> None:
@@ -272,9 +262,9 @@ def test_if_39_dups_ok_gathers_and_flushes_before_it_waits(peer: Peer) -> None:
         consumer = connection.create_session(AcknowledgeMode.DUPS_OK).create_consumer("q", prefetch=100)
         conversation = served(peer, consumer, 10)
         for _ in range(10):
-            assert consumer.receive(PATIENCE) is not None
+            assert consumer.receive(TIMEOUT) is not None
         assert consumer.receive(0.0) is None
-        until(lambda: settled(conversation) == 10)
+        wait_until(lambda: settled(conversation) == 10)
         assert len(conversation.heard(DISPOSITION)) <= 2, "neighbours by one frame"
 
 

@@ -1,7 +1,6 @@
 """An oversized or odd message is never lost, never blocks the next one, and never ends a durable subscription (IF-19)."""
 
 import asyncio
-import time
 import uuid
 
 import pytest
@@ -11,10 +10,10 @@ from jmsclient.destination import Topic
 from jmsclient.errors import InvalidSelectorError, MessageFormatError, RequestTimeoutError
 from jmsclient.web.vitals import WorkerVitals
 from jmsclient_amqp.primitives import NULL, binary, described, listed, text
-
-from ..codec.test_amqp_content import content, properties
-from ..conftest import PATIENCE, wait_for
-from ..peer import ATTACH, DETACH, DISPOSITION, attach
+from tests.amqp.codec.test_amqp_content import content, properties
+from tests.amqp.conftest import wait_for
+from tests.amqp.peer import ATTACH, DETACH, DISPOSITION, attach
+from tests.support.waiting import TIMEOUT, wait_until
 
 LARGE = b"x" * 200_000
 
@@ -23,16 +22,8 @@ def limited(url):
     return f"{url}{'&' if '?' in url else '?'}max_message_bytes=65536"
 
 
-def until(condition):
-    end = time.monotonic() + PATIENCE
-    while not (found := condition()):
-        assert time.monotonic() < end
-        time.sleep(0.01)
-    return found
-
-
 def decision(heard):
-    return until(lambda: next((one for one in heard if one.name in ("set_aside", "left_on_queue")), None))
+    return wait_until(lambda: next((one for one in heard if one.name in ("set_aside", "left_on_queue")), None))
 
 
 @pytest.mark.parametrize("kind", ["durable", "shared_durable"])
@@ -52,7 +43,7 @@ def test_a_link_error_does_not_close_a_durable_subscription(peer, connect, kind,
         peer.on[ATTACH] = lambda *asked: attach(*asked, source=described(0x28, listed([text("t")])))
         with pytest.raises(InvalidSelectorError):
             client.receive(**spec, selector="a = 1")
-    closed = until(lambda: peer.last.heard(DETACH))[0][1]
+    closed = wait_until(lambda: peer.last.heard(DETACH))[0][1]
     assert not closed
 
 
@@ -65,7 +56,7 @@ def test_an_oversized_message_is_not_buffered_and_is_released_on_close(peer, con
     peer.last.transfer(link, properties(text("ID:large")), more=True)
     for _ in range(50):
         peer.last.transfer(link, bytes(16000), more=True, first=False)
-    until(lambda: receiver.link.endpoint.came[1] > 800_000)
+    wait_until(lambda: receiver.link.endpoint.came[1] > 800_000)
     assert sum(map(len, receiver.link.endpoint._parts)) < 65536
     peer.last.transfer(link, b"", first=False)
     peer.last.transfer(peer.last.receiving_link(), described(0x77, text("next")))
@@ -130,13 +121,13 @@ def test_a_worker_passes_an_oversized_message(request, heard, broker, setup, dea
             handled.append(body)
 
         with worker:
-            until(lambda: len(handled) == 30)
+            wait_until(lambda: len(handled) == 30)
             assert decision(heard).name == ("set_aside" if dead_letters else "left_on_queue")
             readiness = asyncio.run(WorkerVitals(worker).readiness())
         for word in ["ready"] if dead_letters else ["unreceivable: message ID:", queue, "max_message_bytes"]:
             assert word in readiness
         consumer = session.create_consumer(dead_letters or queue)
-        assert any(message.content.encoded().endswith(large) for message in iter(lambda: consumer.receive(timeout=PATIENCE), None))
+        assert any(message.content.encoded().endswith(large) for message in iter(lambda: consumer.receive(timeout=TIMEOUT), None))
 
 
 @pytest.mark.real
@@ -151,6 +142,6 @@ def test_a_durable_subscription_survives_an_oversized_message(request, heard, br
         for expected in (b"first", b"second"):
             with connection.create_session() as session:
                 consumer = session.create_durable_consumer(topic, name)
-                assert consumer.receive(timeout=PATIENCE).body == expected
+                assert consumer.receive(timeout=TIMEOUT).body == expected
                 decision(heard)
         connection.create_session().unsubscribe(name)

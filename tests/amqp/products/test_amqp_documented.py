@@ -8,10 +8,9 @@ import pytest
 
 import jmsclient
 from jmsclient_amqp.primitives import described, listed, text
+from tests.amqp.peer import ATTACH, TRUE, Conversation, Frame, Peer, answer, uint
+from tests.support.waiting import TIMEOUT
 
-from ..peer import ATTACH, TRUE, Conversation, Frame, Peer, answer, uint
-
-PATIENCE = 20.0
 ROWS: list[tuple[str, str, int]] = [
     ("ibm-mq", "orders", -1),
     ("universal-messaging", "orders", -1),
@@ -41,7 +40,7 @@ def test_a_queue_is_named_as_the_broker_wants_it_and_its_count_believed_where_it
         header = described(0x70, listed([TRUE, b"\x40", b"\x40", b"\x40", uint(3)]))
         consumer._core.intake.asked()  # as whoever receives does
         peer.last.transfer(peer.last.receiving_link(), header + described(0x77, text("a")))
-        message = consumer.receive(PATIENCE)
+        message = consumer.receive(TIMEOUT)
     assert message is not None
     assert (message.text, message.delivery_count) == ("a", count)
     assert sources[0][0] == address

@@ -22,8 +22,7 @@ from jmsclient.transport.contract import ACCEPT, Outcome, ReceiverSpec, Verb
 from jmsclient_embedded.attach import frames
 from jmsclient_embedded.attach.frames import FrameReader, ProtocolError, encode
 from jmsclient_embedded.attach.values import error_from_json, error_to_json, from_json, plain_content, to_json
-
-from ..conftest import content
+from tests.embedded.conftest import content
 
 HEADERS = st.dictionaries(
     st.text(max_size=5).filter(lambda name: name != "pieces"), st.none() | st.integers() | st.text(max_size=9), max_size=4

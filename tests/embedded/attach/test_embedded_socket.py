@@ -23,9 +23,9 @@ from jmsclient.transport.registry import parse_url
 from jmsclient_embedded.attach import server
 from jmsclient_embedded.attach.connector import attach
 from jmsclient_embedded.transport import EmbeddedBackend
-
-from ..attached import Attached, Heard, Raw, end, fresh_name, threads_named, wait_until
-from ..conftest import PATIENCE, Client, Connect, Listener
+from tests.embedded.attached import Attached, Heard, Raw, end, fresh_name, threads_named
+from tests.embedded.conftest import Client, Connect, Listener
+from tests.support.waiting import TIMEOUT, wait_until
 
 
 @pytest.fixture
@@ -101,8 +101,8 @@ def test_the_socket_goes_with_its_broker_and_so_do_its_threads(connect: Connect,
     assert threads_named(name, "client-1")
     end(holder)
     assert not socket_of(store).exists()
-    assert attached.listener.heard.wait(PATIENCE)
-    wait_until(lambda: not threads_named(name), f"{threads_named(name)} are left")
+    assert attached.listener.heard.wait(TIMEOUT)
+    wait_until(lambda: not threads_named(name), message=f"{threads_named(name)} are left")
     wait_until(lambda: not threads_named("embedded-attached"))
 
 
@@ -144,7 +144,7 @@ def test_a_store_is_reopened_at_once_by_the_same_process(connect: Connect, store
         attached = Attached(store)
         attached.send(str(number))
         end(holder)
-        assert attached.listener.heard.wait(PATIENCE)
+        assert attached.listener.heard.wait(TIMEOUT)
     assert connect().shown() == [("visible", 0)] * 5
 
 
@@ -159,7 +159,7 @@ def test_the_end_of_the_holder_says_why_and_gives_everything_back(connect: Conne
     receiver.handing_over(arrivals[:1])
     arrivals[0].handed_over = True
     end(holder)
-    assert attached.listener.heard.wait(PATIENCE)
+    assert attached.listener.heard.wait(TIMEOUT)
     (error,) = attached.listener.errors
     assert isinstance(error, ConnectionLostError)
     assert "has closed it" in str(error)
@@ -194,7 +194,7 @@ def test_many_that_come_at_once_are_all_let_in(connect: Connect, store: Path, mo
     transports: list[Transport] = []
 
     def come() -> None:
-        gate.wait(PATIENCE)
+        gate.wait(TIMEOUT)
         url = f"embedded:{fresh_name()}?store={store}&attach=yes"
         transports.append(EmbeddedBackend().connect(parse_url(url), Listener(), deadline=None))
 
@@ -202,7 +202,7 @@ def test_many_that_come_at_once_are_all_let_in(connect: Connect, store: Path, mo
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(2 * PATIENCE)
+        thread.join(2 * TIMEOUT)
     assert len(transports) == 30
     for transport in transports:
         transport.close(None)

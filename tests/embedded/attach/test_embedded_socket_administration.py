@@ -16,9 +16,8 @@ from jmsclient.errors import (
     InvalidSelectorError,
 )
 from jmsclient.transport.contract import RETRY, Outcome, Verb
-
-from ..attached import Attached, holding
-from ..conftest import Client
+from tests.embedded.attached import Attached, holding
+from tests.embedded.conftest import Client
 
 
 @pytest.fixture

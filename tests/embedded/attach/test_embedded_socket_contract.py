@@ -20,9 +20,9 @@ from jmsclient.errors import (
 )
 from jmsclient.transport.contract import ACCEPT, Arrival, Outcome, Receiver, ReceiverSpec, Verb
 from jmsclient_embedded.attach import client_connection, frames, remote, server_receiver
-
-from ..attached import Attached, holding, threads_named, wait_until
-from ..conftest import PATIENCE, Client, Listener, content, in_thread
+from tests.embedded.attached import Attached, holding, threads_named
+from tests.embedded.conftest import Client, Listener, content, in_thread
+from tests.support.waiting import TIMEOUT, wait_until
 
 
 @pytest.fixture
@@ -94,7 +94,7 @@ def test_if_10_what_a_client_held_is_back_when_its_link_is_cut(holder: Client, s
     attached.take(20)
     assert holder.shown() == [("receive", 0)] * 20
     attached.cut()
-    assert attached.listener.heard.wait(PATIENCE)
+    assert attached.listener.heard.wait(TIMEOUT)
     wait_until(lambda: holder.shown() == [("visible", 0)] * 20)
     assert len(attached.listener.errors) == 1
 
@@ -120,7 +120,7 @@ def test_if_28_a_lost_commit_is_in_doubt_and_one_after_the_loss_is_rolled_back(h
     attached.transport.link.wire.put(lambda: _cut(attached))
     with pytest.raises(TransactionInDoubtError):
         attached.session.commit(None)
-    assert attached.listener.heard.wait(PATIENCE)
+    assert attached.listener.heard.wait(TIMEOUT)
     with pytest.raises(TransactionRolledBackError):
         attached.session.commit(None)
     wait_until(lambda: holder.shown() == [])
@@ -136,7 +136,7 @@ def test_a_send_whose_link_is_lost_is_in_doubt(holder: Client, store: Path) -> N
     sender = attached.session.open_sender(Queue("q"), None)
     attached.transport.link.wire.put(lambda: _cut(attached))
     with pytest.raises(SendError) as caught:
-        sender.send([content("a", message_id="ID:a")], room_deadline=None, confirm_timeout=PATIENCE)
+        sender.send([content("a", message_id="ID:a")], room_deadline=None, confirm_timeout=TIMEOUT)
     assert caught.value.in_doubt == ("ID:a",)
 
 
@@ -148,13 +148,13 @@ def test_a_send_without_room_waits_and_raises_what_the_holder_raises(holder: Cli
     sender = attached.session.open_sender(Queue("q"), None)
     clock = attached.transport.link.clock
     with pytest.raises(ResourceAllocationError):
-        sender.send([content("b")], room_deadline=clock.deadline(0.05), confirm_timeout=PATIENCE)
+        sender.send([content("b")], room_deadline=clock.deadline(0.05), confirm_timeout=TIMEOUT)
     waiting = threading.Thread(target=lambda: attached.send("c"))
     waiting.start()
     wait_until(lambda: holder.admin.statistics("q").blocked_senders == 1)
     receiver, arrivals = attached.take(1)  # another call of the same client is not held up
     receiver.settle(arrivals, ACCEPT)
-    waiting.join(PATIENCE)
+    waiting.join(TIMEOUT)
     assert not waiting.is_alive()
     assert [state for state, _ in holder.shown()] == ["visible"]
 
@@ -172,7 +172,7 @@ def test_a_client_that_dies_while_its_send_waits_for_room_waits_no_more(holder: 
     waiting.start()
     wait_until(lambda: holder.admin.statistics("q").blocked_senders == 1)
     attached.cut()
-    waiting.join(PATIENCE)
+    waiting.join(TIMEOUT)
     wait_until(lambda: holder.admin.statistics("q").blocked_senders == 0)
 
 
@@ -197,7 +197,7 @@ def test_a_send_that_fails_in_its_second_portion_says_what_became_of_each(
     sender = attached.session.open_sender(Queue("q"), None)
     messages = [content("x" * 300, message_id=f"ID:{number}") for number in range(8)]
     with pytest.raises(SendError) as caught:
-        sender.send(messages, room_deadline=attached.transport.link.clock.deadline(0.05), confirm_timeout=PATIENCE)
+        sender.send(messages, room_deadline=attached.transport.link.clock.deadline(0.05), confirm_timeout=TIMEOUT)
     ids = [f"ID:{number}" for number in range(8)]
     assert caught.value.confirmed == tuple(ids[:5])
     assert caught.value.unsent == tuple(ids[5:])
@@ -230,7 +230,7 @@ def test_a_message_too_long_for_a_frame_closes_the_receiver_that_asks_for_it(
 
     sink.closed = closed  # type: ignore[method-assign]
     receiver.request(1)
-    assert heard.wait(PATIENCE)
+    assert heard.wait(TIMEOUT)
     assert isinstance(errors[0], MessageFormatError)
     assert sink.arrivals == []
     attached.send("a", queue="other")
@@ -248,7 +248,7 @@ def test_a_recall_crosses_the_socket(holder: Client, store: Path) -> None:
     recalled = threading.Event()
     sink.recall = recalled.set  # type: ignore[method-assign]
     holder.admin.pause_consumption("q")
-    assert recalled.wait(PATIENCE)
+    assert recalled.wait(TIMEOUT)
     receiver.settle(sink.arrivals, Outcome(verb=Verb.RELEASE))
     attached.session.flush(None)
     assert holder.shown() == [("visible", 0)] * 2
@@ -302,18 +302,18 @@ def test_what_arrives_while_a_receiver_closes_goes_back_unseen(holder: Client, s
 
     def block(batch: list[Arrival]) -> None:
         entered.set()
-        gate.wait(PATIENCE)
+        gate.wait(TIMEOUT)
 
     receiver, sink = attached.receiver(on_batch=block)
     receiver.request(10)
     attached.send("a")
-    assert entered.wait(PATIENCE)
+    assert entered.wait(TIMEOUT)
     attached.send("b", "c")
     closing = threading.Thread(target=lambda: receiver.close(None))
     closing.start()
     wait_until(lambda: receiver._ended)
     gate.set()
-    closing.join(PATIENCE)
+    closing.join(TIMEOUT)
     assert sink.bodies == ["a"]
     attached.session.flush(None)
     assert holder.shown() == [("visible", 0), ("visible", 0), ("receive", 0)]
@@ -325,11 +325,11 @@ def test_what_waits_gives_up_at_its_deadline_and_the_link_goes_on(holder: Client
 
     def block(batch: list[Arrival]) -> None:
         entered.set()
-        gate.wait(PATIENCE)
+        gate.wait(TIMEOUT)
 
     receiver, _ = attached.receiver(on_batch=block, demand=1)
     attached.send("a")
-    assert entered.wait(PATIENCE)
+    assert entered.wait(TIMEOUT)
     with pytest.raises(RequestTimeoutError):
         receiver.drain(attached.transport.link.clock.deadline(0.02))
     gate.set()

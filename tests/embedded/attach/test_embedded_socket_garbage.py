@@ -18,11 +18,11 @@ from jmsclient.transport.contract import ACCEPT
 from jmsclient_embedded.attach import server, server_connection
 from jmsclient_embedded.attach.frames import FRAME_LIMIT, HELLO_LIMIT, encode
 from jmsclient_embedded.attach.requests import QUESTIONS
-
-from ...random_tries import tries
-from ..attached import Attached, Heard, Raw, fresh_name, holding, threads_named, wait_until
-from ..conftest import Client, Connect, content, in_thread
-from ..invariants import check
+from tests.embedded.attached import Attached, Heard, Raw, fresh_name, holding, threads_named
+from tests.embedded.conftest import Client, Connect, content, in_thread
+from tests.embedded.invariants import check
+from tests.random_tries import tries
+from tests.support.waiting import wait_until
 
 FUZZ = settings(
     max_examples=tries(120), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow]

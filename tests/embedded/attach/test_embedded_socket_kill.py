@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 
 from jmsclient.transport.contract import ACCEPT
-
-from ..attached import Attached, fresh_name, holding, wait_until
-from ..conftest import PATIENCE, Client
-from ..shutdown import close_broker
+from tests.embedded.attached import Attached, fresh_name, holding
+from tests.embedded.conftest import Client
+from tests.embedded.shutdown import close_broker
+from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -151,7 +151,7 @@ def test_if_11_kill_9_of_the_holder_counts_what_attached_processes_saw(store: Pa
     attached.session.flush(None)
     process.kill()
     assert finish(process) == -signal.SIGKILL
-    assert attached.listener.heard.wait(PATIENCE)
+    assert attached.listener.heard.wait(TIMEOUT)
     again = Client(f"embedded:{fresh_name()}?store={store}")
     assert again.shown() == [("visible", 1), ("visible", 0), ("visible", 0)]
     close_broker(again.broker)
@@ -178,7 +178,7 @@ def test_a_holder_that_exits_gives_everything_back_and_leaves_nothing(store: Pat
     receiver, arrivals = attached.take(2)
     receiver.handing_over(arrivals[:1])
     assert finish(process) == 0
-    assert attached.listener.heard.wait(PATIENCE)
+    assert attached.listener.heard.wait(TIMEOUT)
     assert sorted(path.name for path in store.parent.iterdir()) == ["shop.db"]
     again = Client(f"embedded:{fresh_name()}?store={store}")
     assert again.shown() == [("visible", 1), ("visible", 0)]
@@ -237,7 +237,7 @@ sys.stdin.read()
     attached = Attached(store)
     assert attached.take(1)[1][0].content.body() == "a"
     assert finish(process) == 0
-    assert attached.listener.heard.wait(PATIENCE)
+    assert attached.listener.heard.wait(TIMEOUT)
 
 
 def test_if_40_in_the_child_an_attached_connection_is_dead_and_says_so(holder: Client, store: Path) -> None:

@@ -11,10 +11,10 @@ from jmsclient import AcknowledgeMode, Connection, connect
 from jmsclient.transport.contract import Backend, Endpoint, Transport, TransportListener
 from jmsclient.transport.registry import register, unregister
 from jmsclient_embedded.attach.connector import attach
-
-from ...lightning import ENOUGH, GUARDED, SWALLOWED, Season, lightning
-from ..attached import holding, wait_until
-from ..conftest import Client
+from tests.embedded.attached import holding
+from tests.embedded.conftest import Client
+from tests.lightning import ENOUGH, GUARDED, SWALLOWED, Season, lightning
+from tests.support.waiting import wait_until
 
 pytestmark = [GUARDED, SWALLOWED]
 SECONDS = 1.5

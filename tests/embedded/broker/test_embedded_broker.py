@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable
 
 import pytest
 
@@ -20,18 +19,9 @@ from jmsclient.testing.manual_clock import ManualClock
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, RETRY_ELSEWHERE, Arrival, Outcome, Verb
 from jmsclient_embedded.registry import open_broker, release_broker
 from jmsclient_embedded.transport import simulate_connection_loss
-
-from ..conftest import PATIENCE, Client, Connect, content, hand, in_thread
-from ..invariants import check
-
-
-def eventually(condition: Callable[[], bool]) -> None:
-    """Wait for something that the broker's own thread does."""
-    deadline = time.monotonic() + PATIENCE
-    while not condition():
-        assert time.monotonic() < deadline, "it never happens"
-        time.sleep(0.001)
-
+from tests.embedded.conftest import Client, Connect, content, hand, in_thread
+from tests.embedded.invariants import check
+from tests.support.waiting import TIMEOUT, wait_until
 
 # -- owners and counts ---------------------------------------------------------------------------------------------------
 
@@ -62,22 +52,22 @@ def test_if_9_closing_returns_what_was_granted_and_not_pushed(client: Client) ->
 
     def block(batch: list[Arrival]) -> None:
         inside.set()
-        assert go_on.wait(PATIENCE)
+        assert go_on.wait(TIMEOUT)
 
     receiver, sink = client.receiver(on_batch=block)
     pusher = threading.Thread(target=lambda: receiver.request(9))
     client.send("first")
     client.shown()  # the main thread's send is carried out: the pusher pushes itself
     pusher.start()
-    assert inside.wait(PATIENCE)
+    assert inside.wait(TIMEOUT)
     in_thread(lambda: client.send("second", "third"))  # granted, waits behind the batch that is being pushed
     closer = threading.Thread(target=lambda: receiver.close(None))
     closer.start()
-    eventually(lambda: [one.state for one in client.admin.messages("q")] == ["visible", "visible", "receive"])
+    wait_until(lambda: [one.state for one in client.admin.messages("q")] == ["visible", "visible", "receive"])
     assert closer.is_alive()  # a batch is still inside the sink
     go_on.set()
-    closer.join(PATIENCE)
-    pusher.join(PATIENCE)
+    closer.join(TIMEOUT)
+    pusher.join(TIMEOUT)
     assert sink.bodies == ["first"]
     assert client.shown() == [("visible", 0), ("visible", 0), ("receive", 0)]
 
@@ -111,7 +101,7 @@ def test_if_10_a_lost_connection_gives_everything_back_at_once(connect: Connect)
     arrivals = sink.wait(2)
     hand(receiver, arrivals[:1])
     simulate_connection_loss(client.transport)
-    assert client.listener.heard.wait(PATIENCE)
+    assert client.listener.heard.wait(TIMEOUT)
     assert other.shown() == [("visible", 1), ("visible", 0), ("visible", 0)]
     assert other.take(3)[1][0].delivery_count == 2
     assert len(client.listener.errors) == 1
@@ -154,7 +144,7 @@ def test_if_13_the_limit_leads_to_the_error_destination_and_says_why(client: Cli
     _, (dead,) = client.take(1, "errors")
     assert dead.content.body() == "poison"
     properties = dict(dead.content.properties())
-    assert abs(properties.pop("JMS_jmsclient_failed_at") - SYSTEM_CLOCK.wall()) < PATIENCE
+    assert abs(properties.pop("JMS_jmsclient_failed_at") - SYSTEM_CLOCK.wall()) < TIMEOUT
     assert properties == {
         "uuid": "u-1",
         "JMS_jmsclient_original_destination": "queue:///q",
@@ -236,7 +226,7 @@ def test_tr_67_a_delayed_release_waits_uncounted_and_keeps_its_place(connect: Co
     clock.advance(29.9)
     assert client.shown() == [("visible", 0), ("delayed", 0)]
     clock.advance(0.2)
-    eventually(lambda: client.shown() == [("visible", 0), ("visible", 0)])
+    wait_until(lambda: client.shown() == [("visible", 0), ("visible", 0)])
     assert [one.content.body() for one in client.take(2)[1]] == ["a", "b"]
 
 
@@ -251,7 +241,7 @@ def test_if_2_a_redelivery_delay_ignores_the_wall_clock(connect: Connect) -> Non
     clock.advance(1)
     assert client.shown() == [("delayed", 1)]
     clock.advance(9.1)
-    eventually(lambda: client.shown() == [("visible", 1)])
+    wait_until(lambda: client.shown() == [("visible", 1)])
 
 
 def test_if_3_delivery_time_follows_a_forward_step_within_a_second_and_a_backward_step_repeats_nothing(connect: Connect) -> None:
@@ -276,7 +266,7 @@ def test_if_33_expiry_at_the_hand_over_and_by_the_scan(connect: Connect) -> None
     assert [one.content.body() for one in client.take(1)[1]] == ["lives"]
     assert client.admin.statistics("q").messages_expired == 1
     clock.advance(30)
-    eventually(lambda: client.admin.statistics("q").messages_expired == 2)
+    wait_until(lambda: client.admin.statistics("q").messages_expired == 2)
 
 
 # -- turns, drain, re-entry --------------------------------------------------------------------------------------------------
@@ -368,7 +358,7 @@ def test_close_from_inside_the_own_sink_does_not_hang(client: Client) -> None:
     client.receiver(demand=1, on_batch=close)
     sender = client.transport.open_session(transacted=False, deadline=None).open_sender(Queue("q"), None)
     in_thread(lambda: sender.send([content("a")], room_deadline=None, confirm_timeout=None))
-    assert closed.wait(PATIENCE)
+    assert closed.wait(TIMEOUT)
     assert client.shown() == [("visible", 0)]
 
 

@@ -12,8 +12,8 @@ from jmsclient.events import Event
 from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT, EXPIRE, RELEASE, RETRY, Outcome, Verb
 from jmsclient_embedded.broker.dead_letters import ORIGINAL_DESTINATION, REASON
-
-from ..conftest import Client, Connect, content, until
+from tests.embedded.conftest import Client, Connect, content
+from tests.support.waiting import wait_until
 
 POLICIES = ("discard", "log", "redirect")
 
@@ -36,7 +36,7 @@ def test_if_33_policy(timed: Client, clock: ManualClock, events: list[Event], po
     timed.send(lasting(timed, 5, "a"), lasting(timed, 5, "b"), lasting(timed, 500, "c"))
     if found_by == "scan":
         clock.advance(31)
-        until(lambda: timed.numbers() == (1, 0))
+        wait_until(lambda: timed.numbers() == (1, 0))
     else:
         clock.advance(5)
         selector = None if found_by == "hand-over" else "JMSPriority = 4"
@@ -51,7 +51,7 @@ def test_if_33_policy(timed: Client, clock: ManualClock, events: list[Event], po
     moved = 2 if policy == "redirect" else 0
     assert (found.messages_moved, found.messages_expired) == (moved, 2 - moved)
     assert timed.bodies("DLQ") == (["a", "b"] if policy == "redirect" else [])
-    until(lambda: "messages_expired" in names(events))
+    wait_until(lambda: "messages_expired" in names(events))
     told = [event for event in events if event.name == "messages_expired"]
     assert sum(event.fields["count"] for event in told) == 2
     assert names(events).count("message_expired") == (2 if policy == "log" else 0)
@@ -64,14 +64,14 @@ def test_if_33_the_log_policy_names_each_message_in_the_log(
     timed.admin.create_queue("q", expiration_policy="log")
     timed.send(lasting(timed, 1, message_id="ID:one"))
     clock.advance(31)
-    until(lambda: any("ID:one" in record.getMessage() for record in caplog.records))
+    wait_until(lambda: any("ID:one" in record.getMessage() for record in caplog.records))
 
 
 def test_if_33_a_redirect_says_why_and_drops_the_expiry(timed: Client, clock: ManualClock) -> None:
     timed.admin.create_queue("q", expiration_policy="redirect", error_destination="late")
     timed.send(lasting(timed, 5))
     clock.advance(31)
-    until(lambda: timed.bodies("late") == ["a"])
+    wait_until(lambda: timed.bodies("late") == ["a"])
     clock.advance(1e6)
     timed.session.flush(None)
     _, (arrival,) = timed.take(1, "late")
@@ -91,12 +91,12 @@ def test_if_33_unless_the_target_sets_one(timed: Client, clock: ManualClock, how
     else:
         receiver, arrivals = timed.take(1, hand_over=True)
         receiver.settle(arrivals, RETRY)
-    until(lambda: timed.bodies("late") == ["a"])
+    wait_until(lambda: timed.bodies("late") == ["a"])
     clock.advance(99)
     timed.session.flush(None)
     assert timed.bodies("late") == ["a"]
     clock.advance(31)
-    until(lambda: timed.numbers("late") == (0, 0))
+    wait_until(lambda: timed.numbers("late") == (0, 0))
     assert timed.stats("late").messages_expired == 1
 
 
@@ -104,7 +104,7 @@ def test_if_33_a_redirect_without_an_error_destination_discards(timed: Client, c
     timed.admin.create_queue("q", expiration_policy="redirect", error_destination=None)
     timed.send(lasting(timed, 5))
     clock.advance(31)
-    until(lambda: timed.stats().messages_expired == 1)
+    wait_until(lambda: timed.stats().messages_expired == 1)
 
 
 def test_if_33_a_redirect_to_the_queue_itself_keeps_it_without_an_expiry(timed: Client, clock: ManualClock) -> None:
@@ -112,7 +112,7 @@ def test_if_33_a_redirect_to_the_queue_itself_keeps_it_without_an_expiry(timed: 
     timed.send(lasting(timed, 5))
     _, sink = timed.receiver(selector="a = 1", demand=1)
     clock.advance(31)
-    until(lambda: timed.stats().messages_moved == 1)
+    wait_until(lambda: timed.stats().messages_moved == 1)
     clock.advance(100)
     assert timed.bodies() == ["a"]
     assert sink.arrivals == []
@@ -134,12 +134,12 @@ def test_in_every_state_that_waits_and_never_in_receive(timed: Client, connect: 
     timed.send(lasting(timed, 10, "unborn", delivery_time=clock.wall() + 1000))
     timed.send(lasting(timed, 10, "head", properties={"unit": "1"}), lasting(timed, 10, "ordered", properties={"unit": "1"}))
     transacted.send(lasting(timed, 10, "paused"))
-    until(lambda: timed.numbers() == (2, 4))
+    wait_until(lambda: timed.numbers() == (2, 4))
     timed.admin.pause_insertion("q")
     transacted.commit()
     assert sorted(state for state, _ in timed.shown()) == ["delayed", "delayed", "ordered", "paused", "receive", "visible"]
     clock.advance(31)
-    until(lambda: timed.shown() == [("receive", 1)])
+    wait_until(lambda: timed.shown() == [("receive", 1)])
     assert timed.stats().messages_expired == 5
     receiver.settle(received, ACCEPT)
     timed.session.flush(None)
@@ -225,7 +225,7 @@ def test_if_32_time_to_live_not_longer_than_time_to_deliver(timed: Client, clock
     _, sink = timed.receiver(demand=5)
     assert timed.stats().pending_by_kind.unborn == 2
     clock.advance(10)
-    until(lambda: timed.numbers("DLQ")[0] == 2 if "DLQ" in _queues(timed) else False)
+    wait_until(lambda: timed.numbers("DLQ")[0] == 2 if "DLQ" in _queues(timed) else False)
     assert sink.arrivals == []
     assert timed.numbers() == (0, 0)
 
@@ -239,7 +239,7 @@ def test_if_32_through_the_public_api(url: str, client: Client) -> None:
         client.admin.create_queue("q", expiration_policy="redirect")
         session.create_producer("q", delivery_delay=0.1, time_to_live=0.05).send("a")
         consumer = session.create_consumer("q")
-        until(lambda: consumer.receive_no_wait() is not None or client.stats().messages_moved == 1)
+        wait_until(lambda: consumer.receive_no_wait() is not None or client.stats().messages_moved == 1)
         assert consumer.receive_no_wait() is None
     assert client.bodies("DLQ") == ["a"]
 
@@ -274,13 +274,13 @@ def test_if_3_expiry_follows_the_wall_clock(timed: Client, clock: ManualClock) -
     assert timed.bodies() == ["a"]
     clock.jump_wall(3600)
     clock.advance(31)
-    until(lambda: timed.stats().messages_expired == 1)
+    wait_until(lambda: timed.stats().messages_expired == 1)
 
 
 def test_messages_of_one_time_come_in_the_order_in_which_they_were_sent(timed: Client, clock: ManualClock) -> None:
     timed.send(*(content(str(number), delivery_time=clock.wall() + 5) for number in range(20)))
     clock.advance(6)
-    until(lambda: timed.numbers() == (20, 0))
+    wait_until(lambda: timed.numbers() == (20, 0))
     assert timed.bodies() == [str(number) for number in range(20)]
 
 
@@ -293,7 +293,7 @@ def test_if_33_the_templates_time_to_live_is_not_the_error_destinations(connect:
     client = connect(f"{url}?time_to_live_override=5&expiration_policy=redirect", clock)
     client.send("a")
     clock.advance(31)
-    until(lambda: "DLQ" in _queues(client))
+    wait_until(lambda: "DLQ" in _queues(client))
     clock.advance(1000)
     client.session.flush(None)
     assert client.bodies("DLQ") == ["a"]
@@ -316,7 +316,7 @@ def test_if_33_the_scan_comes_each_so_many_seconds_or_never(connect: Connect, ur
     client.session.flush(None)
     assert client.numbers() == (1, 0)
     clock.advance(1)
-    until(lambda: client.numbers() == (0, 0))
+    wait_until(lambda: client.numbers() == (0, 0))
 
 
 @pytest.mark.parametrize("text", ["-1", "soon", "nan", ""])

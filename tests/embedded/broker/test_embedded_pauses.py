@@ -13,8 +13,8 @@ from jmsclient.events import Event
 from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT
 from jmsclient_embedded.pauses import PauseKind, at_start
-
-from ..conftest import Background, Client, Connect, content, until
+from tests.embedded.conftest import Background, Client, Connect, content
+from tests.support.waiting import wait_until
 
 # -- flags ---------------------------------------------------------------------------------------------------------------
 
@@ -32,7 +32,7 @@ def test_pausing_twice_and_resuming_twice_is_nothing(
     assert getattr(client.stats(), f"{which.value}_paused") is True
     assert [resume(where), resume(where)] == [True, False]
     assert getattr(client.stats(), f"{which.value}_paused") is False
-    until(lambda: len(events) == 2)
+    wait_until(lambda: len(events) == 2)
     assert [event.name for event in events] == [f"{which.value}_paused", f"{which.value}_resumed"]
 
 
@@ -42,7 +42,7 @@ def test_each_real_change_is_one_log_line(client: Client, caplog: pytest.LogCapt
     client.send("a")
     getattr(client.admin, f"pause_{which.value}")("q")
     getattr(client.admin, f"pause_{which.value}")("q")
-    until(lambda: len(caplog.records) >= 1)
+    wait_until(lambda: len(caplog.records) >= 1)
     assert [record.getMessage() for record in caplog.records] == [f"{which.value} paused on queue:///q"]
 
 
@@ -123,7 +123,7 @@ def test_paused_messages_come_at_once_in_the_order_in_which_they_were_sent(timed
     timed.send(content("a", delivery_time=wall + 3), content("b", delivery_time=wall + 1), content("c", delivery_time=wall + 2))
     timed.admin.pause_insertion("q")
     clock.advance(4)
-    until(lambda: timed.shown() == [("paused", 0)] * 3)
+    wait_until(lambda: timed.shown() == [("paused", 0)] * 3)
     _, sink = timed.receiver(demand=3)
     assert sink.arrivals == []
     timed.admin.resume_insertion("q")
@@ -198,7 +198,7 @@ def test_insertion_paused_while_transactions_end(timed: Client, connect: Connect
     timed.admin.pause_insertion("q")
     t1.commit()
     clock.advance(1)
-    until(lambda: timed.shown().count(("paused", 0)) == 3)
+    wait_until(lambda: timed.shown().count(("paused", 0)) == 3)
     t2.rollback()
     other, sink = timed.receiver(demand=1)
     other.drain(None)
@@ -242,7 +242,7 @@ def test_a_paused_receive_gets_what_comes_after_the_resume(client: Client, url: 
 
     with connect(url) as connection:
         waiting = Background(lambda: receive(connection))
-        until(lambda: client.stats().consumers_current == 1)
+        wait_until(lambda: client.stats().consumers_current == 1)
         client.admin.resume_consumption("q")
         assert waiting.result().text == "a"
 

@@ -11,8 +11,8 @@ from jmsclient.testing import TestBroker
 from jmsclient.transport.administration import Administration
 from jmsclient.transport.contract import ACCEPT, Arrival
 from jmsclient.worker.worker import config_of
-
-from ..conftest import Background, Client, until
+from tests.embedded.conftest import Background, Client
+from tests.support.waiting import wait_until
 
 NUMBER = 30
 
@@ -41,7 +41,7 @@ def test_if_20_the_window_of_a_session_goes_back_uncounted_and_comes_again(
         got = [consumer.receive(5) for _ in range(3)]
         client.admin.pause_consumption(where)
         held = 0 if mode in (AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK) else 3
-        until(lambda: client.numbers()[0] == NUMBER - 3)
+        wait_until(lambda: client.numbers()[0] == NUMBER - 3)
         assert consumer.receive_no_wait() is None
         assert client.stats().pending_by_kind.unacknowledged + client.stats().pending_by_kind.uncommitted_received <= 3
         assert client.numbers()[1] in (held, 3)  # DUPS_OK gathers its acknowledges
@@ -73,10 +73,10 @@ def test_if_20_a_listeners_window(client: Client, connection: Connection) -> Non
         client.admin.pause_consumption("q")
         assert client.numbers() == (NUMBER - 1, 1)  # it is back when the call returns
         go_on.set()
-        until(lambda: client.numbers() == (NUMBER - 1, 0))
+        wait_until(lambda: client.numbers() == (NUMBER - 1, 0))
         assert len(heard) == 1
         client.admin.resume_consumption("q")
-        until(lambda: len(heard) == NUMBER)
+        wait_until(lambda: len(heard) == NUMBER)
     assert heard == [(text, 1) for text in sent]
 
 
@@ -86,7 +86,7 @@ def test_if_20_taken_messages_are_the_clients_and_stay(client: Client, connectio
     with connection.create_session() as session:
         consumer = session.create_consumer("queue:///q?readAheadAllowed=YES")
         consumer._core.intake.asked()  # as whoever receives does
-        until(lambda: consumer.read_ahead.buffered_taken == NUMBER)
+        wait_until(lambda: consumer.read_ahead.buffered_taken == NUMBER)
         client.admin.pause_consumption("q")
         assert consumer.read_ahead.buffered_taken == NUMBER
         assert texts_of([consumer.receive(5) for _ in range(NUMBER)]) == [(text, 1) for text in sent]
@@ -116,7 +116,7 @@ def test_if_20_again_and_again_while_messages_come_and_go(client: Client, connec
     consuming.result()
     assert got == [(str(one), 1) for _ in range(100) for one in range(60)]
     assert rounds > 5
-    until(lambda: client.numbers() == (0, 0))
+    wait_until(lambda: client.numbers() == (0, 0))
 
 
 @pytest.mark.parametrize("concurrency", [1, 4])
@@ -144,14 +144,14 @@ def test_if_20_the_window_of_a_trigger(concurrency: int) -> None:
             found = admin.statistics("q")
             return found.messages_current, found.messages_pending
 
-        until(lambda: numbers()[1] <= concurrency)
+        wait_until(lambda: numbers()[1] <= concurrency)
         assert numbers() == (NUMBER - concurrency, concurrency)
         go_on.set()
-        until(lambda: numbers() == (NUMBER - concurrency, 0))
+        wait_until(lambda: numbers() == (NUMBER - concurrency, 0))
         assert len(handled) == concurrency
         admin.resume_consumption("q")
-        until(lambda: len(handled) == NUMBER)
-        until(lambda: numbers() == (0, 0))
+        wait_until(lambda: len(handled) == NUMBER)
+        wait_until(lambda: numbers() == (0, 0))
         assert admin.statistics("q").messages_acknowledged == NUMBER
     assert sorted(handled) == sorted((text, 1) for text in sent)
     if concurrency == 1:
@@ -167,7 +167,7 @@ def test_if_20_what_is_granted_while_a_batch_is_pushed_goes_back_at_once(client:
         assert go_on.wait(60)
 
     receiver, sink = client.receiver(demand=10, on_batch=busy)
-    until(lambda: not client.broker.executor.backlog)  # so that the sending thread pushes, not the broker's
+    wait_until(lambda: not client.broker.executor.backlog)  # so that the sending thread pushes, not the broker's
     sending = Background(lambda: client.send("a"))
     assert inside.wait(30)
     client.send("b", "c")
@@ -177,7 +177,7 @@ def test_if_20_what_is_granted_while_a_batch_is_pushed_goes_back_at_once(client:
     assert sink.recalls == 0  # never while it is pushed to
     go_on.set()
     sending.result()
-    until(lambda: sink.recalls == 1)
+    wait_until(lambda: sink.recalls == 1)
     client.admin.resume_consumption("q")
     sink.wait(3)
     assert sink.bodies == ["a", "b", "c"]
@@ -194,7 +194,7 @@ def test_if_20_what_was_sent_settled_is_not_called_back(client: Client) -> None:
         assert go_on.wait(60)
 
     _, sink = client.receiver(demand=10, on_batch=busy, pre_settled=True)
-    until(lambda: not client.broker.executor.backlog)  # so that the sending thread pushes, not the broker's
+    wait_until(lambda: not client.broker.executor.backlog)  # so that the sending thread pushes, not the broker's
     sending = Background(lambda: client.send("a"))
     assert inside.wait(30)
     client.send("b", "c")
@@ -218,10 +218,10 @@ def test_if_20_a_listener_pauses_its_own_queue(client: Client, connection: Conne
 
     with connection.create_session() as session:
         session.create_consumer("q", prefetch=10, listener=listen)
-        until(lambda: client.numbers() == (NUMBER - 3, 0))
+        wait_until(lambda: client.numbers() == (NUMBER - 3, 0))
         assert heard == sent[:3]
         client.admin.resume_consumption("q")
-        until(lambda: client.numbers() == (0, 0))
+        wait_until(lambda: client.numbers() == (0, 0))
     assert heard == sent
 
 
@@ -239,12 +239,12 @@ def test_if_20_a_handler_pauses_its_own_queue() -> None:
     with TestBroker(worker) as broker, connect(broker.url) as connection:
         sent = send(connection)
         admin = connection.administration
-        until(lambda: len(handled) == 3)
-        until(lambda: admin.statistics("q").messages_current == NUMBER - 3)
-        until(lambda: admin.statistics("q").messages_pending == 0)
+        wait_until(lambda: len(handled) == 3)
+        wait_until(lambda: admin.statistics("q").messages_current == NUMBER - 3)
+        wait_until(lambda: admin.statistics("q").messages_pending == 0)
         assert handled == sent[:3]
         admin.resume_consumption("q")
-        until(lambda: len(handled) == NUMBER)
+        wait_until(lambda: len(handled) == NUMBER)
     assert handled == sent
 
 
@@ -262,7 +262,7 @@ def test_if_20_iteration_goes_on_after_the_resume(client: Client, connection: Co
 
     client.admin.pause_consumption("q")
     iterating = Background(iterate)
-    until(lambda: client.stats().consumers_current == 1)
+    wait_until(lambda: client.stats().consumers_current == 1)
     for _ in range(20):
         client.admin.resume_consumption("q")
         client.admin.pause_consumption("q")

@@ -15,8 +15,8 @@ from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Outcome, Verb
 from jmsclient.transport.registry import parse_url
 from jmsclient_embedded.broker.dead_letters import DELIVERIES, FAILED_AT, ORIGINAL_DESTINATION, REASON
-
-from ..conftest import Client, Connect, content, hand, until
+from tests.embedded.conftest import Client, Connect, content, hand
+from tests.support.waiting import wait_until
 
 
 def timed_connection(url: str, clock: ManualClock) -> Connection:
@@ -38,7 +38,7 @@ def wait_visible(client: Client, clock: ManualClock, after: float, number: int =
     client.session.flush(None)
     assert client.numbers() == (0, number)
     clock.advance(0.002)
-    until(lambda: client.numbers() == (number, 0))
+    wait_until(lambda: client.numbers() == (number, 0))
 
 
 # -- the limit -----------------------------------------------------------------------------------------------------------
@@ -76,7 +76,7 @@ def test_if_13_each_way_of_is_checked(client: Client, connect: Connect, how: str
         other.transport.lose()
     else:
         receiver.settle(arrivals, RETRY)
-    until(lambda: client.bodies("DLQ") == ["a"])
+    wait_until(lambda: client.bodies("DLQ") == ["a"])
     assert client.numbers() == (0, 0)
 
 
@@ -136,7 +136,7 @@ def test_if_14_the_override_is_read_when_it_fails(timed: Client, clock: ManualCl
     fail(timed)
     assert timed.bodies() == ["b"]
     clock.advance(2.1)
-    until(lambda: timed.bodies() == ["a", "b"])
+    wait_until(lambda: timed.bodies() == ["a", "b"])
 
 
 @pytest.mark.parametrize("how", ["close", "crash", "session of a connection"])
@@ -250,17 +250,17 @@ def test_the_delay_grows_with_the_messages_own_count(timed: Client, clock: Manua
     timed.send("new")
     fail(timed, number=2)
     clock.advance(0.101)
-    until(lambda: timed.bodies() == ["new"])
+    wait_until(lambda: timed.bodies() == ["new"])
     clock.advance(0.3)
-    until(lambda: timed.bodies() == ["old", "new"])
+    wait_until(lambda: timed.bodies() == ["old", "new"])
     fail(timed, number=2)
     clock.advance(0.201)
-    until(lambda: timed.bodies() == ["new"])
+    wait_until(lambda: timed.bodies() == ["new"])
     clock.advance(0.598)
     timed.session.flush(None)
     assert timed.bodies() == ["new"]
     clock.advance(0.002)
-    until(lambda: timed.bodies() == ["old", "new"])
+    wait_until(lambda: timed.bodies() == ["old", "new"])
 
 
 @pytest.mark.parametrize("number", [1, 20])
@@ -391,7 +391,7 @@ def test_without_an_error_destination_it_is_discarded_counted_and_told(client: C
     fail(client)
     found = client.stats()
     assert (found.messages_discarded, found.messages_moved, found.bytes_removed) == (1, 0, 3)
-    until(lambda: "messages_discarded" in [event.name for event in events])
+    wait_until(lambda: "messages_discarded" in [event.name for event in events])
 
 
 def test_the_queues_own_error_destination(client: Client) -> None:

@@ -18,9 +18,9 @@ from jmsclient.errors import (
 )
 from jmsclient.transport.contract import ACCEPT
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
-
-from ..conftest import Background, Client, Connect, RecordingSink, in_thread, until
-from ..invariants import check
+from tests.embedded.conftest import Background, Client, Connect, RecordingSink, in_thread
+from tests.embedded.invariants import check
+from tests.support.waiting import wait_until
 
 
 def take(sink: RecordingSink, receiver: EmbeddedReceiver, number: int) -> list[object]:
@@ -89,7 +89,7 @@ def test_a_temporary_destination_is_gone_with_its_connection(client: Client, con
         owner.broker.executor.ask(lambda: _bound(owner, place))
         client.send("a", queue=place)
         blocked = Background(lambda: client.send("b", queue=place))
-        until(lambda: owner.admin.statistics(place).blocked_senders == 1)
+        wait_until(lambda: owner.admin.statistics(place).blocked_senders == 1)
     in_thread(lambda: owner.transport.close(None) if how == "close" else owner.transport.lose())
     if how == "lose":
         assert owner.listener.heard.wait(30)
@@ -148,4 +148,4 @@ def test_request_and_reply_through_the_public_api(url: str, client: Client) -> N
             assert answer is not None
             assert answer.text == "that!"
         assert len(client.admin.destinations()) == 2
-    until(lambda: [one.name for one in client.admin.destinations()] == ["requests"])
+    wait_until(lambda: [one.name for one in client.admin.destinations()] == ["requests"])

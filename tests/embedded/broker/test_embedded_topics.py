@@ -17,10 +17,9 @@ from jmsclient.errors import (
 )
 from jmsclient.transport.contract import ACCEPT
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
-
-from ...forking import run_python
-from ..conftest import Client, Connect, RecordingSink, content
-from ..invariants import check
+from tests.embedded.conftest import Client, Connect, RecordingSink, content
+from tests.embedded.invariants import check
+from tests.forking import run_python
 
 T = "topic:///t"
 

@@ -17,9 +17,9 @@ from jmsclient.errors import (
 from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
-
-from ..conftest import Background, Client, Connect, RecordingSink, content, until
-from ..invariants import check
+from tests.embedded.conftest import Background, Client, Connect, RecordingSink, content
+from tests.embedded.invariants import check
+from tests.support.waiting import wait_until
 
 T = "topic:///t"
 
@@ -91,7 +91,7 @@ def test_temporary_topics_and_expiry(timed: Client, clock: ManualClock) -> None:
     receiver, sink = subscribe(timed, "topic")
     timed.send(content("a", expiration=clock.wall() + 1), content("b", delivery_time=clock.wall() + 5), queue=T)
     clock.advance(6)
-    until(lambda: timed.stats(T).pending_by_kind.unborn == 0)
+    wait_until(lambda: timed.stats(T).pending_by_kind.unborn == 0)
     assert take(sink, receiver, 1) == ["b"]
 
 
@@ -116,7 +116,7 @@ def test_if_31_quotas_on_topics(client: Client, connect: Connect) -> None:
     with pytest.raises(ResourceAllocationError):
         client.send("c", queue=T, room=0)
     sending = Background(lambda: connect().send("c", queue=T))
-    until(lambda: client.stats(T).blocked_senders == 1)
+    wait_until(lambda: client.stats(T).blocked_senders == 1)
     assert take(one, first, 1) == ["a"]
     client.session.flush(None)
     assert client.stats(T).blocked_senders == 1  # room for one copy, and two are needed
@@ -137,7 +137,7 @@ def test_if_31_a_subscription_that_goes_makes_room(client: Client, connect: Conn
     _, sink = subscribe(client, "durable", demand=1)
     client.send("a", queue=T)
     sending = Background(lambda: connect().send("b", queue=T))
-    until(lambda: client.stats(T).blocked_senders == 1)
+    wait_until(lambda: client.stats(T).blocked_senders == 1)
     receiver.close(None)
     sending.result()
     assert client.stats(T).messages_received == 2
@@ -269,7 +269,7 @@ def test_if_28_a_subscription_ends_although_its_last_message_is_being_committed(
     tx.transport.lose()
     go_on.set()
     committing.result()
-    until(lambda: client.bodies() == ["out"])
+    wait_until(lambda: client.bodies() == ["out"])
     assert list(client.broker.dispatcher.lines) == ["q"]
     subscribe(client, "topic")
     client.send("b", queue=T, room=0)
@@ -282,7 +282,7 @@ def test_who_waits_for_a_topic_is_let_in_when_its_pause_ends_though_its_subscrip
     client.send("a", queue=T)
     for where in (T, None):
         sending = Background(lambda: other.send("b", queue=T))
-        until(lambda: client.stats(T).blocked_senders == 1)
+        wait_until(lambda: client.stats(T).blocked_senders == 1)
         client.admin.pause_insertion(where)
         client.session.unsubscribe("s", None)
         assert client.stats(T).blocked_senders == 1

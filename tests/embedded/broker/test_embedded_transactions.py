@@ -14,9 +14,8 @@ from jmsclient.errors import (
     UnsupportedFeatureError,
 )
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Outcome, Verb
-
-from ..conftest import Client, Connect, content
-from ..invariants import check
+from tests.embedded.conftest import Client, Connect, content
+from tests.embedded.invariants import check
 
 
 @pytest.fixture

@@ -19,9 +19,9 @@ from jmsclient.errors import (
     ResourceAllocationError,
     TransactionRolledBackError,
 )
-
-from ..conftest import Background, Client, until
-from ..invariants import check
+from tests.embedded.conftest import Background, Client
+from tests.embedded.invariants import check
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -148,7 +148,7 @@ def test_if_7_nothing_is_lost_whatever_an_operator_does(
         for one in senders:
             one.result()
         try:
-            until(lambda: client.stats("q").messages_current + client.stats("q").messages_pending == 0)
+            wait_until(lambda: client.stats("q").messages_current + client.stats("q").messages_pending == 0)
         finally:
             traffic.over.set()
     for one in consumers:

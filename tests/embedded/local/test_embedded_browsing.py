@@ -13,8 +13,7 @@ from jmsclient.errors import (
 from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Arrival
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
-
-from ..conftest import Client, Connect, RecordingSink, content
+from tests.embedded.conftest import Client, Connect, RecordingSink, content
 
 T = "topic:///t"
 

@@ -18,8 +18,8 @@ from jmsclient.testing import ManualClock
 from jmsclient.transport.administration import ManagementResult
 from jmsclient.transport.contract import ACCEPT, RETRY, Outcome, Verb
 from jmsclient_embedded.local.administration import EmbeddedAdministration
-
-from ..conftest import Client, Connect, content, in_thread, until
+from tests.embedded.conftest import Client, Connect, content, in_thread
+from tests.support.waiting import wait_until
 
 
 def ids(*bodies: str) -> tuple[str, ...]:
@@ -48,7 +48,7 @@ def every_state(timed: Client, connect: Connect, url: str, clock: ManualClock) -
     timed.send(named("unborn", delivery_time=clock.wall() + 1000))
     timed.send(named("visible", properties={"unit": "u"}), named("ordered", properties={"unit": "u"}))
     transacted.send(named("uncommitted"))
-    until(lambda: timed.numbers() == (2, 5))
+    wait_until(lambda: timed.numbers() == (2, 5))
     timed.admin.pause_consumption("q")
     return timed
 
@@ -94,7 +94,7 @@ def test_if_35_a_move_keeps_ids_bodies_properties_order_and_birth(every_state: C
         ("ID:unborn", "delayed", 0),
     ]
     clock.advance(1001)
-    until(lambda: every_state.numbers("target") == (4, 0))
+    wait_until(lambda: every_state.numbers("target") == (4, 0))
     assert every_state.bodies("target") == ["delayed", "unborn", "visible", "ordered"]
     _, arrivals = every_state.take(4, "target")
     assert arrivals[3].content.properties()["unit"] == "u"
@@ -198,7 +198,7 @@ def test_if_35_recover_stuck_by_owner(
     receiver.settle(arrivals, ACCEPT)  # too late: nothing but an event
     client.session.flush(None)
     assert client.stats() == before
-    until(lambda: sum(event.fields["count"] for event in events if event.name == "stale_settlement") == 2)
+    wait_until(lambda: sum(event.fields["count"] for event in events if event.name == "stale_settlement") == 2)
 
 
 def test_if_35_recover_stuck_by_message(client: Client) -> None:
@@ -264,7 +264,7 @@ def test_if_35_recover_stuck_applies_the_delay_it_is_given(timed: Client, clock:
     timed.admin.recover_stuck("ID:a", Outcome(verb=Verb.RELEASE, delay=5.0))
     assert timed.shown() == [("delayed", 0)]
     clock.advance(6)
-    until(lambda: timed.shown() == [("visible", 0)])
+    wait_until(lambda: timed.shown() == [("visible", 0)])
 
 
 # -- making and removing destinations ------------------------------------------------------------------------------------

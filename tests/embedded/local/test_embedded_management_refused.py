@@ -17,8 +17,7 @@ from jmsclient.errors import (
 )
 from jmsclient.transport.contract import Outcome, Verb
 from jmsclient_embedded.local.administration import EmbeddedAdministration
-
-from ..conftest import Client, Connect, content
+from tests.embedded.conftest import Client, Connect, content
 
 
 def named(body: str, **settings: Any) -> Any:

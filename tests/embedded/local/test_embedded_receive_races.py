@@ -27,9 +27,9 @@ from jmsclient.transport.contract import ACCEPT, RETRY, Arrival, ReceiverSpec
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
 from jmsclient_embedded.local.session import EmbeddedSession
 from jmsclient_embedded.transport import simulate_connection_loss
-
-from ..conftest import PATIENCE, Background, Client, Connect, RecordingSink, content, hand, until
-from ..invariants import check
+from tests.embedded.conftest import Background, Client, Connect, RecordingSink, content, hand
+from tests.embedded.invariants import check
+from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -173,7 +173,7 @@ class Crowd:
             made: list[str] = []
             one = content(message_id=f"{name}-{part}", persistent=chance.random() < 0.5)
             deadline = session.broker.clock.deadline(chance.choice([0.0, 0.002]))
-            session.open_sender(Queue("q"), None).send([one], room_deadline=deadline, confirm_timeout=PATIENCE)
+            session.open_sender(Queue("q"), None).send([one], room_deadline=deadline, confirm_timeout=TIMEOUT)
             made.append(str(one.message_id))
             if chance.random() < 0.5:
                 receiver.drain(None)
@@ -213,7 +213,7 @@ class Crowd:
             one = content(message_id=f"{name}-{number}", persistent=chance.random() < 0.3, priority=chance.choice([4, 4, 9]))
             deadline = client.broker.clock.deadline(chance.choice([0.0, 0.005]))
             try:
-                sender.send([one], room_deadline=deadline, confirm_timeout=PATIENCE)
+                sender.send([one], room_deadline=deadline, confirm_timeout=TIMEOUT)
             except (ResourceAllocationError, DestinationPausedError):
                 continue
             with self.books.lock:
@@ -341,7 +341,7 @@ STRIKES: dict[str, Strike] = {
     "before the drain": on_receiver("drain", first=True),
     "after the drain": on_receiver("drain", first=False),
 }
-STRUCK = [pytest.param(strike, 0.001 if "drain" in name else PATIENCE, id=name) for name, strike in STRIKES.items()]
+STRUCK = [pytest.param(strike, 0.001 if "drain" in name else TIMEOUT, id=name) for name, strike in STRIKES.items()]
 """With how long the struck `receive` may wait: demand is drained when that is over, and all else comes before."""
 
 
@@ -355,11 +355,11 @@ def test_if_4_whatever_raises_inside_a_receive_leaves_no_waiter(
         strike(consumer, monkeypatch)
         with pytest.raises(Struck):
             consumer.receive(timeout)
-        until(lambda: not any(consumer.demand for consumer in client.broker.dispatcher.line("q").consumers))
+        wait_until(lambda: not any(consumer.demand for consumer in client.broker.dispatcher.line("q").consumers))
         check(client.broker)
         client.send("next")
         with connect_publicly(url) as other, other.create_session() as another:
-            message = another.create_consumer("q", prefetch=0).receive(PATIENCE)
+            message = another.create_consumer("q", prefetch=0).receive(TIMEOUT)
             assert message is not None
             assert (message.text, message.delivery_count) == ("next", 1)
         assert consumer.receive(0) is None
@@ -382,7 +382,7 @@ def test_if_4_who_receives_again_at_once_gets_the_next_message(client: Client, u
                 client.send(text)
 
             late = Background(send_late)
-            message = consumer.receive(PATIENCE)
+            message = consumer.receive(TIMEOUT)
             late.result()
             assert message is not None
             assert (message.text, message.delivery_count) == (f"{number}", 1)

@@ -14,8 +14,7 @@ from jmsclient_embedded.queues.entry import Holder, QueueEntry
 from jmsclient_embedded.queues.queue import MessageQueue
 from jmsclient_embedded.settings import QueueSettings
 from jmsclient_embedded.states import MessageState
-
-from ..invariants import check_queue
+from tests.embedded.invariants import check_queue
 
 NOW = 100.0
 WALL = 1_000_000.0

@@ -14,9 +14,8 @@ from jmsclient_embedded.queues.entry import Holder, QueueEntry
 from jmsclient_embedded.queues.queue import MessageQueue
 from jmsclient_embedded.settings import QueueSettings
 from jmsclient_embedded.states import MessageState, allowed
-
-from ...random_tries import tries
-from ..invariants import check_queue
+from tests.embedded.invariants import check_queue
+from tests.random_tries import tries
 
 OWNERS = (1, 2, 3)
 

@@ -19,9 +19,9 @@ from jmsclient.errors import (
 from jmsclient.message import PlainContent
 from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT, RETRY
-
-from ..conftest import Background, Client, Connect, content, until
-from ..invariants import check
+from tests.embedded.conftest import Background, Client, Connect, content
+from tests.embedded.invariants import check
+from tests.support.waiting import wait_until
 
 BODY = "x" * 100
 KINDS = {"messages": {"messages_maximum": 5}, "bytes": {"bytes_maximum": 500}}
@@ -46,7 +46,7 @@ def fill(client: Client, number: int = 5, queue: str = "q") -> None:
 
 
 def waiting(client: Client, number: int, queue: str = "q") -> None:
-    until(lambda: client.stats(queue).blocked_senders == number)
+    wait_until(lambda: client.stats(queue).blocked_senders == number)
 
 
 def consume(client: Client, number: int = 1, queue: str = "q") -> None:
@@ -216,7 +216,7 @@ def test_if_31_a_rollback_wakes_who_waits(client: Client, connect: Connect) -> N
     transacted = connect(transacted=True)
     transacted.send("a")
     sending = Background(lambda: client.send("b"))
-    until(lambda: client.admin.statistics("q").blocked_senders == 1)
+    wait_until(lambda: client.admin.statistics("q").blocked_senders == 1)
     transacted.rollback()
     sending.result()
     assert client.bodies() == ["b"]
@@ -328,7 +328,7 @@ def test_if_31_transfers_to_an_error_destination_and_moves_ignore_its_quota(time
     receiver.settle(arrivals, RETRY)
     receiver.close(None)
     clock.advance(40)
-    until(lambda: timed.numbers("DLQ") == (3, 0))
+    wait_until(lambda: timed.numbers("DLQ") == (3, 0))
     admin.pause_consumption("q")
     admin.move("q", "DLQ")
     assert timed.bodies("DLQ") == ["full", "failing", "expiring", "moved"]

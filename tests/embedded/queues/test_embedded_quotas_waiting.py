@@ -17,9 +17,9 @@ from jmsclient.errors import (
 from jmsclient.message import PlainContent
 from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT
-
-from ...lightning import GUARDED, SWALLOWED, lightning
-from ..conftest import Background, Client, Connect, content, until
+from tests.embedded.conftest import Background, Client, Connect, content
+from tests.lightning import GUARDED, SWALLOWED, lightning
+from tests.support.waiting import wait_until
 
 
 def sized(name: str) -> PlainContent:
@@ -35,7 +35,7 @@ def fill(client: Client, number: int = 5, queue: str = "q") -> None:
 
 
 def waiting(client: Client, number: int, queue: str = "q") -> None:
-    until(lambda: client.stats(queue).blocked_senders == number)
+    wait_until(lambda: client.stats(queue).blocked_senders == number)
 
 
 def consume(client: Client, number: int = 1, queue: str = "q") -> None:
@@ -164,7 +164,7 @@ def test_if_31_send_many_is_admitted_in_part_and_says_which(timed: Client, conne
     sending = Background(lambda: other.send(*more, room=2.0))
     waiting(timed, 1)
     consume(timed, 2)
-    until(lambda: timed.numbers() == (3, 0))
+    wait_until(lambda: timed.numbers() == (3, 0))
     assert timed.stats().blocked_senders == 1  # two of its four wait still
     clock.advance(3)
     with pytest.raises(SendError) as raised:
@@ -191,7 +191,7 @@ def test_if_40_ctrl_c_while_a_send_waits_on_the_main_thread_leaves_no_waiter(cli
         producer = session.create_producer("q", send_timeout=30)
         with lightning(0.1, 0.1) as storm:
             assert storm.hits(lambda: producer.send("never"))
-        until(lambda: client.stats().blocked_senders == 0)
+        wait_until(lambda: client.stats().blocked_senders == 0)
         consume(client)
         assert client.numbers() == (0, 0)
         producer.send("b")
@@ -232,7 +232,7 @@ def test_if_31_a_part_that_could_not_be_stored_ends_the_wait_and_says_which(
     messages = [content(str(one)) for one in range(5)]
     ids = [str(one.message_id) for one in messages]
     sending = Background(lambda: other.send(*messages))
-    until(lambda: client.numbers() == (1, 1))
+    wait_until(lambda: client.numbers() == (1, 1))
     store = client.broker.store
     assert store is not None
     write = store.write

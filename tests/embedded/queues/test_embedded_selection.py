@@ -23,9 +23,8 @@ from jmsclient_embedded.queues.entry import Holder, QueueEntry
 from jmsclient_embedded.queues.queue import MessageQueue
 from jmsclient_embedded.settings import QueueSettings
 from jmsclient_embedded.states import MessageState
-
-from ...random_tries import tries
-from ..invariants import check, check_queue
+from tests.embedded.invariants import check, check_queue
+from tests.random_tries import tries
 
 Client = Any
 Connect = Callable[..., Any]

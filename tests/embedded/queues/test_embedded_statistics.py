@@ -14,8 +14,8 @@ from jmsclient.testing import ManualClock
 from jmsclient.transport.administration import DestinationStatistics, PendingByKind
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Outcome, Verb
 from jmsclient_embedded.states import CURRENT, PENDING, SHOWN_AS
-
-from ..conftest import Background, Client, Connect, content, hand, until
+from tests.embedded.conftest import Background, Client, Connect, content, hand
+from tests.support.waiting import wait_until
 
 
 def kinds(client: Client, queue: str = "q") -> dict[str, int]:
@@ -62,7 +62,7 @@ def test_pending_by_kind_of_each_kind(timed: Client, connect: Connect, url: str,
     assert timed.numbers() == (0, 6)
     timed.admin.resume_insertion("q")
     sending = Background(lambda: connect(url, clock).send("blocked", room=10.0))
-    until(lambda: timed.stats().blocked_senders == 1)
+    wait_until(lambda: timed.stats().blocked_senders == 1)
     found = timed.stats()
     assert (found.messages_current, found.messages_pending, found.messages_received) == (1, 5, 5)
     timed.admin.create_queue("q")
@@ -97,7 +97,7 @@ def test_a_stored_send_under_way_is_uncommitted(connect: Connect, tmp_path: Any,
 
     monkeypatch.setattr(store, "write", slow)
     sending = Background(lambda: client.send("a"))
-    until(lambda: kinds(client) == {"uncommitted_sent": 1})
+    wait_until(lambda: kinds(client) == {"uncommitted_sent": 1})
     assert client.shown() == [("send", 0)]
     assert client.stats().messages_received == 0
     go_on.set()
@@ -153,7 +153,7 @@ def test_if_7_every_way_out_is_counted_once_in_messages_and_bytes(timed: Client,
     receiver, arrivals = timed.take(1, hand_over=True)
     receiver.settle(arrivals, RETRY)
     clock.advance(31)
-    until(lambda: timed.stats().messages_expired == 1)
+    wait_until(lambda: timed.stats().messages_expired == 1)
     found = timed.stats()
     gone = (
         found.messages_acknowledged,

@@ -13,8 +13,8 @@ from jmsclient.events import Event
 from jmsclient.message import PlainContent
 from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Outcome, Verb
-
-from ..conftest import Client, Connect, content, until
+from tests.embedded.conftest import Client, Connect, content
+from tests.support.waiting import wait_until
 
 
 def one(body: str, unit: str | None = "u", **settings: Any) -> PlainContent:
@@ -140,7 +140,7 @@ def test_if_34_the_next_comes_when_the_head_has_finished(
         assert sink.bodies == ["second"]
     else:
         FINISHES[how](ordered, clock, connect, url)
-        until(lambda: ordered.bodies() == ["second"])
+        wait_until(lambda: ordered.bodies() == ["second"])
         assert ordered.shown() == [("visible", 0)]
 
 
@@ -193,7 +193,7 @@ def test_if_34_a_head_that_comes_back_is_the_head_still(ordered: Client, clock: 
         assert ordered.bodies() == []
         assert ordered.numbers() == (1, 1)  # its redelivery delay blocks its unit
         clock.advance(6)
-    until(lambda: ordered.bodies() == ["head"])
+    wait_until(lambda: ordered.bodies() == ["head"])
 
 
 def test_if_34_an_unborn_message_does_not_block_its_unit(ordered: Client, clock: ManualClock) -> None:
@@ -201,7 +201,7 @@ def test_if_34_an_unborn_message_does_not_block_its_unit(ordered: Client, clock:
     ordered.send(one("unborn", delivery_time=clock.wall() + 5), one("second"))
     assert ordered.bodies() == ["second"]
     clock.advance(6)
-    until(lambda: ordered.numbers() == (2, 0))
+    wait_until(lambda: ordered.numbers() == (2, 0))
     assert ordered.bodies() == ["second"]
 
 
@@ -241,7 +241,7 @@ def test_if_34_a_head_that_no_selector_wants_is_reported_once(ordered: Client, c
         return [event.fields for event in events if event.name == "unit_blocked"]
 
     clock.advance(31)
-    until(lambda: len(blocked()) == 1)
+    wait_until(lambda: len(blocked()) == 1)
     assert (blocked()[0]["unit"], blocked()[0]["message_id"], blocked()[0]["queue"]) == ("u", "ID:head", "q")
     for _ in range(3):
         clock.advance(31)
@@ -312,7 +312,7 @@ def test_if_34_sessions_of_the_public_api_share_a_unit(client: Client, url: str)
         sessions = [connection.create_session() for _ in range(2)]
         for session in sessions:
             session.create_consumer("q", prefetch=5, listener=lambda message: heard.append(message.text or ""))
-        until(lambda: len(heard) == 2 * number)
+        wait_until(lambda: len(heard) == 2 * number)
         for session in sessions:
             session.close()
     for unit in "ab":

@@ -12,8 +12,8 @@ from jmsclient import connect as connect_public
 from jmsclient.errors import SendError, StoreError
 from jmsclient_embedded.store.changes import Changes, Statement
 from jmsclient_embedded.store.database import Store
-
-from ..conftest import Client, Connect, until
+from tests.embedded.conftest import Client, Connect
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture
@@ -120,7 +120,7 @@ def test_what_was_refused_can_be_sent_again(client: Client, disk: pytest.MonkeyP
     assert client.numbers() == (1, 0)
     disk.undo()
     client.send("b")
-    until(lambda: client.bodies() == ["a", "b"])
+    wait_until(lambda: client.bodies() == ["a", "b"])
 
 
 def test_a_fault_that_nobody_thought_of_fails_the_batch_and_the_store_goes_on(client: Client, disk: pytest.MonkeyPatch) -> None:
@@ -135,4 +135,4 @@ def test_a_fault_that_nobody_thought_of_fails_the_batch_and_the_store_goes_on(cl
         client.send("b")
     disk.undo()
     client.send("b")
-    until(lambda: client.bodies() == ["a", "b"])
+    wait_until(lambda: client.bodies() == ["a", "b"])

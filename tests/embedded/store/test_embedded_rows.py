@@ -18,8 +18,7 @@ from jmsclient_embedded.store.changes import Changes, Place, runs
 from jmsclient_embedded.store.database import Store
 from jmsclient_embedded.store.lock import APPLICATION_ID, FORMAT
 from jmsclient_embedded.store.rows import Columns, columns, envelope, read
-
-from ..conftest import Connect
+from tests.embedded.conftest import Connect
 
 _HEADERS = (
     "destination", "persistent", "priority", "timestamp", "expiration", "delivery_time", "correlation_id", "reply_to", "type",

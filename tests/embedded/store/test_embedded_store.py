@@ -18,10 +18,10 @@ from jmsclient.transport.registry import parse_url
 from jmsclient_embedded.store.database import Store
 from jmsclient_embedded.store.lock import APPLICATION_ID, FORMAT
 from jmsclient_embedded.transport import EmbeddedBackend
-
-from ...forking import run_python
-from ..conftest import PATIENCE, Client, Connect, content, hand, stored
-from ..invariants import check
+from tests.embedded.conftest import Client, Connect, content, hand, stored
+from tests.embedded.invariants import check
+from tests.forking import run_python
+from tests.support.waiting import TIMEOUT
 
 
 @pytest.fixture
@@ -454,25 +454,25 @@ def test_group_commit_many_senders_share_transactions(connect: Connect, monkeypa
     def slow(changes: object) -> None:
         batches.append(changes)
         first.set()
-        assert go_on.wait(PATIENCE)
+        assert go_on.wait(TIMEOUT)
         write(changes)  # type: ignore[arg-type]
 
     monkeypatch.setattr(store, "write", slow)
 
     def send(number: int) -> None:
         sender = client.session.open_sender(Queue("q"), None)
-        sender.send([content(str(number))], room_deadline=None, confirm_timeout=PATIENCE)
+        sender.send([content(str(number))], room_deadline=None, confirm_timeout=TIMEOUT)
 
     threads = [threading.Thread(target=send, args=(number,)) for number in range(8)]
     threads[0].start()
-    assert first.wait(PATIENCE)
+    assert first.wait(TIMEOUT)
     for thread in threads[1:]:
         thread.start()
     while len(client.admin.messages("q")) < 8:
         pass
     go_on.set()
     for thread in threads:
-        thread.join(PATIENCE)
+        thread.join(TIMEOUT)
     assert len(batches) == 2
     assert client.shown() == [("visible", 0)] * 8
 
@@ -486,7 +486,7 @@ def test_a_confirmation_that_does_not_come_in_time_leaves_the_send_in_doubt(
     write, go_on = store.write, threading.Event()
 
     def slow(changes: object) -> None:
-        assert go_on.wait(PATIENCE)
+        assert go_on.wait(TIMEOUT)
         write(changes)  # type: ignore[arg-type]
 
     monkeypatch.setattr(store, "write", slow)

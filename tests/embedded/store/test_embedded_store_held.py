@@ -13,8 +13,8 @@ import pytest
 
 from jmsclient.errors import SendError, StoreError, StoreInUseError
 from jmsclient_embedded.store.database import Store
-
-from ..conftest import PATIENCE, Client, Connect, stored
+from tests.embedded.conftest import Client, Connect, stored
+from tests.support.waiting import TIMEOUT
 
 pytestmark = pytest.mark.slow
 
@@ -40,9 +40,7 @@ def file(tmp_path: Path) -> Path:
 
 
 def run(program: str, store: Path) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, "-c", program, str(store)], capture_output=True, text=True, timeout=PATIENCE, check=False
-    )
+    return subprocess.run([sys.executable, "-c", program, str(store)], capture_output=True, text=True, timeout=TIMEOUT, check=False)
 
 
 def bodies(file: Path) -> list[str]:

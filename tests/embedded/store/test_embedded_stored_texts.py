@@ -23,11 +23,11 @@ from jmsclient.transport.contract import ACCEPT, RETRY
 from jmsclient_embedded.queues.entry import Holder, QueueEntry
 from jmsclient_embedded.queues.queue import MessageQueue
 from jmsclient_embedded.settings import QueueSettings
-
-from ...forking import run_python
-from ...random_tries import tries
-from ..conftest import PATIENCE, Client, Connect, content
-from ..invariants import check, check_queue
+from tests.embedded.conftest import Client, Connect, content
+from tests.embedded.invariants import check, check_queue
+from tests.forking import run_python
+from tests.random_tries import tries
+from tests.support.waiting import TIMEOUT
 
 NOW, WALL = 50.0, 1000.0
 HOW: tuple[dict[str, Any], ...] = ({}, {}, {}, {"unit_of_order": "u"}, {"bytes_threshold_high": 10, "bytes_threshold_low": 5})
@@ -164,13 +164,13 @@ class Disk:
 
     def _held(self, changes: Any) -> None:
         self._begun.set()
-        assert self._go_on.wait(PATIENCE)
+        assert self._go_on.wait(TIMEOUT)
         if self.error is not None:
             raise self.error
         self._write(changes)
 
     def begun(self) -> None:
-        assert self._begun.wait(PATIENCE)
+        assert self._begun.wait(TIMEOUT)
 
     def go_on(self) -> None:
         self._go_on.set()
@@ -216,7 +216,7 @@ def test_they_are_visible_when_they_are_stored_in_their_place(client: Client, di
         assert client.shown() == [("visible", 0)] * 2 + [("send", 0)] * 3
     assert client.stats().pending_by_kind.uncommitted_sent == 3
     disk.go_on()
-    thread.join(PATIENCE)
+    thread.join(TIMEOUT)
     assert errors == []
     assert client.bodies() == ["first", "a", "b", "c", "later"]
 
@@ -229,7 +229,7 @@ def test_they_are_not_there_if_they_could_not_be_stored(client: Client, disk: Di
         client.shown()
     disk.error = StoreError("disk full")
     disk.go_on()
-    thread.join(PATIENCE)
+    thread.join(TIMEOUT)
     (error,) = errors
     assert isinstance(error, SendError)
     assert len(error.unsent) == 2
@@ -248,7 +248,7 @@ def test_what_is_removed_meanwhile_takes_them_along(client: Client, disk: Disk) 
     line = client.broker.dispatcher.lines["gone"]
     client.broker.executor.ask(lambda: setattr(line, "gone", True))
     disk.go_on()
-    sender.join(PATIENCE)
+    sender.join(TIMEOUT)
     client.session.flush(None)
     assert client.stats("gone").messages_pending == 0
     store = client.broker.store
@@ -261,7 +261,7 @@ def test_a_pause_that_comes_meanwhile_holds_them_back(client: Client, disk: Disk
     disk.begun()
     client.broker.executor.ask(lambda: client.broker.dispatcher.lines["q"].queue.pause_insertion(True))
     disk.go_on()
-    thread.join(PATIENCE)
+    thread.join(TIMEOUT)
     assert client.shown() == [("visible", 0), ("paused", 0), ("paused", 0)]
     client.broker.executor.ask(lambda: client.broker.dispatcher.lines["q"].queue.pause_insertion(False))
     assert client.bodies() == ["first", "a", "b"]
@@ -272,7 +272,7 @@ def test_a_selector_that_comes_meanwhile_sees_each(client: Client, disk: Disk) -
     disk.begun()
     _, sink = client.receiver(demand=5, selector="JMSPriority = 4")
     disk.go_on()
-    thread.join(PATIENCE)
+    thread.join(TIMEOUT)
     sink.wait(3)
     assert sink.bodies == ["first", "a", "b"]
 

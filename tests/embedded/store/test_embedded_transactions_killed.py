@@ -12,9 +12,9 @@ import pytest
 from jmsclient import AcknowledgeMode
 from jmsclient import connect as connect_public
 from jmsclient.errors import TransactionRolledBackError
-
-from ...forking import run_python
-from ..conftest import Client, Connect, until
+from tests.embedded.conftest import Client, Connect
+from tests.forking import run_python
+from tests.support.waiting import wait_until
 
 PROGRAM = """
     import os, signal, sys
@@ -127,7 +127,7 @@ def test_if_28_a_full_disk_fails_the_commit_of_a_session_and_everything_comes_ba
         assert [(one.text, one.delivery_count) for one in again if one is not None] == [("in1", 2), ("in2", 1)]
         session.create_producer("out").send("x" * 100_000)
         session.commit()
-    until(lambda: client.numbers("in") == (0, 0))
+    wait_until(lambda: client.numbers("in") == (0, 0))
     assert client.numbers("out") == (1, 0)
     client.transport.close(None)
     again_client = connect(url)

@@ -16,8 +16,8 @@ from jmsclient.errors import (
     TransactionRolledBackError,
 )
 from jmsclient.transport.contract import ACCEPT
-
-from ..conftest import Background, Client, Connect, content, stored, until
+from tests.embedded.conftest import Background, Client, Connect, content, stored
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture
@@ -121,7 +121,7 @@ def test_if_28_while_it_is_written_it_belongs_to_the_commit(connect: Connect, fi
     assert client.numbers() == (0, 1)
     go_on.set()
     committing.result()
-    until(lambda: client.numbers() == (0, 0))
+    wait_until(lambda: client.numbers() == (0, 0))
     assert client.numbers("out") == (1, 0)
     assert rows(file) == ["out"]
 
@@ -144,7 +144,7 @@ def test_a_commit_that_is_not_answered_in_time_is_in_doubt(connect: Connect, fil
         tx.session.commit(client.clock.deadline(0.1))
     go_on.set()
     tx.commit()
-    until(lambda: client.numbers("out") == (1, 0))
+    wait_until(lambda: client.numbers("out") == (1, 0))
 
 
 def test_if_11_a_rollback_is_stored_with_its_count(connect: Connect, file: Path) -> None:
@@ -223,7 +223,7 @@ def test_through_sessions(client: Client, connection: Connection) -> None:
         session.create_producer("q", delivery_delay=0.1).send("m3")
     admin.pause_insertion("q")
     t1.commit()
-    until(lambda: admin.statistics("q").pending_by_kind.unborn == 0)
+    wait_until(lambda: admin.statistics("q").pending_by_kind.unborn == 0)
     t2.rollback()
     assert consumer.receive(0.1) is None
     assert client.numbers() == (0, 4)

@@ -12,8 +12,7 @@ from jmsclient.errors import ConfigurationError, HistoryUnavailableError
 from jmsclient.history import State, open_history
 from jmsclient.history.redis.durability import Confirming
 from jmsclient.history.redis.url import Confirm
-
-from ..redis_program import RedisProgram, until
+from tests.history.redis_program import RedisProgram, until
 
 pytestmark = pytest.mark.real
 T = "orders"

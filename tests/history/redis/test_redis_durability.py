@@ -3,8 +3,7 @@
 import pytest
 
 from jmsclient.history import open_history
-
-from ...seen import named
+from tests.seen import named
 
 pytestmark = pytest.mark.real
 

@@ -6,9 +6,8 @@ import pytest
 
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import Claim, open_history
-
-from ..redis_program import until
-from ..redis_sentinel import SentinelGroup
+from tests.history.redis_program import until
+from tests.history.redis_sentinel import SentinelGroup
 
 pytestmark = pytest.mark.real
 T = "orders"

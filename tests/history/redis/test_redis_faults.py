@@ -23,10 +23,9 @@ from jmsclient.history import open_history
 from jmsclient.options import WorkerOptions
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
-
-from ...seen import named
-from ..conftest import trust
-from ..redis_program import RedisProgram, until
+from tests.history.conftest import trust
+from tests.history.redis_program import RedisProgram, until
+from tests.seen import named
 
 pytestmark = pytest.mark.real
 Q = "queue:///orders"

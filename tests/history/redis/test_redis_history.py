@@ -19,8 +19,7 @@ from jmsclient.history.redis import scripts
 from jmsclient.history.redis.store import RedisHistory
 from jmsclient.options import TriggerOptions
 from jmsclient.testing import ScriptedBackend
-
-from ..redis_program import until
+from tests.history.redis_program import until
 
 T = "queue:///orders"
 

@@ -6,9 +6,8 @@ from pathlib import Path
 import pytest
 
 from jmsclient.history import open_history
-
-from .. import test_outbox_store as contract
-from .test_redis_places import cluster, cluster_url  # noqa: F401
+from tests.history import test_outbox_store as contract
+from tests.history.redis.test_redis_places import cluster, cluster_url  # noqa: F401
 
 pytestmark = pytest.mark.real
 

@@ -18,9 +18,8 @@ from jmsclient.history import Claim, Complete, Park, Reply, State, open_history
 from jmsclient.history.entries import Alike
 from jmsclient.history.redis import scripts
 from jmsclient.history.redis.store import RedisHistory
-
-from ..conftest import trust
-from ..redis_program import RedisProgram, free_port, until
+from tests.history.conftest import trust
+from tests.history.redis_program import RedisProgram, free_port, until
 
 pytestmark = pytest.mark.real
 T = "orders"

@@ -15,10 +15,9 @@ from jmsclient.history import Claim, State, open_history
 from jmsclient.history.redis.store import RedisHistory
 from jmsclient.options import TriggerOptions
 from jmsclient.testing import ScriptedBackend
-
-from ...seen import named
-from ..conftest import trust
-from ..redis_program import RedisProgram, until
+from tests.history.conftest import trust
+from tests.history.redis_program import RedisProgram, until
+from tests.seen import named
 
 pytestmark = pytest.mark.real
 T = "orders"

@@ -18,9 +18,8 @@ from jmsclient import Message, connect
 from jmsclient.exporters.journal_check import JournalCheck
 from jmsclient.history import SqlHistory
 from jmsclient.history.sql.drivers import run
-
-from ..redis_program import until
-from .sql_chaos_program import connect_to
+from tests.history.redis_program import until
+from tests.history.sql.sql_chaos_program import connect_to
 
 PROGRAM = Path(__file__).with_name("sql_chaos_program.py")
 MESSAGES, REPEATED, KILLS = 300, 60, 5

@@ -15,9 +15,8 @@ from psycopg.rows import dict_row, scalar_row
 from jmsclient.errors import HistoryUnavailableError, LeaseLostError
 from jmsclient.history import Complete, SqlHistory, State, open_history
 from jmsclient.history.sql.drivers import below, run
-
-from ...conftest import unavailable
-from ..redis_program import until
+from tests.conftest import unavailable
+from tests.history.redis_program import until
 
 pytestmark = pytest.mark.real
 

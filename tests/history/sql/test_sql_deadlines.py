@@ -17,11 +17,10 @@ import sqlalchemy
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import Complete, SqlHistory, State, open_history
 from jmsclient.history.sql.drivers import below, run
-
-from ...conftest import unavailable
-from ..firewall import Firewall
-from ..postgresql_program import PostgresqlProgram, postgresql_programs
-from ..redis_program import until
+from tests.conftest import unavailable
+from tests.history.firewall import Firewall
+from tests.history.postgresql_program import PostgresqlProgram, postgresql_programs
+from tests.history.redis_program import until
 
 pytestmark = pytest.mark.real
 

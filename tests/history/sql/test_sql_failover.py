@@ -17,11 +17,10 @@ from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import Claim, Complete, HistoryTransaction, SqlHistory, State, open_history
 from jmsclient.history.sql import failover, marks
 from jmsclient.history.sql_tables import schema
-
-from ...conftest import unavailable
-from ..postgresql_program import PostgresqlProgram, postgresql_programs
-from ..postgresql_proxy import PostgresqlProxy
-from ..redis_program import until
+from tests.conftest import unavailable
+from tests.history.postgresql_program import PostgresqlProgram, postgresql_programs
+from tests.history.postgresql_proxy import PostgresqlProxy
+from tests.history.redis_program import until
 
 pytestmark = pytest.mark.real
 

@@ -22,10 +22,9 @@ from jmsclient.history.sql.drivers import below, run
 from jmsclient.history.sql.tables import schema
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
-
-from ...seen import verbs
-from ..postgresql_program import PostgresqlProgram
-from ..redis_program import until
+from tests.history.postgresql_program import PostgresqlProgram
+from tests.history.redis_program import until
+from tests.seen import verbs
 
 Q = "queue:///orders"
 PLACES = [

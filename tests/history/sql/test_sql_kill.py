@@ -18,9 +18,8 @@ from jmsclient import connect
 from jmsclient.exporters.journal_check import JournalCheck
 from jmsclient.history import SqlHistory
 from jmsclient.history.sql.drivers import run
-
-from ...forking import run_python
-from .sql_kill_program import connect_to
+from tests.forking import run_python
+from tests.history.sql.sql_kill_program import connect_to
 
 pytestmark = pytest.mark.slow
 

@@ -17,8 +17,7 @@ import pytest
 from jmsclient import connect
 from jmsclient.history import Complete, SqlHistory
 from jmsclient.history.sql.drivers import run
-
-from ..redis_program import until
+from tests.history.redis_program import until
 
 PROGRAM = Path(__file__).with_name("sql_late_program.py")
 

@@ -13,8 +13,7 @@ from jmsclient import Worker, connect
 from jmsclient.history import HistoryTransaction, SqlHistory, open_history
 from jmsclient.history.sql import sources
 from jmsclient.history.sql.drivers import below, run
-
-from ..redis_program import until
+from tests.history.redis_program import until
 
 pytestmark = pytest.mark.real
 

@@ -10,8 +10,7 @@ from jmsclient import Worker, connect
 from jmsclient.history import HistoryTransaction, SqlHistory
 from jmsclient.history.failures import ConnectionsExhaustedError
 from jmsclient.worker import health
-
-from ..redis_program import until
+from tests.history.redis_program import until
 
 
 @pytest.mark.slow

@@ -8,8 +8,8 @@ import pytest
 from jmsclient import Message, MessageFormatError, Worker, events
 from jmsclient_jvm.profiles import ibm_mq_inquiry
 from jmsclient_jvm.profiles.ibm_mq import IbmMqProfile
-
-from .fixtures import URL, put, wait_until
+from tests.jvm.ibm_mq.fixtures import URL, put
+from tests.support.waiting import wait_until
 
 COA, COD, PASS_CORREL_ID = 256, 2048, 64
 

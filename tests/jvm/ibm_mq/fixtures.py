@@ -1,13 +1,10 @@
 """The pytest plugin and helpers for the files of cases."""
 
-import time
-
 import jpype
 import pytest
 
 from jmsclient import connect
-
-from ...brokers.ibm_mq_double import URL
+from tests.brokers.ibm_mq_double import URL
 
 
 @pytest.fixture
@@ -38,12 +35,3 @@ def put(queue, data, **fields):
         getattr(descriptor, f"set{name}")(value)
     double.put(queue, descriptor, data.encode() if isinstance(data, str) else data)
     return descriptor
-
-
-def wait_until(condition):
-    """Return the first true result of `condition`."""
-    deadline = time.monotonic() + 30
-    while not (result := condition()):
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
-    return result

@@ -10,8 +10,8 @@ from jmsclient.trigger import lane_pool
 from jmsclient.trigger.execution import send_queue, threads
 from jmsclient_jvm import executor, session_supply
 from jmsclient_jvm.receivers import pooled
-
-from .fixtures import URL, put, wait_until
+from tests.jvm.ibm_mq.fixtures import URL, put
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture

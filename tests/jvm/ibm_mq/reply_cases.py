@@ -3,8 +3,8 @@
 import pytest
 
 from jmsclient import Delivery, Worker
-
-from .fixtures import URL, put, wait_until
+from tests.jvm.ibm_mq.fixtures import URL, put
+from tests.support.waiting import wait_until
 
 PASS_CORREL_ID, REQUEST, REPLY, OWN = 64, 1, 2, b"TERMINAL7".ljust(24, b"\0")
 

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from ...brokers import ibm_mq_double
-from ..deployment import Deployment
+from tests.brokers import ibm_mq_double
+from tests.jvm.deployment import Deployment
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(600)]
 

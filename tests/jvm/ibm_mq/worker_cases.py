@@ -3,8 +3,8 @@
 import pytest
 
 from jmsclient import Delivery, Message, MessageKind, Retry, TransientError, Worker
-
-from .fixtures import URL, put, wait_until
+from tests.jvm.ibm_mq.fixtures import URL, put
+from tests.support.waiting import wait_until
 
 
 def test_a_worker_drops_duplicates_and_survives_a_broken_connection(manager, session):

@@ -2,7 +2,6 @@
 
 import os
 import threading
-import time
 import uuid
 from queue import SimpleQueue
 
@@ -11,6 +10,7 @@ import pytest
 import jmsclient
 from jmsclient import AcknowledgeMode, Message, Session, Worker
 from jmsclient_jvm.receivers.streaming import StreamingReceiver
+from tests.support.waiting import wait_until
 
 URL = os.environ["JVM_URL"]
 TIMEOUT = 30
@@ -49,13 +49,6 @@ def remaining(session, queue):
     session.create_producer(queue).send("end")
     with session.create_consumer(queue) as consumer:
         return list(iter(lambda: consumer.receive(TIMEOUT).text, "end"))
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + TIMEOUT
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
 
 
 @pytest.mark.parametrize("persistent", [(), PERSISTENT])

@@ -1,6 +1,5 @@
 """The WebLogic profile against `WebLogicStandIn.java`. No code of Oracle's runs, and no socket is opened."""
 
-import time
 from collections import Counter
 
 import jpype
@@ -11,19 +10,13 @@ from jmsclient.destination import Queue
 from jmsclient.message.copies import ORIGINAL_ID
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue
 from jmsclient.trigger.state.work_item import history_id
+from tests.support.waiting import wait_until
 
 URL = "t3://app:s3cret@unused.invalid?jndi.java.naming.factory.initial=WebLogicStandIn&sessions=8"
 
 
 def helper():
     return jpype.JClass("weblogic.jms.extensions.JMSDestinationAvailabilityHelper")
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + 30
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
 
 
 @pytest.fixture(scope="module")

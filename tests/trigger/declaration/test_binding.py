@@ -22,6 +22,7 @@ from jmsclient.errors import ConfigurationError, MessageFormatError
 from jmsclient.history import HistoryTransaction
 from jmsclient.testing import ScriptedBackend, TestBroker
 from jmsclient.trigger.declaration.binding import BatchCall, SetCall, bind
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 Until = Callable[..., None]
@@ -257,7 +258,7 @@ def test_what_no_body_can_become_is_refused_when_it_is_declared(annotation: Any)
 @pytest.mark.rule("TR-45")
 @pytest.mark.parametrize("kind", [Order, StructOrder, ModelOrder])
 @pytest.mark.parametrize("is_async", [False, True])
-def test_a_body_that_does_not_fit_is_dead_lettered_and_the_trigger_goes_on(until: Until, kind: Any, is_async: bool) -> None:
+def test_a_body_that_does_not_fit_is_dead_lettered_and_the_trigger_goes_on(kind: Any, is_async: bool) -> None:
     booked: list[int] = []
     worker = Worker(history="memory:")
 
@@ -275,7 +276,7 @@ def test_a_body_that_does_not_fit_is_dead_lettered_and_the_trigger_goes_on(until
         broker.send(Q, '{"id": 2}')
         broker.send(Q, b"\xff\xfe")
         broker.send(Q, {"id": 3})
-        until(lambda: worker.triggers[Q].counters["completed"] == 4)
+        wait_until(lambda: worker.triggers[Q].counters["completed"] == 4)
         dead = broker.messages("queue:///DLQ")
         assert (worker.triggers[Q].counters["failed"], worker.triggers[Q].counters["retrying"]) == (2, 0)
     assert booked == [2, 3]
@@ -284,7 +285,7 @@ def test_a_body_that_does_not_fit_is_dead_lettered_and_the_trigger_goes_on(until
     assert "id" in str(dead[0].properties["JMS_jmsclient_error_text"])
 
 
-def test_a_handler_that_takes_nothing_gets_nothing(backend: ScriptedBackend, until: Until) -> None:
+def test_a_handler_that_takes_nothing_gets_nothing(backend: ScriptedBackend) -> None:
     """So a body that nobody reads is never in the way."""
     calls: list[int] = []
     worker = Worker(backend.url)
@@ -295,7 +296,7 @@ def test_a_handler_that_takes_nothing_gets_nothing(backend: ScriptedBackend, unt
 
     with worker:
         backend.deliver(Q, [b"\xff", "text"])
-        until(lambda: calls == [1, 1])
+        wait_until(lambda: calls == [1, 1])
 
 
 @pytest.mark.parametrize("kind", [BatchCall, SetCall])

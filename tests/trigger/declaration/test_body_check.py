@@ -13,8 +13,8 @@ from jmsclient.history import Claim, DocumentHistory, State, open_history
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.pipeline import parked
-
-from ...seen import verbs
+from tests.seen import verbs
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 Until = Callable[..., None]
@@ -34,7 +34,7 @@ def one(body: Any, **properties: Any) -> Message:
 
 @pytest.mark.rule("TR-47")
 def test_the_same_id_with_another_body_is_parked_under_a_key_of_its_own(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, monkeypatch: pytest.MonkeyPatch
+    backend: ScriptedBackend, history: DocumentHistory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(parked, "LOOK_INTERVAL", 0.03)
     ran: list[str] = []
@@ -47,15 +47,15 @@ def test_the_same_id_with_another_body_is_parked_under_a_key_of_its_own(
     with worker:
         counters = worker.triggers[Q].pipeline.counters
         backend.deliver(Q, [one("tea"), one("tea"), one("coffee"), one("coffee"), one("milk")])
-        until(lambda: len(backend.settlements) == 5)
+        wait_until(lambda: len(backend.settlements) == 5)
         assert (counters.new, counters.duplicate, counters.id_reused, counters.in_doubt) == (1, 1, 3, 3)
         listed = history.in_doubt(Q)
         assert [(p.reason, p.source, p.copies) for p in listed] == [("id_reused", "id_reused", 1), ("id_reused", "id_reused", 0)]
         assert all(p.id.startswith("1#") for p in listed)
         history.decide(Q, listed[0].id, Status.NEW, "ada")
-        until(lambda: counters.completed == 2)
+        wait_until(lambda: counters.completed == 2)
         backend.deliver(Q, one("coffee"))  # what was decided and done is a Duplicate now
-        until(lambda: len(backend.settlements) == 6)
+        wait_until(lambda: len(backend.settlements) == 6)
         assert counters.duplicate == 2
     assert ran == ["tea", "coffee"]
     assert verbs(backend) == [Verb.ACCEPT] * 6
@@ -65,7 +65,7 @@ def test_the_same_id_with_another_body_is_parked_under_a_key_of_its_own(
 
 
 @pytest.mark.rule("TR-47")
-def test_parts_of_a_message_chosen_by_a_function(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
+def test_parts_of_a_message_chosen_by_a_function(backend: ScriptedBackend, history: DocumentHistory) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
 
@@ -76,13 +76,13 @@ def test_parts_of_a_message_chosen_by_a_function(backend: ScriptedBackend, histo
     with worker:
         counters = worker.triggers[Q].pipeline.counters
         backend.deliver(Q, [one("a", part="x"), one("other body", part="x"), one("a", part="y"), one("fails")])
-        until(lambda: len(backend.settlements) == 4)
+        wait_until(lambda: len(backend.settlements) == 4)
         assert (counters.duplicate, counters.id_reused, counters.failed) == (1, 1, 1)
     assert ran == ["a"]
 
 
 def test_an_entry_of_an_unknown_version_is_left_alone_and_its_copy_parked_without_a_loop(
-    backend: ScriptedBackend, tmp_path: Path, until: Until
+    backend: ScriptedBackend, tmp_path: Path
 ) -> None:
     import sqlite3
 
@@ -96,7 +96,7 @@ def test_an_entry_of_an_unknown_version_is_left_alone_and_its_copy_parked_withou
         worker.trigger(Q)(lambda: pytest.fail("it must not run"))
         with worker:
             backend.deliver(Q, [one("tea"), one("tea")])
-            until(lambda: len(backend.settlements) == 2)
+            wait_until(lambda: len(backend.settlements) == 2)
             counters = worker.triggers[Q].pipeline.counters
             assert (counters.in_progress, counters.parked) == (0, 2)
         (parked,) = history.in_doubt(Q)
@@ -108,16 +108,16 @@ def test_an_entry_of_an_unknown_version_is_left_alone_and_its_copy_parked_withou
 
 
 @pytest.mark.rule("TR-34")
-def test_redeliver_counts_so_that_the_providers_limit_ends_it(backend: ScriptedBackend, until: Until) -> None:
+def test_redeliver_counts_so_that_the_providers_limit_ends_it(backend: ScriptedBackend) -> None:
     history = open_history("memory:")
     history.exchange([Claim(trigger=Q, id="1", source="uuid", token="gone", lease=0.0)])
     worker = Worker(backend.url, history=history)
     worker.trigger(Q, in_doubt="redeliver")(lambda: pytest.fail("it must not run"))
     with worker:
         backend.deliver(Q, one("tea"))
-        until(lambda: len(backend.settlements) >= 3)
+        wait_until(lambda: len(backend.settlements) >= 3)
         history.complete(Q, "1", source="uuid", token="gone")
-        until(lambda: worker.triggers[Q].pipeline.counters.duplicate == 1)
+        wait_until(lambda: worker.triggers[Q].pipeline.counters.duplicate == 1)
     assert set(verbs(backend)[:-1]) == {Verb.RETRY}
 
 

@@ -11,9 +11,9 @@ from jmsclient import Delivery, Session, Worker, aio, errors
 from jmsclient.history import HistoryTransaction, SqlHistory
 from jmsclient.trigger.pipeline import shutdown
 from jmsclient.trigger.state.parked_sends import outgoing_of
-
-from .test_handler_settings import release  # noqa: F401
-from .test_publisher import FULL, Q, raising, shop, unconfirmed  # noqa: F401
+from tests.support.waiting import wait_until
+from tests.trigger.execution.test_handler_settings import release  # noqa: F401
+from tests.trigger.execution.test_publisher import FULL, Q, raising, shop, unconfirmed  # noqa: F401
 
 # ruff: noqa: F811  the imported fixtures
 
@@ -47,7 +47,7 @@ def handlers(begin, release):
 
 
 @pytest.mark.parametrize("kind", ["plain", "awaiting", "batch", "session", "async_session", "busy"])
-def test_a_stop_during_an_outage_leaves_in_doubt_only_a_handler_that_is_busy(shop, until, release, monkeypatch, kind):
+def test_a_stop_during_an_outage_leaves_in_doubt_only_a_handler_that_is_busy(shop, release, monkeypatch, kind):
     monkeypatch.setattr(shutdown, "LAST_MOMENT", 1.0 if kind == "async_session" else 0.05)
     backend, reruns = shop.backend, []
 
@@ -69,20 +69,20 @@ def test_a_stop_during_an_outage_leaves_in_doubt_only_a_handler_that_is_busy(sho
     shop.order("order")
     with worker() as first:
         pipeline = first.triggers[Q].pipeline
-        until(lambda: reruns and waits())
+        wait_until(lambda: reruns and waits())
         first.stop(0)
     entry = shop.history.lookup(Q, "m0", source="uuid")
     assert entry.state.value == ("processing" if kind == "busy" else "retrying")
     if kind != "busy":
         backend.refuse_connect(None)
         with worker():
-            until(shop.completed)
+            wait_until(shop.completed)
         assert (reruns, shop.bodies("out")) == ([False, True], ["invoice"])
 
 
 @pytest.mark.parametrize("kind", ["plain", "async"])
 @pytest.mark.parametrize("outage", [True, False])
-def test_a_connection_error_in_a_handler_is_a_rollback_only_during_an_outage(shop, until, events, kind, outage):
+def test_a_connection_error_in_a_handler_is_a_rollback_only_during_an_outage(shop, events, kind, outage):
     backend, worker = shop.backend, Worker(f"failover:({shop.backend.url})?max_reconnect_delay=0.05", history=shop.history)
 
     def plain(delivery: Delivery):
@@ -92,7 +92,7 @@ def test_a_connection_error_in_a_handler_is_a_rollback_only_during_an_outage(sho
         if outage:
             backend.refuse_connect(errors.ConnectionLostError("down"))
             backend.lose_link()
-            until(lambda: any(event.name == "link_lost" for event in events))
+            wait_until(lambda: any(event.name == "link_lost" for event in events))
         raise errors.SendError("not restored in time", unsent=["ID:1"]) from errors.ConnectionLostError("down")
 
     async def awaiting(delivery: Delivery):
@@ -101,19 +101,19 @@ def test_a_connection_error_in_a_handler_is_a_rollback_only_during_an_outage(sho
     worker.trigger(Q, transacted=True, error_destination="DLQ")(plain if kind == "plain" else awaiting)
     shop.order("order")
     with worker:
-        until(lambda: any(event.name in ("commit_rolled_back", "handler_failed") for event in events))
+        wait_until(lambda: any(event.name in ("commit_rolled_back", "handler_failed") for event in events))
         backend.refuse_connect(None)
-        until(shop.completed)
+        wait_until(shop.completed)
     assert (shop.ran, shop.bodies("DLQ")) == (([False, True], []) if outage else ([False], ["order"]))
 
 
-def test_a_transacted_call_waits_for_a_paused_destination(shop, until, events):
+def test_a_transacted_call_waits_for_a_paused_destination(shop, events):
     shop.fault = raising(errors.DestinationPausedError("paused"))
     shop.order("first bad")
     with shop.worker(transacted=True):
-        until(lambda: len(shop.attempts) > 3)
+        wait_until(lambda: len(shop.attempts) > 3)
         shop.fault = None
-        until(shop.completed)
+        wait_until(shop.completed)
     assert (shop.ran, shop.bodies("first"), shop.bodies("bad"), shop.bodies("DLQ")) == (["m0"], ["m0"], ["m0"], [])
     assert [event.name for event in events].count("send_delayed") == 1
 
@@ -147,33 +147,33 @@ def invoice(delivery):
     delivery.send("bad", delivery.message.body)
 
 
-def test_the_next_worker_sends_what_a_commit_callback_left_at_a_stop(shop, committing, until, events):
+def test_the_next_worker_sends_what_a_commit_callback_left_at_a_stop(shop, committing, events):
     shop.fault = FULL
     shop.order("a", "b")
     with committing(invoice, concurrency=2) as worker:
-        until(lambda: shop.completed() == 2)
+        wait_until(lambda: shop.completed() == 2)
         worker.stop(0.05)
     shop.fault = None
     with committing(invoice):
-        until(lambda: len(shop.bodies("bad")) == 2)
+        wait_until(lambda: len(shop.bodies("bad")) == 2)
     assert sorted(shop.ran) == sorted(shop.bodies("bad")) == ["a", "b"]
     assert [event.name for event in events].count("send_after_commit") == 1
 
 
 @pytest.mark.parametrize("fault", [unconfirmed, raising(errors.InvalidDestinationError("missing"))])
-def test_an_unconfirmed_send_of_a_commit_callback_is_parked(shop, committing, until, fault):
+def test_an_unconfirmed_send_of_a_commit_callback_is_parked(shop, committing, fault):
     shop.fault = fault
     shop.order("a")
     with committing(invoice, in_doubt="acknowledge"):
-        until(shop.history.in_doubt)
+        wait_until(shop.history.in_doubt)
     (parked,) = shop.history.in_doubt()
     assert (parked.reason, [content.body() for _, content in outgoing_of(parked)]) == ("send_in_doubt", ["a"])
 
 
-def test_another_thread_cannot_send_during_the_commit(shop, committing, until):
+def test_another_thread_cannot_send_during_the_commit(shop, committing):
     results = []
     shop.order("a")
     with ThreadPoolExecutor(1) as pool, committing(lambda delivery: results.append(pool.submit(invoice, delivery).exception())):
-        until(lambda: results)
+        wait_until(lambda: results)
     assert isinstance(results[0], errors.IllegalStateError)
     assert shop.bodies("bad") == []

@@ -21,8 +21,8 @@ from jmsclient.transport.contract import Verb
 from jmsclient.trigger.execution.batch import WorkBatch
 from jmsclient.trigger.execution.tasks import HandlerLoop
 from jmsclient.trigger.state.call_record import CallRecord
-
-from ...seen import verbs
+from tests.seen import verbs
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 Until = Callable[..., None]
@@ -43,7 +43,7 @@ def state(history: DocumentHistory, uuid: str) -> State | None:
 
 
 def test_async_handlers_of_a_trigger_run_together_on_one_thread_up_to_its_concurrency(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until
+    backend: ScriptedBackend, history: DocumentHistory
 ) -> None:
     before = set(threading.enumerate())
     threads: set[str] = set()
@@ -63,7 +63,7 @@ def test_async_handlers_of_a_trigger_run_together_on_one_thread_up_to_its_concur
 
     with worker:
         backend.deliver(Q, [message(str(number), str(number)) for number in range(9)])
-        until(lambda: len(backend.settlements) == 9)
+        wait_until(lambda: len(backend.settlements) == 9)
         names = {thread.name for thread in set(threading.enumerate()) - before}
         assert not any("handler" in name for name in names)
     assert threads == {f"jmsclient-{Q}-loop"}
@@ -74,7 +74,7 @@ def test_async_handlers_of_a_trigger_run_together_on_one_thread_up_to_its_concur
 
 
 @pytest.mark.rule("TR-62")
-def test_a_serial_async_trigger_runs_one_after_the_other_in_order(backend: ScriptedBackend, until: Until) -> None:
+def test_a_serial_async_trigger_runs_one_after_the_other_in_order(backend: ScriptedBackend) -> None:
     log: list[str] = []
     worker = Worker(backend.url)
 
@@ -86,12 +86,12 @@ def test_a_serial_async_trigger_runs_one_after_the_other_in_order(backend: Scrip
 
     with worker:
         backend.deliver(Q, ["1", "2", "3"])
-        until(lambda: len(backend.settlements) == 3)
+        wait_until(lambda: len(backend.settlements) == 3)
     assert log == [f"{what} {number}" for number in (1, 2, 3) for what in ("begin", "end")]
 
 
 @pytest.mark.rule("TR-45")
-def test_an_async_handler_fails_and_retries_as_any_other(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
+def test_an_async_handler_fails_and_retries_as_any_other(backend: ScriptedBackend, history: DocumentHistory) -> None:
     attempts: list[int] = []
     worker = Worker(backend.url, history=history)
 
@@ -107,13 +107,13 @@ def test_an_async_handler_fails_and_retries_as_any_other(backend: ScriptedBacken
 
     with worker:
         backend.deliver(Q, [message("good", "1"), message("bad", "2")])
-        until(lambda: len(backend.settlements) == 2)
+        wait_until(lambda: len(backend.settlements) == 2)
         assert worker.triggers[Q].pipeline.counters.failed == 1
     assert attempts == [1, 2, 1]
     assert [content.body() for content in backend.waiting("queue:///invoices")] == ["good"]
 
 
-def test_a_body_that_does_not_fit_an_async_handler_is_an_error(backend: ScriptedBackend, until: Until) -> None:
+def test_a_body_that_does_not_fit_an_async_handler_is_an_error(backend: ScriptedBackend) -> None:
     worker = Worker(backend.url)
 
     @worker.trigger(Q)
@@ -122,7 +122,7 @@ def test_a_body_that_does_not_fit_an_async_handler_is_an_error(backend: Scripted
 
     with worker:
         backend.deliver(Q, "no json")
-        until(lambda: len(backend.settlements) == 1)
+        wait_until(lambda: len(backend.settlements) == 1)
     assert backend.settlements[0].outcome.properties["JMS_jmsclient_error_type"] == "MessageFormatError"
 
 
@@ -130,7 +130,7 @@ def test_a_body_that_does_not_fit_an_async_handler_is_an_error(backend: Scripted
 @pytest.mark.parametrize("handler_is_async", [True, False])
 @pytest.mark.parametrize("resolver_is_async", [True, False])
 def test_resolvers_and_handlers_may_be_async_or_not(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, handler_is_async: bool, resolver_is_async: bool
+    backend: ScriptedBackend, history: DocumentHistory, handler_is_async: bool, resolver_is_async: bool
 ) -> None:
     history.claim(Q, "1", source="uuid", lease=0.0)
     ran: list[str] = []
@@ -153,14 +153,14 @@ def test_resolvers_and_handlers_may_be_async_or_not(
     worker.trigger(Q, resolver=ask_async if resolver_is_async else ask)(handler)
     with worker:
         backend.deliver(Q, [message("abandoned", "1"), message("new", "2")])
-        until(lambda: len(backend.settlements) == 2)
+        wait_until(lambda: len(backend.settlements) == 2)
         assert worker.triggers[Q].pipeline.counters.resolver_new == 1
     assert sorted(ran) == ["abandoned", "new"]
 
 
 @pytest.mark.rule("TR-56")
 def test_an_async_resolver_that_takes_too_long_is_ended_and_the_message_is_in_doubt(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, monkeypatch: pytest.MonkeyPatch
+    backend: ScriptedBackend, history: DocumentHistory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jmsclient.trigger.execution.executor.LAST_MOMENT", 0.05)
     history.claim(Q, "1", source="uuid", lease=0.0)
@@ -182,11 +182,11 @@ def test_an_async_resolver_that_takes_too_long_is_ended_and_the_message_is_in_do
 
     with worker:
         backend.deliver(Q, message("a", "1"))
-        until(lambda: len(backend.settlements) == 1)
+        wait_until(lambda: len(backend.settlements) == 1)
         assert worker.triggers[Q].pipeline.counters.in_doubt == 1
         assert ended.wait(30)
         backend.deliver(Q, message("b", "2"))  # it keeps nobody waiting
-        until(lambda: ran == ["b"])
+        wait_until(lambda: ran == ["b"])
 
 
 def test_async_handlers_may_finish_within_the_grace(
@@ -247,7 +247,7 @@ def test_what_outlasts_the_grace_is_cancelled_not_acknowledged_and_in_doubt_late
 
 
 def test_a_handler_that_ignores_its_cancellation_does_not_keep_the_worker(
-    backend: ScriptedBackend, until: Until, monkeypatch: pytest.MonkeyPatch
+    backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jmsclient.trigger.pipeline.shutdown.LAST_MOMENT", 0.1)
     started, let_go = threading.Event(), threading.Event()
@@ -269,7 +269,7 @@ def test_a_handler_that_ignores_its_cancellation_does_not_keep_the_worker(
     let_go.set()
     assert report.triggers[0].unfinished == 1
     assert [content.body() for content in backend.waiting(Q)] == ["a"]
-    until(lambda: not any(thread.name == f"jmsclient-{Q}-loop" for thread in threading.enumerate()))
+    wait_until(lambda: not any(thread.name == f"jmsclient-{Q}-loop" for thread in threading.enumerate()))
 
 
 def test_a_loop_that_is_stopped_as_its_last_handler_ends_has_nothing_left_to_wait_for() -> None:
@@ -292,7 +292,7 @@ def test_a_loop_that_is_stopped_as_its_last_handler_ends_has_nothing_left_to_wai
 
 
 @pytest.mark.rule("TR-37")
-def test_work_is_not_handed_back_while_its_rollback_runs_even_after_the_grace(until: Until) -> None:
+def test_work_is_not_handed_back_while_its_rollback_runs_even_after_the_grace() -> None:
     steps: list[str] = []
     turned = threading.Event()
 
@@ -310,12 +310,12 @@ def test_work_is_not_handed_back_while_its_rollback_runs_even_after_the_grace(un
     loop = HandlerLoop("test", 1, SimpleNamespace(execute_async=execute), lambda _: steps.append("handed back"))
     loop.begin()
     loop.start([WorkBatch([], CallRecord())])
-    until(lambda: len(steps) == 2)
+    wait_until(lambda: len(steps) == 2)
     loop.stop(20)
     assert steps == ["rolled back", "handed back"]
 
 
-def test_a_callable_object_may_be_async_and_a_generator_is_refused(backend: ScriptedBackend, until: Until) -> None:
+def test_a_callable_object_may_be_async_and_a_generator_is_refused(backend: ScriptedBackend) -> None:
     ran: list[str] = []
 
     class Handler:
@@ -335,4 +335,4 @@ def test_a_callable_object_may_be_async_and_a_generator_is_refused(backend: Scri
             worker.trigger("queue:///other")(wrong)
     with worker:
         backend.deliver(Q, "a")
-        until(lambda: ran == ["a"])
+        wait_until(lambda: ran == ["a"])

@@ -11,6 +11,7 @@ import pytest
 from jmsclient import Delivery, Session, Worker, aio
 from jmsclient.errors import ConfigurationError, DestinationPausedError, IllegalStateError
 from jmsclient.testing import Jms, ScriptedBackend
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture(params=["embedded", pytest.param("artemis_url", marks=pytest.mark.real)])
@@ -123,7 +124,7 @@ def test_a_task_that_outlives_its_handler_gets_into_no_transaction(jms: Jms) -> 
 
 
 @pytest.mark.rule("TR-72")
-def test_a_send_that_fails_after_the_return_fails_the_handler_on_a_private_loop_too(backend: ScriptedBackend, until: Any) -> None:
+def test_a_send_that_fails_after_the_return_fails_the_handler_on_a_private_loop_too(backend: ScriptedBackend) -> None:
     worker = Worker(backend.url)
 
     @worker.trigger("orders", transacted=True)
@@ -133,7 +134,7 @@ def test_a_send_that_fails_after_the_return_fails_the_handler_on_a_private_loop_
     backend.refuse_sends(DestinationPausedError("paused"))
     with worker:
         backend.deliver("orders", "tea")
-        until(lambda: backend.settlements)
+        wait_until(lambda: backend.settlements)
     assert backend.settlements[0].outcome.properties["JMS_jmsclient_error_type"] == "DestinationPausedError"
 
 

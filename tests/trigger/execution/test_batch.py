@@ -15,8 +15,8 @@ from jmsclient import ConfigurationError, Delivery, Message, Retry, Status, Tran
 from jmsclient.history import Claim, DocumentHistory, State, open_history
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
-
-from ...seen import verbs
+from tests.seen import verbs
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 Until = Callable[..., None]
@@ -38,7 +38,7 @@ def state(history: DocumentHistory, number: int) -> State | None:
 
 @pytest.mark.rule("TR-48")
 @pytest.mark.parametrize("asynchronous", [False, True])
-def test_those_that_are_there_in_one_call_in_order(backend: ScriptedBackend, until: Until, asynchronous: bool) -> None:
+def test_those_that_are_there_in_one_call_in_order(backend: ScriptedBackend, asynchronous: bool) -> None:
     history = open_history("memory:")
     calls: list[list[int]] = []
     worker = Worker(backend.url, history=history)
@@ -57,7 +57,7 @@ def test_those_that_are_there_in_one_call_in_order(backend: ScriptedBackend, unt
     worker.trigger(Q, batch=4)(book_async if asynchronous else book)
     backend.deliver(Q, [order(number) for number in range(10)])
     with worker:
-        until(lambda: len(backend.settlements) == 10)
+        wait_until(lambda: len(backend.settlements) == 10)
     assert [number for call in calls for number in call] == list(range(10))
     assert max(map(len, calls)) == 4
     assert len(calls) < 10
@@ -67,7 +67,7 @@ def test_those_that_are_there_in_one_call_in_order(backend: ScriptedBackend, unt
 
 
 @pytest.mark.rule("TR-48")
-def test_duplicates_and_in_doubt_ones_are_taken_out_first(backend: ScriptedBackend, until: Until, tmp_path: Path) -> None:
+def test_duplicates_and_in_doubt_ones_are_taken_out_first(backend: ScriptedBackend, tmp_path: Path) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
     history.complete(Q, "1", source="uuid", token="earlier")
     history.claim(Q, "2", source="uuid", lease=0.0)
@@ -82,7 +82,7 @@ def test_duplicates_and_in_doubt_ones_are_taken_out_first(backend: ScriptedBacke
     backend.deliver(Q, [order(number) for number in range(6)])
     with worker:
         counters = worker.triggers[Q].pipeline.counters
-        until(lambda: len(backend.settlements) == 5)
+        wait_until(lambda: len(backend.settlements) == 5)
         assert (counters.new, counters.duplicate, counters.in_doubt, counters.in_progress) == (3, 1, 1, 1)
     assert sorted(number for call in calls for number in call) == [0, 4, 5]
     assert [one.id for one in history.in_doubt(Q)] == ["2"]
@@ -90,7 +90,7 @@ def test_duplicates_and_in_doubt_ones_are_taken_out_first(backend: ScriptedBacke
 
 
 @pytest.mark.rule("TR-48")
-def test_all_that_remain_are_claimed_or_none(backend: ScriptedBackend, until: Until, switchable: Callable[..., Any]) -> None:
+def test_all_that_remain_are_claimed_or_none(backend: ScriptedBackend, switchable: Callable[..., Any]) -> None:
     history = switchable(open_history("memory:"))
     groups: list[int] = []
     calls: list[int] = []
@@ -111,19 +111,17 @@ def test_all_that_remain_are_claimed_or_none(backend: ScriptedBackend, until: Un
 
     backend.deliver(Q, [str(number) for number in range(5)])
     with worker:
-        until(lambda: worker.triggers[Q].pipeline.suspended == "history_unavailable")
-        until(lambda: backend.waiting(Q))
+        wait_until(lambda: worker.triggers[Q].pipeline.suspended == "history_unavailable")
+        wait_until(lambda: backend.waiting(Q))
         assert calls == []
         history.off = None
-        until(lambda: len([one for one in backend.settlements if one.outcome.verb is Verb.ACCEPT]) == 5)
+        wait_until(lambda: len([one for one in backend.settlements if one.outcome.verb is Verb.ACCEPT]) == 5)
     assert calls
     assert groups[-len(calls) :] == calls  # a call's messages were claimed together
 
 
 @pytest.mark.rule("TR-45")
-def test_what_a_call_raises_counts_for_each_and_a_body_that_does_not_fit_fails_alone(
-    backend: ScriptedBackend, until: Until
-) -> None:
+def test_what_a_call_raises_counts_for_each_and_a_body_that_does_not_fit_fails_alone(backend: ScriptedBackend) -> None:
     calls: list[list[int]] = []
     release = threading.Event()
     worker = Worker(backend.url, history="memory:")
@@ -137,10 +135,10 @@ def test_what_a_call_raises_counts_for_each_and_a_body_that_does_not_fit_fails_a
 
     backend.deliver(Q, [order(1)])
     with worker:
-        until(lambda: calls == [[1]])
+        wait_until(lambda: calls == [[1]])
         backend.deliver(Q, [Message({"id": "two"}), order(3), Message({"nonsense": 1}), order(7), order(8), order(9)])
         release.set()
-        until(lambda: len(backend.settlements) == 7)
+        wait_until(lambda: len(backend.settlements) == 7)
     assert calls == [[1], [3], [7, 8, 9]]
     failed = backend.waiting("queue:///errors")
     assert [one.properties()["JMS_jmsclient_error_type"] for one in failed] == ["MessageFormatError"] * 2 + ["ValueError"] * 3
@@ -148,7 +146,7 @@ def test_what_a_call_raises_counts_for_each_and_a_body_that_does_not_fit_fails_a
 
 
 @pytest.mark.rule("TR-57")
-def test_a_batch_that_fails_for_now_is_tried_again_together(backend: ScriptedBackend, until: Until) -> None:
+def test_a_batch_that_fails_for_now_is_tried_again_together(backend: ScriptedBackend) -> None:
     history = open_history("memory:")
     calls: list[list[int]] = []
     worker = Worker(backend.url, history=history)
@@ -161,12 +159,12 @@ def test_a_batch_that_fails_for_now_is_tried_again_together(backend: ScriptedBac
 
     backend.deliver(Q, [order(number) for number in range(3)])
     with worker:
-        until(lambda: len(backend.settlements) == 3)
+        wait_until(lambda: len(backend.settlements) == 3)
     assert calls == [[1, 1, 1], [2, 2, 2]]
 
 
 @pytest.mark.rule("TR-62")
-def test_a_batch_is_taken_only_for_a_handler_that_is_free(backend: ScriptedBackend, until: Until) -> None:
+def test_a_batch_is_taken_only_for_a_handler_that_is_free(backend: ScriptedBackend) -> None:
     history = open_history("memory:")
     go_on, calls = threading.Event(), list[int]()
     worker = Worker(backend.url, history=history)
@@ -178,10 +176,10 @@ def test_a_batch_is_taken_only_for_a_handler_that_is_free(backend: ScriptedBacke
 
     backend.deliver(Q, [order(number) for number in range(9)])
     with worker:
-        until(lambda: len(calls) == 1)
+        wait_until(lambda: len(calls) == 1)
         assert history.statistics() == {"processing": calls[0]}  # nothing is claimed that nobody runs
         go_on.set()
-        until(lambda: len(backend.settlements) == 9)
+        wait_until(lambda: len(backend.settlements) == 9)
     assert set(calls) <= {1, 2}
 
 

@@ -10,8 +10,8 @@ from jmsclient.errors import SendError
 from jmsclient.trigger.execution.publisher import Publisher
 from jmsclient.trigger.execution.send_queue import SendMode
 from jmsclient.trigger.pipeline import parked
-
-from .test_publisher import FULL, shop, unconfirmed  # noqa: F401
+from tests.support.waiting import wait_until
+from tests.trigger.execution.test_publisher import FULL, shop, unconfirmed  # noqa: F401
 
 # ruff: noqa: F811  the imported fixture
 
@@ -23,32 +23,32 @@ def batch_worker(shop, size, **settings):
 
 
 @pytest.mark.parametrize("workers", [1, 2])
-def test_parked_sends_go_out_in_the_order_of_their_batch(shop, until, monkeypatch, workers):
+def test_parked_sends_go_out_in_the_order_of_their_batch(shop, monkeypatch, workers):
     monkeypatch.setattr(parked, "LOOK_LIMIT", 2)
     monkeypatch.setattr(Publisher, "_mode", lambda _: SendMode.SINGLY)
     shop.fault = FULL
     shop.order(*["bad bad last"] * 12)  # the history lists m10 before m2
     with batch_worker(shop, 12) as worker:
-        until(lambda: shop.attempts)
+        wait_until(lambda: shop.attempts)
         worker.stop(0)
     shop.fault = None
     with ExitStack() as stack:
         for _ in range(workers):
             stack.enter_context(batch_worker(shop, 12, concurrency=2))
-        until(lambda: shop.completed() == 12)
+        wait_until(lambda: shop.completed() == 12)
     assert shop.bodies("last") == shop.ran == [f"m{n}" for n in range(12)]
     assert shop.bodies("bad") == [name for name in shop.ran for _ in range(2)]
 
 
-def test_new_messages_wait_for_the_parked_sends_of_a_batch(shop, until):
+def test_new_messages_wait_for_the_parked_sends_of_a_batch(shop):
     shop.fault = FULL
     shop.order(*["bad"] * 6)
     with batch_worker(shop, 3) as worker:
-        until(lambda: shop.attempts)
+        wait_until(lambda: shop.attempts)
         worker.stop(0)
     shop.fault = None
     with batch_worker(shop, 3):
-        until(lambda: shop.completed() == 6)
+        wait_until(lambda: shop.completed() == 6)
     assert shop.bodies("bad") == [f"m{n}" for n in range(6)]
 
 
@@ -62,28 +62,28 @@ def too_large(*names):
 
 @pytest.mark.parametrize("mode", [SendMode.PIPELINED, SendMode.SINGLY])
 @pytest.mark.parametrize("refused", [["m0"], ["m1"], ["m3"], ["m1", "m2"], ["m0", "m1", "m2", "m3"]], ids=str)
-def test_a_refused_send_fails_only_its_own_message(shop, until, monkeypatch, mode, refused):
+def test_a_refused_send_fails_only_its_own_message(shop, monkeypatch, mode, refused):
     monkeypatch.setattr(Publisher, "_mode", lambda _: mode)
     shop.fault = too_large(*refused)
     shop.order(*["bad last"] * 4)
     with batch_worker(shop, 4):
-        until(lambda: shop.completed() == 4)
+        wait_until(lambda: shop.completed() == 4)
     assert sorted(one.properties()["uuid"] for one in shop.backend.waiting("DLQ")) == refused
     assert shop.ran == ["m0", "m1", "m2", "m3"]
     assert shop.bodies("bad") == shop.bodies("last") == [name for name in shop.ran if name not in refused]
 
 
 @pytest.mark.parametrize("fault", [too_large("m1"), unconfirmed])
-def test_only_a_message_with_unconfirmed_sends_is_parked(shop, until, fault):
+def test_only_a_message_with_unconfirmed_sends_is_parked(shop, fault):
     shop.fault = fault
     shop.order("first", "first bad", "first")
     with batch_worker(shop, 3):
-        until(lambda: shop.completed() == 2 and shop.stored())
+        wait_until(lambda: shop.completed() == 2 and shop.stored())
     assert (shop.stored(), shop.bodies("DLQ")) == ({"m1": [("bad", "m1")]}, [])
 
 
 @pytest.mark.parametrize("interruptions", [0, 1])
-def test_a_refused_send_of_a_transacted_batch_has_the_other_messages_redelivered(shop, until, interruptions):
+def test_a_refused_send_of_a_transacted_batch_has_the_other_messages_redelivered(shop, interruptions):
     timeouts = [errors.RequestTimeoutError("no answer")] * interruptions
 
     def fault(contents, send):
@@ -94,7 +94,7 @@ def test_a_refused_send_of_a_transacted_batch_has_the_other_messages_redelivered
     shop.fault = fault
     shop.order(*["first bad"] * 3)
     with shop.worker("batch", batch=3, batch_wait=0.05, transacted=True):
-        until(lambda: shop.completed() == 3)
+        wait_until(lambda: shop.completed() == 3)
     assert [one.properties()["uuid"] for one in shop.backend.waiting("DLQ")] == ["m1"]
     assert shop.bodies("first") == shop.bodies("bad") == ["m0", "m2"]
 
@@ -102,7 +102,7 @@ def test_a_refused_send_of_a_transacted_batch_has_the_other_messages_redelivered
 @pytest.mark.real
 @pytest.mark.parametrize("transacted", [False, True])
 @pytest.mark.parametrize("refusing", ["absent", "forbidden"])
-def test_a_queue_that_artemis_refuses_fails_one_message_of_a_batch(artemis_url, until, refusing, transacted):
+def test_a_queue_that_artemis_refuses_fails_one_message_of_a_batch(artemis_url, refusing, transacted):
     source, target, failed, bad = (f"{name}.{uuid.uuid4().hex}" for name in ("orders", "invoices", "failed", refusing))
     worker = Worker(artemis_url, history="memory:")
 
@@ -116,7 +116,7 @@ def test_a_queue_that_artemis_refuses_fails_one_message_of_a_batch(artemis_url, 
         session = connection.create_session()
         session.create_producer(source).send_many(["a", "b", "c"])
         with worker:
-            until(lambda: worker.triggers["t"].counters["completed"] == 3)
+            wait_until(lambda: worker.triggers["t"].counters["completed"] == 3)
         found = {name: session.create_consumer(name) for name in (target, failed)}
         assert "".join(found[target].receive(30).body for _ in range(4)) == "aacc"
         assert (found[failed].receive(30).body, found[target].receive(0.1)) == ("b", None)

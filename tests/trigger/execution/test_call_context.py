@@ -15,8 +15,8 @@ from jmsclient import HandlerLogFilter, Message, MessageKind, ResolverRequest, R
 from jmsclient.instrumentation import instruments
 from jmsclient.message import PlainContent
 from jmsclient.testing import Jms, ScriptedBackend
-
-from ...forking import run_python
+from tests.forking import run_python
+from tests.support.waiting import wait_until
 
 log = logging.getLogger("shop")
 
@@ -71,7 +71,7 @@ def test_a_batch_names_all_its_messages(jms: Jms, lines: list[str]) -> None:
 
 
 @pytest.mark.rule("TR-74")
-def test_a_resolver_is_served_too_and_an_id_forges_no_line(backend: ScriptedBackend, lines: list[str], until: Any) -> None:
+def test_a_resolver_is_served_too_and_an_id_forges_no_line(backend: ScriptedBackend, lines: list[str]) -> None:
     def ask(request: ResolverRequest) -> Status:
         log.warning("asked")
         return Status.DUPLICATE
@@ -80,7 +80,7 @@ def test_a_resolver_is_served_too_and_an_id_forges_no_line(backend: ScriptedBack
     worker.trigger("orders", name="book", resolver=ask)(plain)
     with worker:
         backend.deliver("orders", PlainContent(kind=MessageKind.TEXT, body="", message_id="a\nERROR"), delivery_count=2)
-        until(lambda: lines)
+        wait_until(lambda: lines)
     assert lines == ["asked book a\\nERROR 1"]
 
 

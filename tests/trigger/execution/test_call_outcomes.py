@@ -17,9 +17,9 @@ from jmsclient.testing import TestBroker
 from jmsclient.trigger.execution.dead_letters import ERROR_AT, REASON
 from jmsclient.trigger.execution.publisher import Publisher
 from jmsclient.trigger.execution.send_queue import SendMode
-
-from .test_handler_settings import Recorder, Using, bodies, each_kind, echo, release, run, worker_of  # noqa: F401
-from .test_publisher import shop, unconfirmed  # noqa: F401
+from tests.support.waiting import wait_until
+from tests.trigger.execution.test_handler_settings import Recorder, Using, bodies, each_kind, echo, release, run, worker_of  # noqa: F401
+from tests.trigger.execution.test_publisher import shop, unconfirmed  # noqa: F401
 
 # ruff: noqa: F811  the imported fixtures
 
@@ -34,15 +34,15 @@ def sent(backend, queue="out"):
 
 
 @pytest.mark.parametrize("kind", ["plain", "async", "batch"])
-def test_messages_that_middleware_changed_are_parked_with_their_own_message(shop, until, kind):
+def test_messages_that_middleware_changed_are_parked_with_their_own_message(shop, kind):
     shop.fault = unconfirmed
     shop.order("first bad last", "first bad")
     with shop.worker(kind, middleware=[Recorder("stamp", [])]):
-        until(lambda: len(shop.stored()) == 2)
+        wait_until(lambda: len(shop.stored()) == 2)
         assert shop.stored() == {"m0": [("bad", "m0"), ("last", "m0")], "m1": [("bad", "m1")]}
         shop.fault = None
         shop.cli("decide", "m0", "m1", "--send-again")
-        until(lambda: shop.completed() == 2)
+        wait_until(lambda: shop.completed() == 2)
     assert [one.properties()["stamp"] for one in shop.backend.waiting("bad")] == ["bad", "bad"]
 
 
@@ -87,7 +87,7 @@ def test_a_suppressed_error_of_inner_middleware_sends_nothing(jms, kind, inner, 
     assert (jms.dead_letters, jms.messages("in"), jms.messages("out")) == ([], [], [])
 
 
-def test_an_error_of_send_middleware_comes_before_the_sends_of_a_history_transaction(backend, database, until):
+def test_an_error_of_send_middleware_comes_before_the_sends_of_a_history_transaction(backend, database):
     worker = Worker(backend.url, history=database, middleware=[FailsAfterSend()])
 
     @worker.trigger("in", error_destination="DLQ")
@@ -96,11 +96,11 @@ def test_an_error_of_send_middleware_comes_before_the_sends_of_a_history_transac
 
     backend.deliver("in", "a")
     with worker:
-        until(lambda: backend.waiting("DLQ"))
+        wait_until(lambda: backend.waiting("DLQ"))
     assert sent(backend) == []
 
 
-def test_middleware_cannot_suppress_a_failed_commit(backend, database, until, monkeypatch):
+def test_middleware_cannot_suppress_a_failed_commit(backend, database, monkeypatch):
     real = database.transaction
 
     @contextmanager
@@ -118,10 +118,10 @@ def test_middleware_cannot_suppress_a_failed_commit(backend, database, until, mo
 
     backend.deliver("in", "rolled back")
     with worker:
-        until(lambda: backend.waiting("DLQ"))
+        wait_until(lambda: backend.waiting("DLQ"))
         monkeypatch.undo()
         backend.deliver("in", "next")
-        until(lambda: sent(backend))
+        wait_until(lambda: sent(backend))
     assert sent(backend) == ["next"]
 
 
@@ -149,20 +149,20 @@ def outage(backend, tmp_path, monkeypatch):
         yield worker_of("plain", handle, url=backend.url, history=history, outbox=True, lease=0.05), down, ran
 
 
-def test_a_finished_call_outlasts_a_history_outage(backend, outage, until):
+def test_a_finished_call_outlasts_a_history_outage(backend, outage):
     worker, down, ran = outage
     with worker:
-        until(lambda: worker.triggers["t"].counters["store_errors"] > 4)
+        wait_until(lambda: worker.triggers["t"].counters["store_errors"] > 4)
         down.clear()
-        until(lambda: sent(backend) and not backend.unsettled("in"))
+        wait_until(lambda: sent(backend) and not backend.unsettled("in"))
         assert worker.triggers["t"].counters["in_doubt"] == 0
     assert ran == sent(backend) == ["a"]
 
 
-def test_a_stop_during_the_outage_reports_the_dropped_sends(outage, until, events):
+def test_a_stop_during_the_outage_reports_the_dropped_sends(outage, events):
     worker, _, _ = outage
     with worker:
-        until(lambda: worker.triggers["t"].counters["store_errors"])
+        wait_until(lambda: worker.triggers["t"].counters["store_errors"])
         worker.stop(0)
     (text,) = [one.text for one in events if one.name == "completed_not_recorded"]
     assert "run it again" in text
@@ -206,7 +206,7 @@ def splitter(url, count, source="in", target="out", **settings):
 
 
 @pytest.mark.parametrize("mode", [SendMode.SINGLY, SendMode.ATOMIC])
-def test_a_refused_message_is_not_overtaken(until, monkeypatch, mode):
+def test_a_refused_message_is_not_overtaken(monkeypatch, mode):
     real, refused = SenderCache.send, set()
 
     def send(cache, destination, contents, deadline=None):
@@ -223,11 +223,11 @@ def test_a_refused_message_is_not_overtaken(until, monkeypatch, mode):
     monkeypatch.setattr(Publisher, "_mode", lambda _: mode)
     with TestBroker(worker := splitter(None, 30)) as broker:
         broker.send("in", "file")
-        until(lambda: worker.triggers["queue:///in"].counters["completed"])
+        wait_until(lambda: worker.triggers["queue:///in"].counters["completed"])
         assert bodies(broker.messages("out")) == [str(number) for number in range(30)]
 
 
-def test_a_destination_with_little_room_is_offered_each_message_only_a_few_times(backend, monkeypatch, until):
+def test_a_destination_with_little_room_is_offered_each_message_only_a_few_times(backend, monkeypatch):
     real, offered = SenderCache.send, []
 
     def send(cache, destination, contents, deadline=None):
@@ -239,7 +239,7 @@ def test_a_destination_with_little_room_is_offered_each_message_only_a_few_times
     monkeypatch.setattr(SenderCache, "send", send)
     backend.deliver("in", "file")
     with splitter(backend.url, 2000) as worker:
-        until(lambda: worker.triggers["queue:///in"].counters["completed"])
+        wait_until(lambda: worker.triggers["queue:///in"].counters["completed"])
     assert sent(backend) == [str(number) for number in range(2000)]
     assert sum(offered) < 3 * 2000
 
@@ -293,7 +293,7 @@ async def and_raises_its_own_error(job):
         and_raises_its_own_error,
     ],
 )
-def test_an_async_handler_that_leaves_a_thread_running_is_not_retried(jms, until, release, start, transacted):
+def test_an_async_handler_that_leaves_a_thread_running_is_not_retried(jms, release, start, transacted):
     ran = []
 
     async def handle(delivery):
@@ -304,13 +304,13 @@ def test_an_async_handler_that_leaves_a_thread_running_is_not_retried(jms, until
         "async", handle, timeout=100, retry=3, transacted=transacted, middleware=[Using(lambda: suppress(Exception))]
     )
     run(jms, worker, "a")
-    until(lambda: ran)
+    wait_until(lambda: ran)
     jms.clock.advance(101)
     assert [one.reason for one in jms.in_doubt] == ["timeout"]
     assert (ran, jms.messages("out")) == ([1], [])
 
 
-def test_an_async_handler_whose_threads_have_ended_is_retried(jms, until):
+def test_an_async_handler_whose_threads_have_ended_is_retried(jms):
     waiting = []
 
     async def handle(delivery):
@@ -320,13 +320,13 @@ def test_an_async_handler_whose_threads_have_ended_is_retried(jms, until):
             await asyncio.Event().wait()
 
     run(jms, worker_of("async", handle, timeout=100, retry=1), "a")
-    until(lambda: waiting)
+    wait_until(lambda: waiting)
     jms.clock.advance(101)
     assert bodies(jms.sent("out")) == ["a"]
 
 
 @pytest.mark.parametrize("kind", ["plain", "async"])
-def test_a_dead_letter_shows_where_the_handler_waited(jms, until, release, kind):
+def test_a_dead_letter_shows_where_the_handler_waited(jms, release, kind):
     waiting = []
 
     def waits_plain(delivery):
@@ -339,7 +339,7 @@ def test_a_dead_letter_shows_where_the_handler_waited(jms, until, release, kind)
 
     handle = waits_plain if kind == "plain" else waits_async
     run(jms, worker_of(kind, handle, history="memory:", timeout=100, middleware=[Recorder("seen", [])]), "a")
-    until(lambda: waiting)
+    wait_until(lambda: waiting)
     jms.clock.advance(101)
     (letter,) = jms.dead_letters
     assert f"waits_{kind}" in letter.properties[ERROR_AT], letter.properties[REASON]

@@ -21,8 +21,8 @@ from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock, ScriptedBackend, TestBroker
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.execution.dead_letters import WAIT_FOR_ROOM, DeadLetters
-
-from ...seen import named, verbs
+from tests.seen import named, verbs
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 ERRORS = "queue:///errors"
@@ -67,7 +67,7 @@ def full() -> Iterator[TestBroker]:
 
 
 @pytest.mark.rule("TR-45")
-def test_while_a_copy_waits_for_room_others_run_complete_and_keep_their_leases(full: TestBroker, until: Until) -> None:
+def test_while_a_copy_waits_for_room_others_run_complete_and_keep_their_leases(full: TestBroker) -> None:
     history = Noting()
     go_on = threading.Event()
     ran: list[str] = []
@@ -84,30 +84,30 @@ def test_while_a_copy_waits_for_room_others_run_complete_and_keep_their_leases(f
     with worker:
         trigger = worker.triggers[Q]
         full.send(Q, message("1"))
-        until(lambda: history.asked_for(Release, "1"))
+        wait_until(lambda: history.asked_for(Release, "1"))
         full.send(Q, message("2", "long"))
-        until(lambda: "long" in ran)
+        wait_until(lambda: "long" in ran)
         before = history.asked_for(Renew, "2")
         for number in range(3):
             full.send(Q, message(f"good-{number}", "good"))
-        until(lambda: trigger.counters["completed"] == 3)
-        until(lambda: history.asked_for(Renew, "2") >= before + 3)
+        wait_until(lambda: trigger.counters["completed"] == 3)
+        wait_until(lambda: history.asked_for(Renew, "2") >= before + 3)
         trigger.suspend()
-        until(lambda: trigger.state == "suspended")
+        wait_until(lambda: trigger.state == "suspended")
         trigger.resume()
         assert history.asked_for(Complete, "1") == 0, "not before its copy is confirmed"
         assert full.receive(ERRORS, 10.0).body == "it was here before"  # type: ignore[union-attr]
         assert full.receive(ERRORS, 10.0).body == "bad"  # type: ignore[union-attr]
-        until(lambda: trigger.counters["completed"] == 4)
+        wait_until(lambda: trigger.counters["completed"] == 4)
         go_on.set()
-        until(lambda: trigger.counters["completed"] == 5)
+        wait_until(lambda: trigger.counters["completed"] == 5)
         assert full.messages(Q) == []
         assert trigger.counters["dead_lettered"] == 1
     assert Counter(ran) == {"good": 3, "bad": 1, "long": 1}
 
 
 @pytest.mark.rule("TR-37")
-def test_a_copy_that_is_sent_commits_nothing_of_the_handler_that_runs_meanwhile(full: TestBroker, until: Until) -> None:
+def test_a_copy_that_is_sent_commits_nothing_of_the_handler_that_runs_meanwhile(full: TestBroker) -> None:
     """Both are in the lane's one transaction: what the handler sent would be there although it raises."""
     holds, sends, raises, hold = (threading.Event() for _ in range(4))
     worker = Worker(full.url, history="memory:")
@@ -129,25 +129,25 @@ def test_a_copy_that_is_sent_commits_nothing_of_the_handler_that_runs_meanwhile(
         full.send(Q, "hold")
         assert holds.wait(30)
         full.send(Q, "bad")
-        until(lambda: worker.triggers[Q].counters["failed"] == 1)
+        wait_until(lambda: worker.triggers[Q].counters["failed"] == 1)
         for number in range(6):  # some wait in the window of the lane that is held
             full.send(Q, f"good {number}")
         assert sends.wait(30)
         full.receive(ERRORS, 10.0)
-        until(lambda: worker.triggers[Q].counters["dead_lettered"] == 1)
-        until(lambda: worker.triggers[Q].counters["completed"] == 1)
+        wait_until(lambda: worker.triggers[Q].counters["dead_lettered"] == 1)
+        wait_until(lambda: worker.triggers[Q].counters["completed"] == 1)
         for lane in worker.triggers[Q]._lanes:  # one more turn: that in which it was completed is over
             lane.pipeline.look()
-        until(lambda: not any(lane.pipeline._requests for lane in worker.triggers[Q]._lanes))
+        wait_until(lambda: not any(lane.pipeline._requests for lane in worker.triggers[Q]._lanes))
         assert full.messages("queue:///invoices") == []
         raises.set()
         hold.set()
-        until(lambda: full.messages(Q) == [])
+        wait_until(lambda: full.messages(Q) == [])
         assert full.messages("queue:///invoices") == []
 
 
 @pytest.mark.rule("TR-62")
-def test_a_serial_trigger_waits_behind_a_message_whose_copy_is_on_its_way(full: TestBroker, until: Until) -> None:
+def test_a_serial_trigger_waits_behind_a_message_whose_copy_is_on_its_way(full: TestBroker) -> None:
     """It may go back, and would then come after those behind it."""
     ran: list[str] = []
     history = Noting()
@@ -163,18 +163,18 @@ def test_a_serial_trigger_waits_behind_a_message_whose_copy_is_on_its_way(full: 
         trigger = worker.triggers[Q]
         full.send(Q, message("1"))
         full.send(Q, message("2", "good"))
-        until(lambda: history.asked_for(Release, "1"))
+        wait_until(lambda: history.asked_for(Release, "1"))
         trigger.suspend()  # its thread is free to hear that
-        until(lambda: trigger.state == "suspended")
+        wait_until(lambda: trigger.state == "suspended")
         trigger.resume()
         assert ran == ["bad"]
         full.receive(ERRORS, 10.0)
-        until(lambda: ran == ["bad", "good"])
-        until(lambda: trigger.counters["completed"] == 2)
+        wait_until(lambda: ran == ["bad", "good"])
+        wait_until(lambda: trigger.counters["completed"] == 2)
 
 
 @pytest.mark.rule("TR-45")
-def test_an_error_destination_that_is_paused_keeps_its_own_messages_waiting_and_no_others(until: Until) -> None:
+def test_an_error_destination_that_is_paused_keeps_its_own_messages_waiting_and_no_others() -> None:
     """The embedded broker refuses such a send at once: it is tried again after a while, not in a circle."""
     worker = Worker(history="memory:")
 
@@ -188,15 +188,15 @@ def test_an_error_destination_that_is_paused_keeps_its_own_messages_waiting_and_
         connection.administration.create_queue("errors")
         connection.administration.pause_production(ERRORS)
         broker.send(Q, message("1"))
-        until(lambda: trigger.counters["failed"] == 1)
+        wait_until(lambda: trigger.counters["failed"] == 1)
         for number in range(3):
             broker.send(Q, message(f"good-{number}", "good"))
-        until(lambda: trigger.counters["completed"] == 3)
+        wait_until(lambda: trigger.counters["completed"] == 3)
         assert (trigger.counters["dead_lettered"], broker.messages(ERRORS)) == (0, [])
         connection.administration.resume_production(ERRORS)
-        until(lambda: trigger.counters["dead_lettered"] == 1)
+        wait_until(lambda: trigger.counters["dead_lettered"] == 1)
         assert [one.body for one in broker.messages(ERRORS)] == ["bad"]
-        until(lambda: broker.messages(Q) == [])
+        wait_until(lambda: broker.messages(Q) == [])
         assert trigger.counters["failed"] == 1
 
 
@@ -207,7 +207,6 @@ def test_a_copy_that_is_refused_is_tried_again_after_a_while(
     history: Noting,
     by_hand: ByHand,
     clock: ManualClock,
-    until: Until,
     events: list[Event],
     concurrency: int,
 ) -> None:
@@ -222,23 +221,21 @@ def test_a_copy_that_is_refused_is_tried_again_after_a_while(
         trigger = worker.triggers[Q]
         backend.refuse_sends(SendError("it is closed", unsent=("1",)))
         backend.deliver(Q, message("1"))
-        until(lambda: trigger.pipeline._parts.policy_runner.due())
+        wait_until(lambda: trigger.pipeline._parts.policy_runner.due())
         clock.advance(1.0)
-        until(lambda: len(named(events, "dead_letter_failed")) == 2)
-        until(lambda: trigger.pipeline._parts.policy_runner.due())
+        wait_until(lambda: len(named(events, "dead_letter_failed")) == 2)
+        wait_until(lambda: trigger.pipeline._parts.policy_runner.due())
         assert verbs(backend) == []
         backend.refuse_sends(None)
         clock.advance(2.0)
-        until(lambda: verbs(backend) == [Verb.ACCEPT])
+        wait_until(lambda: verbs(backend) == [Verb.ACCEPT])
         assert (trigger.counters["failed"], trigger.counters["dead_lettered"]) == (1, 1)
     assert len(backend.waiting(ERRORS)) == 1
     assert history.lookup(Q, "1", source="uuid").state is State.COMPLETED  # type: ignore[union-attr]
 
 
 @pytest.mark.rule("TR-45")
-def test_a_second_delivery_meanwhile_waits_and_is_a_duplicate(
-    backend: ScriptedBackend, history: Noting, by_hand: ByHand, until: Until
-) -> None:
+def test_a_second_delivery_meanwhile_waits_and_is_a_duplicate(backend: ScriptedBackend, history: Noting, by_hand: ByHand) -> None:
     """It finds `failed`, as after a kill; but the copy is on its way, and must not be sent twice."""
     worker = by_hand(Worker(backend.url, history=history))
 
@@ -250,19 +247,19 @@ def test_a_second_delivery_meanwhile_waits_and_is_a_duplicate(
         trigger = worker.triggers[Q]
         backend.hold_confirmations()
         backend.deliver(Q, message("1"))
-        until(lambda: len(backend.waiting(ERRORS)) == 1)
+        wait_until(lambda: len(backend.waiting(ERRORS)) == 1)
         backend.deliver(Q, message("1"))
-        until(lambda: trigger.counters["in_progress"] == 1)
+        wait_until(lambda: trigger.counters["in_progress"] == 1)
         assert backend.settlements == []
         backend.release_confirmations()
-        until(lambda: trigger.counters["duplicate"] == 1)  # though no time passes
-        until(lambda: verbs(backend) == [Verb.ACCEPT] * 2)
+        wait_until(lambda: trigger.counters["duplicate"] == 1)  # though no time passes
+        wait_until(lambda: verbs(backend) == [Verb.ACCEPT] * 2)
     assert len(backend.waiting(ERRORS)) == 1
 
 
 @pytest.mark.rule("TR-56")
 def test_a_resolver_that_has_answered_does_not_time_out_while_its_copy_is_sent(
-    backend: ScriptedBackend, history: Noting, by_hand: ByHand, clock: ManualClock, until: Until, events: list[Event]
+    backend: ScriptedBackend, history: Noting, by_hand: ByHand, clock: ManualClock, events: list[Event]
 ) -> None:
     history.claim(Q, "1", source="uuid", lease=0.0)
     worker = by_hand(Worker(backend.url, history=history))
@@ -283,12 +280,12 @@ def test_a_resolver_that_has_answered_does_not_time_out_while_its_copy_is_sent(
     with worker:
         backend.hold_confirmations()
         backend.deliver(Q, message("1"))
-        until(lambda: len(backend.waiting(ERRORS)) == 1)
+        wait_until(lambda: len(backend.waiting(ERRORS)) == 1)
         clock.advance(6.0)
         backend.deliver(Q, message("2", "good"))
-        until(lambda: worker.triggers[Q].counters["completed"] == 1)
+        wait_until(lambda: worker.triggers[Q].counters["completed"] == 1)
         backend.release_confirmations()
-        until(lambda: len(backend.settlements) == 2)
+        wait_until(lambda: len(backend.settlements) == 2)
     assert named(events, "resolver_timed_out") == []
     assert len(backend.waiting(ERRORS)) == 1
 
@@ -297,7 +294,7 @@ def test_a_resolver_that_has_answered_does_not_time_out_while_its_copy_is_sent(
 
 
 @pytest.mark.parametrize("concurrency", [1, 2])
-def test_a_copy_that_outlasts_the_grace_loses_nothing(full: TestBroker, until: Until, concurrency: int) -> None:
+def test_a_copy_that_outlasts_the_grace_loses_nothing(full: TestBroker, concurrency: int) -> None:
     """Its original comes back, is not run again, and its copy is sent by whoever gets it: once."""
     history = Noting()
     ran: list[int] = []
@@ -311,7 +308,7 @@ def test_a_copy_that_outlasts_the_grace_loses_nothing(full: TestBroker, until: U
         worker.trigger(Q, concurrency=concurrency, error_destination=ERRORS)(book)
     with first:
         full.send(Q, message("1"))
-        until(lambda: history.asked_for(Release, "1"))
+        wait_until(lambda: history.asked_for(Release, "1"))
         begun = time.monotonic()
         report = first.stop(0.2)
         assert time.monotonic() - begun < WAIT_FOR_ROOM / 2
@@ -320,14 +317,14 @@ def test_a_copy_that_outlasts_the_grace_loses_nothing(full: TestBroker, until: U
     assert [one.body for one in full.messages(Q)] == ["bad"]
     full.receive(ERRORS, 10.0)
     with second:
-        until(lambda: second.triggers[Q].counters["completed"] == 1)
+        wait_until(lambda: second.triggers[Q].counters["completed"] == 1)
         assert [one.body for one in full.messages(ERRORS)] == ["bad"]
         assert full.messages(Q) == []
     assert ran == [1]
 
 
 def test_a_copy_has_the_grace_to_be_confirmed(
-    backend: ScriptedBackend, history: Noting, by_hand: ByHand, until: Until, clock: ManualClock
+    backend: ScriptedBackend, history: Noting, by_hand: ByHand, clock: ManualClock
 ) -> None:
     worker = by_hand(Worker(backend.url, history=history))
 
@@ -338,10 +335,10 @@ def test_a_copy_has_the_grace_to_be_confirmed(
     with worker:
         backend.hold_confirmations()
         backend.deliver(Q, message("1"))
-        until(lambda: len(backend.waiting(ERRORS)) == 1)
+        wait_until(lambda: len(backend.waiting(ERRORS)) == 1)
         pipeline = worker.triggers[Q].pipeline
         worker.request_stop(10.0)
-        until(lambda: pipeline._parts.in_flight.stopping)
+        wait_until(lambda: pipeline._parts.in_flight.stopping)
         backend.release_confirmations()
         report = worker.stop(10.0)
     assert report.clean
@@ -351,7 +348,7 @@ def test_a_copy_has_the_grace_to_be_confirmed(
 
 @pytest.mark.rule("TR-61")
 def test_a_copy_that_outlasts_a_disable_is_completed_all_the_same(
-    backend: ScriptedBackend, history: Noting, by_hand: ByHand, until: Until, events: list[Event]
+    backend: ScriptedBackend, history: Noting, by_hand: ByHand, events: list[Event]
 ) -> None:
     worker = by_hand(Worker(backend.url, history=history))
 
@@ -363,13 +360,13 @@ def test_a_copy_that_outlasts_a_disable_is_completed_all_the_same(
         trigger = worker.triggers[Q]
         backend.hold_confirmations()
         backend.deliver(Q, message("1"))
-        until(lambda: len(backend.waiting(ERRORS)) == 1)
+        wait_until(lambda: len(backend.waiting(ERRORS)) == 1)
         assert trigger.disable(0.0) == 1
         assert len(backend.waiting(Q)) == 1
         backend.release_confirmations()
-        until(lambda: len(named(events, "stale_acknowledge")) == 1)
+        wait_until(lambda: len(named(events, "stale_acknowledge")) == 1)
         trigger.enable()
-        until(lambda: trigger.counters["duplicate"] == 1)
+        wait_until(lambda: trigger.counters["duplicate"] == 1)
     assert len(backend.waiting(ERRORS)) == 1
 
 
@@ -399,9 +396,7 @@ def sent() -> Sent:
 
 
 @pytest.mark.rule("TR-45")
-def test_those_behind_a_blocked_one_wait_no_longer_than_it_and_answers_come_in_order(
-    sent: Sent, clock: ManualClock, until: Until
-) -> None:
+def test_those_behind_a_blocked_one_wait_no_longer_than_it_and_answers_come_in_order(sent: Sent, clock: ManualClock) -> None:
     rings: list[int] = []
     answers: list[tuple[str, bool]] = []
     copies = DeadLetters("t", clock, sent, lambda: rings.append(1))
@@ -411,40 +406,40 @@ def test_those_behind_a_blocked_one_wait_no_longer_than_it_and_answers_come_in_o
     copies.send(parse_destination(ERRORS), [Message("d"), Message("e")], {}, lambda error: answers.append(("d, e", error is None)))
     sent.error = ResourceAllocationError("full")
     sent.may.set()
-    until(lambda: len(rings) == 4)
+    wait_until(lambda: len(rings) == 4)
     assert answers == [], "nothing is carried out but by whoever has the turn"
     copies.watch()
     assert answers == [("a", False), ("b", False), ("c", False), ("d, e", False)]
     assert sent.bodies == ["a", "b", "c", "d"]
     until_ = 1000.0 + WAIT_FOR_ROOM
     assert sent.deadlines == [until_, until_, until_, until_ + 20.0]
-    until(lambda: not any(thread.name == "jmsclient-t-copies" for thread in threading.enumerate()))
+    wait_until(lambda: not any(thread.name == "jmsclient-t-copies" for thread in threading.enumerate()))
     sent.error = None
     copies.send(parse_destination(ERRORS), [Message("f")], {}, lambda error: answers.append(("f", error is None)))
-    until(lambda: len(rings) == 5)
+    wait_until(lambda: len(rings) == 5)
     copies.watch()
     assert answers[-1] == ("f", True)
 
 
 @pytest.mark.rule("TR-66")
-def test_what_is_no_error_of_a_send_ends_the_pipeline_and_not_a_thread_unseen(sent: Sent, clock: ManualClock, until: Until) -> None:
+def test_what_is_no_error_of_a_send_ends_the_pipeline_and_not_a_thread_unseen(sent: Sent, clock: ManualClock) -> None:
     rings: list[int] = []
     copies = DeadLetters("t", clock, sent, lambda: rings.append(1))
     sent.error = TypeError("a fault of ours")
     sent.may.set()
     copies.send(parse_destination(ERRORS), [Message("a")], {}, lambda error: pytest.fail("it has no answer"))
-    until(lambda: rings)
+    wait_until(lambda: rings)
     with pytest.raises(TypeError, match="a fault of ours"):
         copies.watch()
 
 
-def test_a_stopped_trigger_begins_with_no_further_copy(sent: Sent, clock: ManualClock, until: Until) -> None:
+def test_a_stopped_trigger_begins_with_no_further_copy(sent: Sent, clock: ManualClock) -> None:
     rings: list[int] = []
     copies = DeadLetters("t", clock, sent, lambda: rings.append(1))
     for body in ("a", "b"):
         copies.send(parse_destination(ERRORS), [Message(body)], {}, lambda error: None)
-    until(lambda: len(copies._waiting) == 1)
+    wait_until(lambda: len(copies._waiting) == 1)
     copies.stop()
     sent.may.set()
-    until(lambda: not any(thread.name == "jmsclient-t-copies" for thread in threading.enumerate()))
+    wait_until(lambda: not any(thread.name == "jmsclient-t-copies" for thread in threading.enumerate()))
     assert (sent.bodies, rings) == (["a"], [1])

@@ -29,6 +29,7 @@ from jmsclient.operations.dead_letters import DeadLetterFilter, give_to_its_trig
 from jmsclient.testing import Jms
 from jmsclient.trigger.execution.dead_letters import ERROR_TYPE, KEY, REASON
 from jmsclient.worker.health import Health
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(60)
 slow = pytest.mark.slow
@@ -193,7 +194,7 @@ def is_drained(backend):
 
 
 @each_setting
-def test_a_reconnect_loses_and_repeats_nothing(backend, until, kind, settings):
+def test_a_reconnect_loses_and_repeats_nothing(backend, kind, settings):
     ran = []
 
     def handle(delivery):
@@ -203,7 +204,7 @@ def test_a_reconnect_loses_and_repeats_nothing(backend, until, kind, settings):
 
     backend.deliver("in", list(MESSAGES))
     with worker_of(kind, handle, url=reconnecting(backend), history="memory:", **settings):
-        until(lambda: len(ran) >= len(MESSAGES) and is_drained(backend))
+        wait_until(lambda: len(ran) >= len(MESSAGES) and is_drained(backend))
     assert ran == MESSAGES
 
 
@@ -332,7 +333,7 @@ def test_failed_and_unparsable_messages_fail_alone(jms, kind, transacted):
     assert bodies(jms.messages("out")) == ["a", "b"]
 
 
-def test_batch_wait_ends_when_the_batch_is_full_or_the_time_is_over(jms, until):
+def test_batch_wait_ends_when_the_batch_is_full_or_the_time_is_over(jms):
     batches, worker = [], Worker()
 
     @worker.trigger("in", name="t", batch=3, batch_wait=20)
@@ -340,10 +341,10 @@ def test_batch_wait_ends_when_the_batch_is_full_or_the_time_is_over(jms, until):
         batches.append(texts)
 
     run(jms, worker, "a")
-    until(lambda: worker.triggers["t"].buffer["buffered"] == 1)
+    wait_until(lambda: worker.triggers["t"].buffer["buffered"] == 1)
     for body in "bcd":
         jms.send("in", body)
-    until(lambda: batches, 5)
+    wait_until(lambda: batches, 5)
     jms.settled()
     assert batches == [["a", "b", "c"], ["d"]]
 
@@ -368,9 +369,9 @@ def test_an_async_handler_is_cancelled_and_retried(jms, kind, transacted):
     assert (cancelled, jms.messages("out")) == ([1, 2], [])
 
 
-def expire(jms, until, worker, ran):
-    until(lambda: ran)
-    until(lambda: worker.triggers["t"].counters["in_doubt"] or jms.clock.advance(100))
+def expire(jms, wait_until, worker, ran):
+    wait_until(lambda: ran)
+    wait_until(lambda: worker.triggers["t"].counters["in_doubt"] or jms.clock.advance(100))
 
 
 @pytest.mark.parametrize("kind", ["plain", "batch"])
@@ -383,7 +384,7 @@ def expire(jms, until, worker, ran):
         {"middleware": [Using(lambda: suppress(Exception))]},
     ],
 )
-def test_a_hung_thread_is_abandoned_and_never_rerun(jms, until, events, release, kind, settings):
+def test_a_hung_thread_is_abandoned_and_never_rerun(jms, events, release, kind, settings):
     ran = []
 
     def handle(delivery):
@@ -394,18 +395,18 @@ def test_a_hung_thread_is_abandoned_and_never_rerun(jms, until, events, release,
 
     worker = worker_of(kind, handle, timeout=100, id_from="body", options=TriggerOptions(max_abandoned_threads=0), **settings)
     run(jms, worker, "hangs")
-    expire(jms, until, worker, ran)
+    expire(jms, wait_until, worker, ran)
     jms.send("in", "hangs")
     jms.send("in", "next")
     assert [(one.body, one.reason) for one in jms.in_doubt] == [("hangs", "timeout")]
     assert Health(worker).stands() == ["t"]
     release.set()
-    until(lambda: any(event.name == "handler_ended_late" for event in events))
+    wait_until(lambda: any(event.name == "handler_ended_late" for event in events))
     assert Health(worker).stands() == []
     assert (ran, bodies(jms.sent("out")), len(jms.in_doubt)) == (["hangs", "next"], ["next"], 1)
 
 
-def test_a_handler_that_hangs_in_its_session_is_rolled_back(jms, until):
+def test_a_handler_that_hangs_in_its_session_is_rolled_back(jms):
     ran, worker = [], Worker(history="memory:")
 
     @worker.trigger("in", name="t", timeout=100, transacted=True)
@@ -417,7 +418,7 @@ def test_a_handler_that_hangs_in_its_session_is_rolled_back(jms, until):
             consumer.receive()
 
     run(jms, worker, "hangs")
-    until(lambda: ran)
+    wait_until(lambda: ran)
     jms.clock.advance(101)
     jms.send("in", "next")
     assert [one.properties[REASON] for one in jms.dead_letters] == ["in_doubt: timeout"]
@@ -425,7 +426,7 @@ def test_a_handler_that_hangs_in_its_session_is_rolled_back(jms, until):
 
 
 @pytest.mark.parametrize("history", [None, "memory:"])
-def test_an_abandoned_message_survives_a_reconnect_and_does_not_delay_a_stop(backend, until, release, history):
+def test_an_abandoned_message_survives_a_reconnect_and_does_not_delay_a_stop(backend, release, history):
     ran = []
 
     def handle(delivery):
@@ -436,7 +437,7 @@ def test_an_abandoned_message_survives_a_reconnect_and_does_not_delay_a_stop(bac
     backend.deliver("in", ["hangs"])
     settings = {"history": history, "timeout": 0.3, "in_doubt": "run", "error_destination": "errors"}
     with worker_of("plain", handle, url=reconnecting(backend), **settings) as worker:
-        until(lambda: worker.triggers["t"].counters["dead_lettered"] and is_drained(backend))
+        wait_until(lambda: worker.triggers["t"].counters["dead_lettered"] and is_drained(backend))
         assert worker.stop().clean
     assert ran == ["hangs"]
 
@@ -529,21 +530,21 @@ def test_a_rate_limit_spaces_calls_and_retries(jms, kind, transacted):
     assert [(at >= 60 * number, count) for number, (at, count) in enumerate(calls)] == [(True, 1)] * 4
 
 
-def test_duplicates_use_no_permit_and_waiting_messages_stay_on_the_broker(jms, until):
+def test_duplicates_use_no_permit_and_waiting_messages_stay_on_the_broker(jms):
     worker = worker_of("plain", echo, rate_limit="1/h", id_from="body", concurrency=8, prefetch=50)
     run(jms, worker, *"aaabcd")
-    until(lambda: bodies(jms.messages("out")) == ["a"])
+    wait_until(lambda: bodies(jms.messages("out")) == ["a"])
     jms.clock.advance(3600)
-    until(lambda: bodies(jms.messages("out")) == ["a", "b"])
+    wait_until(lambda: bodies(jms.messages("out")) == ["a", "b"])
     assert worker.triggers["t"].buffer["fetched"] <= 5
 
 
-def test_a_low_rate_resumes_after_a_reconnect_and_does_not_delay_a_stop(backend, until):
+def test_a_low_rate_resumes_after_a_reconnect_and_does_not_delay_a_stop(backend):
     ran = []
     with worker_of("plain", ran.append, url=reconnecting(backend), history="memory:", rate_limit="1/h") as worker:
         backend.lose_link()
         backend.deliver("in", list("abc"))
-        until(lambda: ran)
+        wait_until(lambda: ran)
         assert worker.stop().clean
     assert (len(ran), len(backend.waiting("in"))) == (1, 2)
 
@@ -551,7 +552,7 @@ def test_a_low_rate_resumes_after_a_reconnect_and_does_not_delay_a_stop(backend,
 # -- with databases and brokers -----------------------------------------------------------------------------------------
 
 
-def test_an_abandoned_thread_cannot_commit_its_history_transaction(backend, until, events, release, tmp_path, monkeypatch):
+def test_an_abandoned_thread_cannot_commit_its_history_transaction(backend, events, release, tmp_path, monkeypatch):
     monkeypatch.setattr(SqlHistory, "has_single_writer", lambda _: False)  # SQLite stands in for a server
     connect = functools.partial(sqlite3.connect, tmp_path / "shop.db")
     with closing(connect()) as database, SqlHistory(connect) as history:
@@ -565,9 +566,9 @@ def test_an_abandoned_thread_cannot_commit_its_history_transaction(backend, unti
 
         backend.deliver("in", ["hangs"])
         with worker:
-            until(lambda: any(event.name == "in_doubt" for event in events))
+            wait_until(lambda: any(event.name == "in_doubt" for event in events))
             release.set()
-            until(lambda: any(event.name == "handler_ended_late" for event in events) and is_drained(backend))
+            wait_until(lambda: any(event.name == "handler_ended_late" for event in events) and is_drained(backend))
         assert [one.reason for one in history.in_doubt()] == ["timeout"]
         assert database.execute("SELECT * FROM orders").fetchall() == []
 

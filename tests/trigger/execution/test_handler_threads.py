@@ -8,6 +8,7 @@ import pytest
 
 from jmsclient.trigger.execution import threads as module
 from jmsclient.trigger.execution.threads import HandlerThreads
+from tests.support.waiting import wait_until
 
 
 def running():
@@ -34,12 +35,12 @@ def test_threads_start_on_demand_up_to_the_limit(threads, done):
     assert running() == [f"jmsclient-on-demand-handler-{number}" for number in (1, 2, 3)]
 
 
-def test_idle_threads_end_and_no_work_is_missed(threads, done, until, monkeypatch):
+def test_idle_threads_end_and_no_work_is_missed(threads, done, monkeypatch):
     monkeypatch.setattr(module, "IDLE_TIMEOUT", 0.0001)
     for _ in range(200):
         threads.start([threading.Barrier(3, timeout=30).wait] * 3)
         assert all(done.acquire(timeout=30) for _ in range(3))
-    until(lambda: not running())
+    wait_until(lambda: not running())
 
 
 def test_the_running_threads_do_the_work_if_no_more_can_start(threads, done, monkeypatch):

@@ -15,12 +15,13 @@ from jmsclient.history import State, open_history
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.execution.watchdog import InlineWatchdog
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 Until = Callable[..., None]
 
 
-def test_a_serial_handler_runs_on_the_pipeline_thread_and_a_resolver_gets_threads(backend: ScriptedBackend, until: Until) -> None:
+def test_a_serial_handler_runs_on_the_pipeline_thread_and_a_resolver_gets_threads(backend: ScriptedBackend) -> None:
     before = set(threading.enumerate())
     names: list[str] = []
     worker = Worker(backend.url, history="memory:")
@@ -35,15 +36,15 @@ def test_a_serial_handler_runs_on_the_pipeline_thread_and_a_resolver_gets_thread
 
     with worker:
         backend.deliver(Q, "a")
-        until(lambda: len(names) == 1)
+        wait_until(lambda: len(names) == 1)
         backend.deliver("queue:///other", "b")
-        until(lambda: len(names) == 2)
+        wait_until(lambda: len(names) == 2)
     assert names == [f"jmsclient-{Q}-pipeline", "jmsclient-queue:///other-handler-1"]
     assert not [one for one in set(threading.enumerate()) - before if one.name.endswith("watchdog")]
 
 
 def test_a_stop_ends_at_its_grace_though_an_inline_handler_hangs_and_what_it_does_later_changes_nothing(
-    backend: ScriptedBackend, until: Until
+    backend: ScriptedBackend,
 ) -> None:
     history = open_history("memory:")
     go_on, ended = threading.Event(), threading.Event()
@@ -56,7 +57,7 @@ def test_a_stop_ends_at_its_grace_though_an_inline_handler_hangs_and_what_it_doe
 
     worker.start()
     backend.deliver(Q, ["1", "2", "3"])
-    until(lambda: len(backend.unsettled(Q)) == 3)
+    wait_until(lambda: len(backend.unsettled(Q)) == 3)
     pipeline = worker.triggers[Q].pipeline
     begun = time.monotonic()
     report = worker.stop(0.3)
@@ -73,7 +74,7 @@ def test_a_stop_ends_at_its_grace_though_an_inline_handler_hangs_and_what_it_doe
     assert history.statistics() == {"processing": 1}
 
 
-def test_what_waits_goes_back_as_soon_as_a_stop_is_asked_for(backend: ScriptedBackend, until: Until) -> None:
+def test_what_waits_goes_back_as_soon_as_a_stop_is_asked_for(backend: ScriptedBackend) -> None:
     started, go_on = threading.Event(), threading.Event()
     worker = Worker(backend.url, history="memory:")
 
@@ -84,17 +85,17 @@ def test_what_waits_goes_back_as_soon_as_a_stop_is_asked_for(backend: ScriptedBa
 
     with worker:
         backend.deliver(Q, ["1", "2", "3"])
-        until(lambda: len(backend.unsettled(Q)) == 3)
+        wait_until(lambda: len(backend.unsettled(Q)) == 3)
         assert started.wait(30)
         worker.request_stop(20.0)
-        until(lambda: [content.body() for content in backend.waiting(Q)] == ["2", "3"])  # while the handler runs
+        wait_until(lambda: [content.body() for content in backend.waiting(Q)] == ["2", "3"])  # while the handler runs
         go_on.set()
     assert [one.outcome.verb for one in backend.settlements] == [Verb.RELEASE, Verb.RELEASE, Verb.ACCEPT]
 
 
 @pytest.mark.rule("TR-40")
 def test_the_stand_in_keeps_the_lease_and_the_history_is_told_of_a_loss(
-    backend: ScriptedBackend, until: Until, by_hand: Callable[[Worker], Worker], leased: Any
+    backend: ScriptedBackend, by_hand: Callable[[Worker], Worker], leased: Any
 ) -> None:
     started, go_on = threading.Event(), threading.Event()
     worker = by_hand(Worker(backend.url, history=leased))
@@ -110,7 +111,7 @@ def test_the_stand_in_keeps_the_lease_and_the_history_is_told_of_a_loss(
         leased.outlast(30.0)
         assert leased.lookup(Q, id_).lease_alive
         go_on.set()
-        until(lambda: leased.lookup(Q, id_).state is State.COMPLETED)
+        wait_until(lambda: leased.lookup(Q, id_).state is State.COMPLETED)
 
 
 def test_the_stand_in_looks_when_rung_and_when_something_is_due() -> None:

@@ -10,6 +10,7 @@ import pytest
 from jmsclient import Worker
 from jmsclient.exporters.gauges import gauges
 from jmsclient.trigger.execution import long_runs
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture
@@ -30,7 +31,7 @@ def release():
         ("blocks", {}),
     ],
 )
-def test_a_running_handler_is_located_without_reading_live_frames(jms, until, release, monkeypatch, form, settings):
+def test_a_running_handler_is_located_without_reading_live_frames(jms, release, monkeypatch, form, settings):
     def plain(body: str):
         release.wait(30)
 
@@ -47,17 +48,17 @@ def test_a_running_handler_is_located_without_reading_live_frames(jms, until, re
     jms.send("orders", "one")
     with worker:
         trigger = worker.triggers["book"]
-        until(lambda: [line.partition(":")[0] for _, _, line in trigger.long_runs(0)] == [f"{form}() at test_long_runs.py"])
+        wait_until(lambda: [line.partition(":")[0] for _, _, line in trigger.long_runs(0)] == [f"{form}() at test_long_runs.py"])
         assert trigger.long_runs(600) == []
         with monkeypatch.context() as patch:
             patch.delattr(faulthandler, "dump_traceback")
-            until(lambda: gauges(worker)["book"]["handler.longest"] > 0)
+            wait_until(lambda: gauges(worker)["book"]["handler.longest"] > 0)
         release.set()
-        until(lambda: not trigger.long_runs(0))
+        wait_until(lambda: not trigger.long_runs(0))
 
 
 @pytest.mark.parametrize("settings", [{}, {"concurrency": 2}, {"timeout": 600}, {"transacted": True}, {"batch": 2}])
-def test_an_installed_handler_is_located_by_its_callers_frame(jms, until, release, monkeypatch, settings):
+def test_an_installed_handler_is_located_by_its_callers_frame(jms, release, monkeypatch, settings):
     """No frame is the application's own, so the result depends on recognizing the frame that calls the handler."""
 
     def single(body: str):
@@ -73,7 +74,7 @@ def test_an_installed_handler_is_located_by_its_callers_frame(jms, until, releas
     jms.send("orders", "one")
     with worker:
         trigger = worker.triggers["book"]
-        until(
+        wait_until(
             lambda: (
                 [line.partition(":")[0] for _, _, line in trigger.long_runs(0)] == [f"{handler.__name__}() at test_long_runs.py"]
             )

@@ -18,8 +18,8 @@ from jmsclient.history import open_history
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.declaration import binding
-
-from ...seen import verbs
+from tests.seen import verbs
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 Until = Callable[..., None]
@@ -69,7 +69,7 @@ def handler(mode: str, error: BaseException) -> Callable[..., Any]:
 @pytest.mark.parametrize("mode", ["serial", "threads", "async", "batch", "transacted"])
 @pytest.mark.parametrize("error", ODD, ids=lambda one: type(one).__name__)
 def test_whatever_a_handler_raises_its_message_is_dead_lettered_and_the_trigger_goes_on(
-    backend: ScriptedBackend, until: Until, events: list[Event], error: BaseException, mode: str
+    backend: ScriptedBackend, events: list[Event], error: BaseException, mode: str
 ) -> None:
     worker = Worker(backend.url, history="memory:")
     settings: dict[str, dict[str, Any]] = {"threads": {"concurrency": 2}, "batch": {"batch": 2}, "transacted": {"transacted": True}}
@@ -78,7 +78,7 @@ def test_whatever_a_handler_raises_its_message_is_dead_lettered_and_the_trigger_
         for text in ("a", "b"):  # the second only after the first has failed
             sent = len(backend.dead_letters)
             backend.deliver(Q, text)
-            until(lambda: len(backend.dead_letters) > sent)  # noqa: B023  it is called at once
+            wait_until(lambda: len(backend.dead_letters) > sent)  # noqa: B023  it is called at once
         assert worker.triggers[Q].error is None
     said = [one.text for one in events if one.name == "handler_failed"]
     assert len(said) == 2
@@ -87,7 +87,7 @@ def test_whatever_a_handler_raises_its_message_is_dead_lettered_and_the_trigger_
 
 @pytest.mark.rule("TR-57")
 @pytest.mark.parametrize("after", [None, 0, "soon", float("nan"), float("inf"), -1, True, timedelta(milliseconds=1)], ids=repr)
-def test_a_transient_error_of_an_applications_own_kind_is_retried(backend: ScriptedBackend, until: Until, after: Any) -> None:
+def test_a_transient_error_of_an_applications_own_kind_is_retried(backend: ScriptedBackend, after: Any) -> None:
     attempts: list[int] = []
     worker = Worker(backend.url, history="memory:")
 
@@ -99,7 +99,7 @@ def test_a_transient_error_of_an_applications_own_kind_is_retried(backend: Scrip
 
     with worker:
         backend.deliver(Q, "a")
-        until(lambda: backend.settlements)
+        wait_until(lambda: backend.settlements)
     assert attempts == [1, 2]
     assert verbs(backend) == [Verb.ACCEPT]
     assert str(BusyError()) == ""
@@ -108,7 +108,7 @@ def test_a_transient_error_of_an_applications_own_kind_is_retried(backend: Scrip
 @pytest.mark.rule("TR-60")
 @pytest.mark.parametrize("error", [SystemExit(1), KeyboardInterrupt(), SpeechlessError()], ids=lambda one: type(one).__name__)
 def test_whatever_a_monitor_raises_is_false_and_it_is_asked_again(
-    backend: ScriptedBackend, until: Until, events: list[Event], error: BaseException
+    backend: ScriptedBackend, events: list[Event], error: BaseException
 ) -> None:
     asked: list[int] = []
 
@@ -128,14 +128,12 @@ def test_whatever_a_monitor_raises_is_false_and_it_is_asked_again(
 
     with worker:
         backend.deliver(Q, "a")
-        until(lambda: Verb.ACCEPT in verbs(backend))
+        wait_until(lambda: Verb.ACCEPT in verbs(backend))
     assert [one.name for one in events].count("monitor_failed") == 2
 
 
 @pytest.mark.rule("TR-48")
-def test_one_body_that_raises_what_is_no_exception_fails_alone(
-    backend: ScriptedBackend, until: Until, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_one_body_that_raises_what_is_no_exception_fails_alone(backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch) -> None:
     def converter(hint: Any) -> Callable[[Any], Any]:
         def convert(body: Any) -> Any:
             if body == "bad":
@@ -154,14 +152,14 @@ def test_one_body_that_raises_what_is_no_exception_fails_alone(
 
     with worker:
         backend.deliver(Q, ["a", "bad", "c"])
-        until(lambda: len(backend.settlements) == 3)
+        wait_until(lambda: len(backend.settlements) == 3)
     assert sorted(ran) == ["a", "c"]
     assert len(backend.dead_letters) == 1
 
 
 @pytest.mark.rule("TR-63")
 def test_an_activation_function_that_raises_what_is_no_exception_fails_its_message_only(
-    backend: ScriptedBackend, until: Until, tmp_path: Path
+    backend: ScriptedBackend, tmp_path: Path
 ) -> None:
     def activation(message: Message) -> str:
         raise SystemExit(1)
@@ -174,7 +172,7 @@ def test_an_activation_function_that_raises_what_is_no_exception_fails_its_messa
 
     with worker:
         backend.deliver(Q, "a")
-        until(lambda: backend.dead_letters)
+        wait_until(lambda: backend.dead_letters)
         assert all(one.error is None for one in worker.triggers.values())
 
 
@@ -194,7 +192,7 @@ async def async_generator() -> AsyncGenerator[int]:
 @pytest.mark.parametrize("concurrency", [1, 2])
 @pytest.mark.parametrize("make", [lambda: coroutine(), generator, async_generator])
 def test_a_plain_function_that_returns_what_has_not_run_has_failed(
-    backend: ScriptedBackend, until: Until, make: Callable[[], Any], concurrency: int
+    backend: ScriptedBackend, make: Callable[[], Any], concurrency: int
 ) -> None:
     worker = Worker(backend.url, history="memory:")
 
@@ -217,7 +215,7 @@ def test_a_plain_function_that_returns_what_has_not_run_has_failed(
     with worker:
         for queue in (Q, "queue:///whole", "queue:///batch", "queue:///result"):
             backend.deliver(queue, "a")
-        until(lambda: len(backend.settlements) == 4)
+        wait_until(lambda: len(backend.settlements) == 4)
     texts = [one.outcome.properties["JMS_jmsclient_error_text"] for one in backend.settlements if one.outcome.properties]
     assert len(texts) == 3
     assert all("declare it and any decorator's wrapper `async def`" in str(one) for one in texts)
@@ -225,7 +223,7 @@ def test_a_plain_function_that_returns_what_has_not_run_has_failed(
 
 @pytest.mark.rule("TR-55")
 def test_a_resolver_that_returns_a_coroutine_or_what_has_no_repr_leaves_its_message_in_doubt(
-    backend: ScriptedBackend, until: Until, events: list[Event]
+    backend: ScriptedBackend, events: list[Event]
 ) -> None:
     class Unspeakable:
         def __repr__(self) -> str:
@@ -241,7 +239,7 @@ def test_a_resolver_that_returns_a_coroutine_or_what_has_no_repr_leaves_its_mess
     with worker:
         for number in range(5):
             backend.deliver(Q, str(number), delivery_count=2)
-        until(lambda: len(backend.settlements) == 5)
+        wait_until(lambda: len(backend.settlements) == 5)
     assert verbs(backend) == [Verb.ACCEPT] * 5
     assert [one.name for one in events].count("resolver_failed") == 4
 
@@ -311,7 +309,7 @@ def test_a_name_that_no_history_can_keep_is_refused(name: Any) -> None:
 
 
 @pytest.mark.rule("TR-47")
-def test_a_body_check_that_raises_what_is_no_exception_fails_its_message_only(backend: ScriptedBackend, until: Until) -> None:
+def test_a_body_check_that_raises_what_is_no_exception_fails_its_message_only(backend: ScriptedBackend) -> None:
     def parts(message: Message) -> bytes:
         raise SystemExit(1)
 
@@ -319,7 +317,7 @@ def test_a_body_check_that_raises_what_is_no_exception_fails_its_message_only(ba
     worker.trigger(Q, options=TriggerOptions(body_check=parts))(nothing)
     with worker:
         backend.deliver(Q, ["a", "b"])
-        until(lambda: len(backend.dead_letters) == 2)
+        wait_until(lambda: len(backend.dead_letters) == 2)
         assert worker.triggers[Q].error is None
 
 
@@ -345,7 +343,7 @@ def test_a_worker_of_a_wrong_kind_of_history_or_options_is_refused() -> None:
     ids=repr,
 )
 def test_what_cannot_be_sent_is_refused_in_the_handler_and_not_when_its_work_is_done(
-    backend: ScriptedBackend, until: Until, wrong: dict[str, Any]
+    backend: ScriptedBackend, wrong: dict[str, Any]
 ) -> None:
     told: list[str] = []
     worker = Worker(backend.url, history="memory:")
@@ -359,7 +357,7 @@ def test_what_cannot_be_sent_is_refused_in_the_handler_and_not_when_its_work_is_
 
     with worker:
         backend.deliver(Q, "a")
-        until(lambda: backend.settlements)
+        wait_until(lambda: backend.settlements)
     assert verbs(backend) == [Verb.ACCEPT]
     assert len(told) == 1
     assert [one.body() for one in backend.waiting("queue:///invoices")] == ["y"]

@@ -15,6 +15,7 @@ from jmsclient.jms.sending.sender_cache import SenderCache
 from jmsclient.trigger.execution import send_queue
 from jmsclient.trigger.pipeline import parked
 from jmsclient.trigger.state.parked_sends import outgoing_of
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 
@@ -97,16 +98,16 @@ FULL = raising(errors.ResourceAllocationError("full"))
 
 
 @pytest.mark.parametrize("kind", ["plain", "async", "batch"])
-def test_handlers_share_sends_and_keep_their_slots_until_the_confirmation(shop, until, kind):
+def test_handlers_share_sends_and_keep_their_slots_until_the_confirmation(shop, kind):
     slots = 40 if kind == "batch" else 20
     shop.backend.hold_confirmations()
     shop.order(*["out"] * 60)
     with shop.worker(kind, concurrency=20) as worker:
-        until(lambda: worker.triggers[Q].calls == 20 and shop.backend.sent)
+        wait_until(lambda: worker.triggers[Q].calls == 20 and shop.backend.sent)
         assert len(shop.ran) <= slots
         assert shop.completed() == 0
         shop.backend.release_confirmations()
-        until(lambda: shop.completed() == 60)
+        wait_until(lambda: shop.completed() == 60)
     assert sorted(shop.bodies("out")) == sorted(shop.ran)
     assert len(shop.lines) == 1
     assert len(shop.attempts) < 60
@@ -122,19 +123,19 @@ def test_handlers_share_sends_and_keep_their_slots_until_the_confirmation(shop, 
         SendError,
     ],
 )
-def test_unsent_messages_go_out_later_without_another_run(shop, until, events, error):
+def test_unsent_messages_go_out_later_without_another_run(shop, events, error):
     shop.fault = raising(error("not now"))
     shop.order("first bad last")
     with shop.worker(retry=3):
-        until(lambda: len(shop.attempts) >= 3)
+        wait_until(lambda: len(shop.attempts) >= 3)
         assert shop.bodies("last") == []
         shop.fault = None
-        until(shop.completed)
+        wait_until(shop.completed)
     assert shop.ran == shop.bodies("first") == shop.bodies("bad") == shop.bodies("last") == ["m0"]
     assert [one.name for one in events].count("send_delayed") == 1
 
 
-def test_partial_sends_keep_the_order_of_each_key(shop, until):
+def test_partial_sends_keep_the_order_of_each_key(shop):
     def one_at_a_time(contents, send):
         send(contents[:1])
         raise SendError("full", confirmed=[contents[0].message_id], unsent=[one.message_id for one in contents[1:]])
@@ -142,24 +143,24 @@ def test_partial_sends_keep_the_order_of_each_key(shop, until):
     shop.fault = one_at_a_time
     shop.order(*["bad bad"] * 12)
     with shop.worker(concurrency=8, order_by="key"):
-        until(lambda: shop.completed() == 12)
+        wait_until(lambda: shop.completed() == 12)
     numbers = [int(body[1:]) for body in shop.bodies("bad")]
     for key in range(3):
         assert [n for n in numbers if n % 3 == key] == sorted(2 * [*range(key, 12, 3)])
 
 
-def test_blocked_destinations_do_not_block_another(shop, until):
+def test_blocked_destinations_do_not_block_another(shop):
     shop.fault = FULL
     shop.order(*[f"bad{n}" for n in range(10)], *["out"] * 10)
     with shop.worker(concurrency=12):
-        until(lambda: shop.completed() == 10)
+        wait_until(lambda: shop.completed() == 10)
         shop.fault = None
-        until(lambda: shop.completed() == 20)
+        wait_until(lambda: shop.completed() == 20)
     assert len(shop.lines) <= send_queue.MAX_THREADS
 
 
 @pytest.mark.parametrize("error", [errors.MessageTooLargeError, errors.MessageFormatError, errors.InvalidDestinationError])
-def test_a_message_that_can_never_be_sent_fails_only_its_own_call(shop, until, error):
+def test_a_message_that_can_never_be_sent_fails_only_its_own_call(shop, error):
     def refuse_one(contents, send):
         if any(one.body() == "m2" for one in contents):
             raise error("never")
@@ -167,9 +168,9 @@ def test_a_message_that_can_never_be_sent_fails_only_its_own_call(shop, until, e
     shop.fault = FULL
     shop.order(*["bad"] * 4)
     with shop.worker(concurrency=4):
-        until(lambda: shop.attempts and len(shop.attempts[-1]) == 4)
+        wait_until(lambda: shop.attempts and len(shop.attempts[-1]) == 4)
         shop.fault = refuse_one
-        until(lambda: shop.completed() == 4)
+        wait_until(lambda: shop.completed() == 4)
     assert sorted(shop.bodies("bad")) == ["m0", "m1", "m3"]
     assert [one.properties()["uuid"] for one in shop.backend.waiting("DLQ")] == ["m2"]
 
@@ -184,28 +185,28 @@ def test_a_message_that_can_never_be_sent_fails_only_its_own_call(shop, until, e
         ("plain", raising(SendError("rejected without a reason"))),
     ],
 )
-def test_an_unconfirmed_send_is_parked_at_once_and_can_be_sent_again(shop, until, monkeypatch, kind, fault):
+def test_an_unconfirmed_send_is_parked_at_once_and_can_be_sent_again(shop, monkeypatch, kind, fault):
     monkeypatch.setattr(send_queue, "REFUSAL_TIMEOUT", 0.01)
     shop.fault = fault
     shop.order("first bad last", "first bad")
     with shop.worker(kind, lease=600, resolver=lambda request: Status.DUPLICATE):
-        until(lambda: len(shop.stored()) == 2)
+        wait_until(lambda: len(shop.stored()) == 2)
         assert shop.stored() == {"m0": [("bad", "m0"), ("last", "m0")], "m1": [("bad", "m1")]}
         shown = json.loads(shop.cli("show", "m0", "--format", "json").output)
         assert (shown["reason"], shown["body"]) == ("send_in_doubt", "first bad last")
         assert "outgoing message 2 of 2" in shop.cli("show", "m0").output
         assert shop.cli("decide", "m0", "--send-again").exit_code == 0
-        until(lambda: len(shop.stored()) == 2)  # the fault persists
+        wait_until(lambda: len(shop.stored()) == 2)  # the fault persists
         shop.fault = None
         assert shop.cli("decide", "m0", "m1", "--send-again").exit_code == 0
-        until(lambda: shop.completed() == 2)
+        wait_until(lambda: shop.completed() == 2)
     assert shop.ran == shop.bodies("first") == sorted(shop.bodies("bad")) == ["m0", "m1"]
     (last,), stored = shop.backend.waiting("last"), shown["outgoing"][1]
     assert (last.message_id, last.expiration) == (stored["message_id"], stored["expiration"])
     assert (last.priority, last.properties()) == (7, {"tenant": "é"})
 
 
-def test_a_join_is_parked_with_its_outgoing_messages(shop, until):
+def test_a_join_is_parked_with_its_outgoing_messages(shop):
     worker = Worker(shop.backend.url, history=shop.history)
 
     @worker.join(["left", "right"], kind="and", activation="order")
@@ -217,11 +218,11 @@ def test_a_join_is_parked_with_its_outgoing_messages(shop, until):
     with worker:
         for side in ("left", "right"):
             shop.backend.deliver(side, Message(side, properties={"order": "7"}))
-        until(lambda: shop.stored() == {"7": [("bad", "parcel")]})
+        wait_until(lambda: shop.stored() == {"7": [("bad", "parcel")]})
         assert sorted(json.loads(shop.cli("show", "7", "--format", "json").output)["body"]) == ["left", "right"]
         shop.fault = None
         shop.cli("decide", "7", "--send-again")
-        until(lambda: shop.bodies("bad") == ["parcel"])
+        wait_until(lambda: shop.bodies("bad") == ["parcel"])
     assert len(shop.ran) == 1
 
 
@@ -233,42 +234,42 @@ def test_send_again_needs_stored_messages(shop):
 
 
 @pytest.mark.parametrize(("policy", "sent", "dead"), [("run", 1, 0), ("acknowledge", 0, 0), ("dead_letter", 0, 1)])
-def test_other_in_doubt_policies_apply_at_once_without_another_run(shop, until, policy, sent, dead):
+def test_other_in_doubt_policies_apply_at_once_without_another_run(shop, policy, sent, dead):
     shop.fault = unconfirmed
     shop.order("bad")
     with shop.worker(in_doubt=policy, lease=600):
-        until(lambda: shop.attempts)
+        wait_until(lambda: shop.attempts)
         shop.fault = None
-        until(shop.completed)
+        wait_until(shop.completed)
     assert (shop.ran, len(shop.bodies("bad")), len(shop.bodies("DLQ"))) == (["m0"], sent, dead)
 
 
-def test_the_next_worker_sends_what_a_stop_left_unsent(shop, until):
+def test_the_next_worker_sends_what_a_stop_left_unsent(shop):
     shop.fault = FULL
     shop.order("first bad")
     with shop.worker() as worker:
-        until(lambda: len(shop.attempts) >= 2)
+        wait_until(lambda: len(shop.attempts) >= 2)
         worker.stop(0)
     assert shop.stored() == {}
     shop.fault = None
     with shop.worker():
-        until(shop.completed)
+        wait_until(shop.completed)
     assert shop.ran == shop.bodies("first") == shop.bodies("bad") == ["m0"]
 
 
 @pytest.mark.slow
-def test_a_stop_parks_a_send_whose_confirmation_is_outstanding(shop, until):
+def test_a_stop_parks_a_send_whose_confirmation_is_outstanding(shop):
     shop.backend.hold_confirmations()
     shop.order("out")
     with shop.worker() as worker:
-        until(lambda: shop.backend.sent)
+        wait_until(lambda: shop.backend.sent)
         worker.stop(0)
     shop.backend.release_confirmations()
     assert shop.stored() == {"m0": [("out", "m0")]}
 
 
 @pytest.mark.parametrize(("fault", "runs"), [(FULL, 1), (unconfirmed, 2)])
-def test_a_history_transaction_commits_only_after_the_confirmation(shop, until, tmp_path, fault, runs):
+def test_a_history_transaction_commits_only_after_the_confirmation(shop, tmp_path, fault, runs):
     def once(contents, send):
         shop.fault = None
         fault(contents, send)
@@ -284,13 +285,13 @@ def test_a_history_transaction_commits_only_after_the_confirmation(shop, until, 
         shop.fault = once
         shop.order("order")
         with worker:
-            until(lambda: worker.triggers[Q].counters["completed"])
+            wait_until(lambda: worker.triggers[Q].counters["completed"])
     assert (len(shop.ran), shop.bodies("bad")) == (runs, ["invoice"])
 
 
 @pytest.mark.real
 @pytest.mark.filterwarnings("ignore:BlockingConnection is deprecated")
-def test_more_handlers_than_rabbitmq_has_sessions_send_to_a_queue_that_overflows(rabbitmq42_url, until, events):
+def test_more_handlers_than_rabbitmq_has_sessions_send_to_a_queue_that_overflows(rabbitmq42_url, events):
     import pika
 
     source, target, ran = f"orders-{uuid.uuid4().hex}", f"invoices-{uuid.uuid4().hex}", []
@@ -307,6 +308,6 @@ def test_more_handlers_than_rabbitmq_has_sessions_send_to_a_queue_that_overflows
     with connect(rabbitmq42_url) as connection, worker:
         session = connection.create_session()
         session.create_producer(source).send_many(bodies)
-        until(lambda: any(one.name == "send_delayed" for one in events))
+        wait_until(lambda: any(one.name == "send_delayed" for one in events))
         consumer = session.create_consumer(target)
         assert sorted(consumer.receive(30).body for _ in bodies) == sorted(ran) == bodies

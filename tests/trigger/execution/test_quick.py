@@ -18,6 +18,7 @@ from jmsclient.testing import ScriptedBackend
 from jmsclient.trigger.execution import threads as handler_threads
 from jmsclient.trigger.execution import threads as quick
 from jmsclient.trigger.execution.threads import IN_A_ROW, HandlerThreads, InlineMode
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 Until = Callable[..., None]
@@ -413,40 +414,38 @@ def book() -> Iterator[Book]:
 
 @pytest.mark.rule("TR-62")
 def test_a_trigger_runs_and_acknowledges_others_while_a_handler_hangs_on_its_pipelines_thread(
-    backend: ScriptedBackend, until: Until, book: Book
+    backend: ScriptedBackend, book: Book
 ) -> None:
     worker = Worker(backend.url, history=open_history("memory:"))
     worker.trigger(Q, concurrency=4, prefetch=200)(book)
     with worker:
         number = book.delivered_to(backend)
-        until(lambda: len(book.bodies) == number)
-        until(lambda: backend.unsettled(Q) == [book.hung])
+        wait_until(lambda: len(book.bodies) == number)
+        wait_until(lambda: backend.unsettled(Q) == [book.hung])
         backend.deliver(Q, ["later"])
-        until(lambda: "later" in book.bodies and len(backend.unsettled(Q)) == 1)
+        wait_until(lambda: "later" in book.bodies and len(backend.unsettled(Q)) == 1)
         book.go_on.set()
-        until(lambda: not backend.unsettled(Q))
+        wait_until(lambda: not backend.unsettled(Q))
         assert worker.triggers[Q].pipeline.counters.completed == number + 1
     assert set(Counter(book.bodies).values()) == {1}
 
 
 @pytest.mark.rule("TR-40")
 def test_the_lease_of_a_handler_that_hangs_on_its_pipelines_thread_is_kept(
-    backend: ScriptedBackend, until: Until, by_hand: Callable[[Worker], Worker], leased: Any, book: Book
+    backend: ScriptedBackend, by_hand: Callable[[Worker], Worker], leased: Any, book: Book
 ) -> None:
     worker = by_hand(Worker(backend.url, history=leased))
     worker.trigger(Q, concurrency=2, prefetch=200, lease=30.0)(book)
     with worker:
         book.delivered_to(backend)
-        until(lambda: len(backend.unsettled(Q)) == 1)
+        wait_until(lambda: len(backend.unsettled(Q)) == 1)
         leased.outlast(30.0)
         assert leased.lookup(Q, book.hung).lease_alive
         book.go_on.set()
-        until(lambda: leased.lookup(Q, book.hung).state is State.COMPLETED)
+        wait_until(lambda: leased.lookup(Q, book.hung).state is State.COMPLETED)
 
 
-def test_a_stop_ends_at_its_grace_though_a_handler_hangs_on_the_pipelines_thread(
-    backend: ScriptedBackend, until: Until, book: Book
-) -> None:
+def test_a_stop_ends_at_its_grace_though_a_handler_hangs_on_the_pipelines_thread(backend: ScriptedBackend, book: Book) -> None:
     worker = Worker(backend.url, history=open_history("memory:"))
     worker.trigger(Q, concurrency=2, prefetch=200)(book)
     worker.start()
@@ -465,7 +464,7 @@ def test_a_stop_ends_at_its_grace_though_a_handler_hangs_on_the_pipelines_thread
 
 
 @pytest.mark.rule("TR-59")
-def test_a_handler_on_the_pipelines_thread_may_wait_until_its_trigger_is_suspended(backend: ScriptedBackend, until: Until) -> None:
+def test_a_handler_on_the_pipelines_thread_may_wait_until_its_trigger_is_suspended(backend: ScriptedBackend) -> None:
     worker = Worker(backend.url, history=open_history("memory:"))
     disabled = threading.Event()
 
@@ -474,19 +473,19 @@ def test_a_handler_on_the_pipelines_thread_may_wait_until_its_trigger_is_suspend
         if threading.current_thread().name == f"jmsclient-{Q}-pipeline" and not disabled.is_set():
             disabled.set()
             worker.triggers[Q].suspend()
-            until(lambda: worker.triggers[Q].state == "suspended")
+            wait_until(lambda: worker.triggers[Q].state == "suspended")
 
     with worker:
         deadline = time.monotonic() + LONG
         while not disabled.is_set():
             assert time.monotonic() < deadline
             backend.deliver(Q, [str(one) for one in range(100)])
-            until(lambda: disabled.is_set() or not backend.unsettled(Q))
-        until(lambda: worker.triggers[Q].state == "suspended" and not backend.unsettled(Q))
+            wait_until(lambda: disabled.is_set() or not backend.unsettled(Q))
+        wait_until(lambda: worker.triggers[Q].state == "suspended" and not backend.unsettled(Q))
 
 
 @pytest.mark.rule("TR-62")
-def test_where_messages_come_one_by_one_each_has_a_handler_thread(backend: ScriptedBackend, until: Until) -> None:
+def test_where_messages_come_one_by_one_each_has_a_handler_thread(backend: ScriptedBackend) -> None:
     names: list[str] = []
     worker = Worker(backend.url, history=open_history("memory:"))
 
@@ -497,9 +496,9 @@ def test_where_messages_come_one_by_one_each_has_a_handler_thread(backend: Scrip
     with worker:
         for one in range(3 * IN_A_ROW):
             backend.deliver(Q, [str(one)])
-            until(lambda one=one: worker.triggers[Q].pipeline.counters.completed == one + 1)
-            until(lambda: not worker.triggers[Q].pipeline._parts.executor.quick)
-            until(lambda: not worker.triggers[Q].pipeline._parts.executor._threads.inline_mode._in_a_row)
+            wait_until(lambda one=one: worker.triggers[Q].pipeline.counters.completed == one + 1)
+            wait_until(lambda: not worker.triggers[Q].pipeline._parts.executor.quick)
+            wait_until(lambda: not worker.triggers[Q].pipeline._parts.executor._threads.inline_mode._in_a_row)
     assert all("-handler-" in name for name in names)
 
 

@@ -6,8 +6,7 @@ import pytest
 
 import jmsclient
 from jmsclient import Delivery, Worker
-
-from ...history.redis_program import until
+from tests.history.redis_program import until
 
 
 @pytest.mark.real

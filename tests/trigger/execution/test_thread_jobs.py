@@ -9,8 +9,8 @@ import pytest
 
 from jmsclient import aio
 from jmsclient.trigger.execution.thread_jobs import tracking_thread_jobs
-
-from .test_handler_settings import release, run, worker_of  # noqa: F401
+from tests.support.waiting import wait_until
+from tests.trigger.execution.test_handler_settings import release, run, worker_of  # noqa: F401
 
 # ruff: noqa: F811  the imported fixture
 
@@ -67,14 +67,14 @@ STARTS = {
 
 
 @pytest.mark.parametrize("start", STARTS.values(), ids=STARTS)
-def test_a_handler_that_waits_for_a_thread_is_in_doubt_after_its_timeout(jms, until, release, start):
+def test_a_handler_that_waits_for_a_thread_is_in_doubt_after_its_timeout(jms, release, start):
     ran = []
 
     async def handle(delivery):
         await start(lambda: (ran.append(delivery.attempt), release.wait(60)))
 
     run(jms, worker_of("async", handle, timeout=100, retry=3), "a")
-    until(lambda: ran)
+    wait_until(lambda: ran)
     jms.clock.advance(101)
     assert ([one.reason for one in jms.in_doubt], ran) == (["timeout"], [1])
 

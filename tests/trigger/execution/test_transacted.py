@@ -19,6 +19,7 @@ from jmsclient.testing import ScriptedBackend, TestBroker
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.trigger.execution.transaction import HandlerTransaction
 from jmsclient.worker.worker import config_of
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 OUT = "queue:///invoices"
@@ -30,7 +31,7 @@ def bodies(broker: TestBroker, queue: str) -> list[Any]:
 
 
 @pytest.mark.rule("TR-62")
-def test_what_a_handler_sends_and_its_acknowledge_are_one_transaction(until: Until) -> None:
+def test_what_a_handler_sends_and_its_acknowledge_are_one_transaction() -> None:
     history = open_history("memory:")
     inside: list[tuple[list[Any], State | None]] = []
     worker = Worker(history=history)
@@ -48,14 +49,14 @@ def test_what_a_handler_sends_and_its_acknowledge_are_one_transaction(until: Unt
         with worker:
             for number in "12":
                 broker.send(Q, number, properties={"uuid": number})
-                until(lambda number=number: worker.triggers[Q].counters["completed"] == int(number))
+                wait_until(lambda number=number: worker.triggers[Q].counters["completed"] == int(number))
         assert inside == [([], State.PROCESSING), (["1 by session", "1 by delivery"], State.PROCESSING)]
         assert bodies(broker, OUT) == ["1 by session", "1 by delivery", "2 by session", "2 by delivery"]
         assert bodies(broker, Q) == []
 
 
 @pytest.mark.rule("TR-46")
-def test_a_handler_that_raised_leaves_nothing_of_what_it_sent(until: Until) -> None:
+def test_a_handler_that_raised_leaves_nothing_of_what_it_sent() -> None:
     history = open_history("memory:")
     attempts: list[int] = []
     worker = Worker(history=history)
@@ -71,14 +72,14 @@ def test_a_handler_that_raised_leaves_nothing_of_what_it_sent(until: Until) -> N
 
     with TestBroker(worker) as broker:
         broker.send(Q, "a", properties={"uuid": "1"})
-        until(lambda: worker.triggers[Q].counters["completed"] == 1)
+        wait_until(lambda: worker.triggers[Q].counters["completed"] == 1)
         assert bodies(broker, OUT) == ["attempt 3"]
         assert bodies(broker, Q) == []
     assert attempts == [1, 2, 3]
 
 
 @pytest.mark.rule("TR-57")
-def test_retries_in_place_are_transactions_of_their_own(until: Until) -> None:
+def test_retries_in_place_are_transactions_of_their_own() -> None:
     worker = Worker(history="memory:")
 
     @worker.trigger(Q, transacted=True, retry=Retry(1, first=0.01, factor=1))
@@ -89,12 +90,12 @@ def test_retries_in_place_are_transactions_of_their_own(until: Until) -> None:
 
     with TestBroker(worker) as broker:
         broker.send(Q, "a")
-        until(lambda: worker.triggers[Q].counters["completed"] == 1)
+        wait_until(lambda: worker.triggers[Q].counters["completed"] == 1)
         assert bodies(broker, OUT) == ["attempt 2"]
 
 
 @pytest.mark.rule("TR-45")
-def test_duplicates_and_dead_letters_are_committed_too(until: Until, tmp_path: Path) -> None:
+def test_duplicates_and_dead_letters_are_committed_too(tmp_path: Path) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
     history.complete(Q, "done", source="uuid", token="earlier")
     history.claim(Q, "doubt", source="uuid", lease=0.0)
@@ -108,8 +109,8 @@ def test_duplicates_and_dead_letters_are_committed_too(until: Until, tmp_path: P
     with TestBroker(worker) as broker:
         for uuid in ("done", "doubt", "bad"):
             broker.send(Q, uuid, properties={"uuid": uuid})
-        until(lambda: worker.triggers[Q].counters["completed"] == 1)
-        until(lambda: bodies(broker, Q) == [])
+        wait_until(lambda: worker.triggers[Q].counters["completed"] == 1)
+        wait_until(lambda: bodies(broker, Q) == [])
         assert bodies(broker, "queue:///DLQ") == ["bad"]
         assert bodies(broker, OUT) == []
         counters = worker.triggers[Q].counters
@@ -120,7 +121,7 @@ def test_duplicates_and_dead_letters_are_committed_too(until: Until, tmp_path: P
 
 
 @pytest.mark.rule("TR-62")
-def test_each_handler_has_a_session_and_a_window_of_its_own(backend: ScriptedBackend, until: Until) -> None:
+def test_each_handler_has_a_session_and_a_window_of_its_own(backend: ScriptedBackend) -> None:
     sessions: set[int] = set()
     together = threading.Barrier(3)
     worker = Worker(backend.url, history="memory:")
@@ -131,9 +132,9 @@ def test_each_handler_has_a_session_and_a_window_of_its_own(backend: ScriptedBac
         together.wait(60)
 
     with worker:
-        until(lambda: backend.demand(Q) == 6)  # three windows
+        wait_until(lambda: backend.demand(Q) == 6)  # three windows
         backend.deliver(Q, [str(number) for number in range(6)])
-        until(lambda: len(backend.settlements) == 6)
+        wait_until(lambda: len(backend.settlements) == 6)
         assert worker.triggers[Q].counters["new"] == 6
         assert worker.triggers[Q].reset_counters()["completed"] <= 6
     assert len(sessions) == 3
@@ -141,9 +142,7 @@ def test_each_handler_has_a_session_and_a_window_of_its_own(backend: ScriptedBac
 
 @pytest.mark.rule("TR-59")
 @pytest.mark.parametrize("concurrency", [1, 3])
-def test_used_up_retries_suspend_all_of_it_and_a_disable_closes_all(
-    backend: ScriptedBackend, until: Until, concurrency: int
-) -> None:
+def test_used_up_retries_suspend_all_of_it_and_a_disable_closes_all(backend: ScriptedBackend, concurrency: int) -> None:
     ready = threading.Event()
     ran: list[str] = []
     worker = Worker(backend.url, history="memory:")
@@ -157,15 +156,15 @@ def test_used_up_retries_suspend_all_of_it_and_a_disable_closes_all(
     with worker:
         trigger = worker.triggers[Q]
         backend.deliver(Q, "1")
-        until(lambda: trigger.state == "suspended")
-        until(lambda: backend.demand(Q) == 0)
+        wait_until(lambda: trigger.state == "suspended")
+        wait_until(lambda: backend.demand(Q) == 0)
         ready.set()
         trigger.resume()
-        until(lambda: ran == ["1"])
+        wait_until(lambda: ran == ["1"])
         assert trigger.disable() == 0
         assert backend.demand(Q) == 0
         trigger.enable()
-        until(lambda: backend.demand(Q) == 2 * concurrency)
+        wait_until(lambda: backend.demand(Q) == 2 * concurrency)
 
 
 @pytest.mark.rule("TR-37")
@@ -177,7 +176,7 @@ def test_used_up_retries_suspend_all_of_it_and_a_disable_closes_all(
     ],
 )
 def test_a_commit_in_doubt_stays_processing_and_one_undone_is_planned_again(
-    until: Until, events: list[Event], monkeypatch: pytest.MonkeyPatch, error: Exception, state: State, event: str
+    events: list[Event], monkeypatch: pytest.MonkeyPatch, error: Exception, state: State, event: str
 ) -> None:
     history = open_history("memory:")
     commits: list[int] = []
@@ -199,18 +198,18 @@ def test_a_commit_in_doubt_stays_processing_and_one_undone_is_planned_again(
 
     with TestBroker(worker) as broker:
         broker.send(Q, "a", properties={"uuid": "1"})
-        until(lambda: any(one.name == event for one in events))
+        wait_until(lambda: any(one.name == event for one in events))
         entry = history.lookup(Q, "1", source="uuid")
         assert entry is not None
         if state is State.PROCESSING:
             assert entry.state is state
             assert worker.triggers[Q].pipeline.busy == 0
         else:
-            until(lambda: history.lookup(Q, "1", source="uuid").state is state)  # type: ignore[union-attr]
+            wait_until(lambda: history.lookup(Q, "1", source="uuid").state is state)  # type: ignore[union-attr]
     assert ran == [1]
 
 
-def test_a_handlers_session_is_the_triggers(until: Until) -> None:
+def test_a_handlers_session_is_the_triggers() -> None:
     refused: list[str] = []
     worker = Worker(history="memory:")
 
@@ -223,13 +222,13 @@ def test_a_handlers_session_is_the_triggers(until: Until) -> None:
 
     with TestBroker(worker) as broker:
         broker.send(Q, "a")
-        until(lambda: worker.triggers[Q].counters["completed"] == 1)
+        wait_until(lambda: worker.triggers[Q].counters["completed"] == 1)
     assert refused == ["commit", "close"]
 
 
 @pytest.mark.rule("TR-48")
 @pytest.mark.parametrize("asynchronous", [False, True])
-def test_a_batch_is_one_transaction(until: Until, asynchronous: bool) -> None:
+def test_a_batch_is_one_transaction(asynchronous: bool) -> None:
     worker = Worker(history="memory:")
     sizes: list[int] = []
 
@@ -248,7 +247,7 @@ def test_a_batch_is_one_transaction(until: Until, asynchronous: bool) -> None:
             broker.send(Q, str(number))
         config_of(worker).url = broker.url
         with worker:
-            until(lambda: worker.triggers[Q].counters["completed"] == 3)
+            wait_until(lambda: worker.triggers[Q].counters["completed"] == 3)
         assert bodies(broker, OUT) == [str(size) for size in sizes[1:]]
         assert bodies(broker, Q) == []
 
@@ -269,7 +268,7 @@ def test_a_session_without_a_transaction_and_a_provider_without_them_are_refused
 
 
 @pytest.mark.rule("TR-37")
-def test_of_a_commit_that_happened_unseen_a_second_copy_is_in_doubt(backend: ScriptedBackend, until: Until, tmp_path: Path) -> None:
+def test_of_a_commit_that_happened_unseen_a_second_copy_is_in_doubt(backend: ScriptedBackend, tmp_path: Path) -> None:
     """As after a kill between commit and `completed`: the message is gone, its effects are there."""
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
     worker = Worker(backend.url, history=history)
@@ -283,16 +282,16 @@ def test_of_a_commit_that_happened_unseen_a_second_copy_is_in_doubt(backend: Scr
     with worker:
         backend.refuse_commits(TransactionInDoubtError("no answer"), applied=True)
         backend.deliver(Q, Message("a", properties={"uuid": "1"}))
-        until(lambda: [one.body() for one in backend.waiting(OUT)] == ["a"])
+        wait_until(lambda: [one.body() for one in backend.waiting(OUT)] == ["a"])
         backend.refuse_commits(None)
         backend.deliver(Q, Message("a", properties={"uuid": "1"}))
-        until(lambda: [one.reason for one in history.in_doubt(Q)] == ["abandoned"])
+        wait_until(lambda: [one.reason for one in history.in_doubt(Q)] == ["abandoned"])
     assert ran == ["a"]
     history.close()
 
 
 @pytest.mark.rule("TR-37")
-def test_a_rollback_of_the_handlers_other_transaction_does_not_acknowledge_its_message(until: Until) -> None:
+def test_a_rollback_of_the_handlers_other_transaction_does_not_acknowledge_its_message() -> None:
     worker = Worker(history="memory:")
 
     @worker.trigger(Q, transacted=True)
@@ -303,4 +302,4 @@ def test_a_rollback_of_the_handlers_other_transaction_does_not_acknowledge_its_m
 
     with TestBroker(worker) as broker:
         broker.send(Q, "a")
-        until(lambda: bodies(broker, OUT) == ["a"])
+        wait_until(lambda: bodies(broker, OUT) == ["a"])

@@ -19,8 +19,8 @@ from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.transport.contract import Verb
-
-from ...seen import named, verbs
+from tests.seen import named, verbs
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 Until = Callable[..., None]
@@ -48,7 +48,7 @@ def limited() -> Any:
 @pytest.mark.parametrize("settings", [{"micro_batch": 4}, {"batch": 4}, {"concurrency": 4}], ids=str)
 @pytest.mark.parametrize("fails", [False, True])
 def test_copies_of_what_runs_here_are_decided_when_it_has_ended(
-    backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, until: Until, settings: dict[str, int], fails: bool
+    backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, settings: dict[str, int], fails: bool
 ) -> None:
     """At once, though no time passes: nobody waits for the five seconds of TR-35."""
     go_on = threading.Event()
@@ -64,9 +64,9 @@ def test_copies_of_what_runs_here_are_decided_when_it_has_ended(
 
     with worker:
         backend.deliver(Q, [copy_of("1") for _ in range(3)])
-        until(lambda: worker.triggers[Q].counters["in_progress"] == 2)
+        wait_until(lambda: worker.triggers[Q].counters["in_progress"] == 2)
         go_on.set()
-        until(lambda: len(backend.settlements) == 3)
+        wait_until(lambda: len(backend.settlements) == 3)
         assert (worker.triggers[Q].counters["in_progress"], worker.triggers[Q].counters["duplicate"]) == (2, 2)
     assert ran == ["ran"]
     assert verbs(backend) == [Verb.ACCEPT] * 3
@@ -74,7 +74,7 @@ def test_copies_of_what_runs_here_are_decided_when_it_has_ended(
 
 @pytest.mark.rule("TR-67")
 def test_a_copy_whose_original_went_back_runs_as_its_next_attempt(
-    backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, until: Until
+    backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand
 ) -> None:
     """TR-46: `retrying` says so. What went back is then a Duplicate."""
     go_on = threading.Event()
@@ -90,10 +90,10 @@ def test_a_copy_whose_original_went_back_runs_as_its_next_attempt(
 
     with worker:
         backend.deliver(Q, [copy_of("1"), copy_of("1")])
-        until(lambda: worker.triggers[Q].counters["in_progress"] == 1)
+        wait_until(lambda: worker.triggers[Q].counters["in_progress"] == 1)
         go_on.set()
-        until(lambda: worker.triggers[Q].counters["duplicate"] == 1)
-        until(lambda: not backend.waiting(Q) and not backend.unsettled(Q))
+        wait_until(lambda: worker.triggers[Q].counters["duplicate"] == 1)
+        wait_until(lambda: not backend.waiting(Q) and not backend.unsettled(Q))
     assert attempts == [1, 2]
     assert Counter(verbs(backend)) == {Verb.RETRY: 1, Verb.ACCEPT: 2}
 
@@ -105,7 +105,6 @@ def test_a_copy_that_is_due_while_no_handler_is_free_keeps_nobody_busy(
     history: DocumentHistory,
     by_hand: ByHand,
     clock: ManualClock,
-    until: Until,
     settings: dict[str, int],
 ) -> None:
     history.claim(Q, "1", source="uuid", token="other", lease=1.0)
@@ -119,16 +118,16 @@ def test_a_copy_that_is_due_while_no_handler_is_free_keeps_nobody_busy(
     with worker:
         backend.deliver(Q, [copy_of("1"), copy_of("2"), copy_of("3"), copy_of("4")])
         pipeline = worker.triggers[Q].pipeline
-        until(lambda: worker.triggers[Q].counters["new"] == (2 if "concurrency" in settings else 1))
+        wait_until(lambda: worker.triggers[Q].counters["new"] == (2 if "concurrency" in settings else 1))
         clock.advance(2)
-        until(lambda: (pause := pipeline._time_until_due()) is not None and pause > 1)
+        wait_until(lambda: (pause := pipeline._time_until_due()) is not None and pause > 1)
         go_on.set()
-        until(lambda: worker.triggers[Q].counters["in_doubt"] == 1)
+        wait_until(lambda: worker.triggers[Q].counters["in_doubt"] == 1)
 
 
 @pytest.mark.rule("RA-15")
 def test_what_is_held_goes_back_at_half_the_limit_and_is_held_anew(
-    limited: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, until: Until, events: list[Event]
+    limited: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, events: list[Event]
 ) -> None:
     claim = history.claim(Q, "1", source="uuid", lease=1000.0)
     worker = by_hand(Worker(limited.url, history=history))
@@ -141,30 +140,30 @@ def test_what_is_held_goes_back_at_half_the_limit_and_is_held_anew(
         parts = trigger.pipeline._parts
 
         def advance_while_held(seconds: float) -> None:
-            until(lambda: len(parts.deferred) == 1)  # the counter rises before the message's timer is set
+            wait_until(lambda: len(parts.deferred) == 1)  # the counter rises before the message's timer is set
             clock.advance(seconds)
             parts.waker.wake()  # a wait that began just after the advance would never time out
 
         limited.deliver(Q, copy_of("1"))
         for seen in (1, 2):
-            until(lambda seen=seen: trigger.counters["in_progress"] == seen)
+            wait_until(lambda seen=seen: trigger.counters["in_progress"] == seen)
             assert limited.settlements == []
             advance_while_held(5.0)  # TR-35
-        until(lambda: len(limited.settlements) == 1)
-        until(lambda: trigger.counters["in_progress"] == 3)  # it came again: held anew
+        wait_until(lambda: len(limited.settlements) == 1)
+        wait_until(lambda: trigger.counters["in_progress"] == 3)  # it came again: held anew
         assert [event.fields["released"] for event in named(events, "hold_limit")] == [1]
         advance_while_held(5.0)
-        until(lambda: trigger.counters["in_progress"] == 4)
+        wait_until(lambda: trigger.counters["in_progress"] == 4)
         history.complete(Q, "1", source="uuid", token=claim.token)
         advance_while_held(5.0)
-        until(lambda: trigger.counters["duplicate"] == 1)
-        until(lambda: not limited.unsettled(Q))
+        wait_until(lambda: trigger.counters["duplicate"] == 1)
+        wait_until(lambda: not limited.unsettled(Q))
     assert verbs(limited) == [Verb.RELEASE, Verb.RELEASE, Verb.ACCEPT]
 
 
 @pytest.mark.rule("RA-15")
 def test_the_time_in_the_buffer_counts_and_a_serial_trigger_keeps_its_order(
-    limited: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, until: Until, events: list[Event]
+    limited: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, events: list[Event]
 ) -> None:
     claim = history.claim(Q, "2", source="uuid", lease=1000.0)
     first, go_on = threading.Event(), threading.Event()
@@ -183,25 +182,25 @@ def test_the_time_in_the_buffer_counts_and_a_serial_trigger_keeps_its_order(
         assert first.wait(30)
         clock.advance(8.0)
         go_on.set()
-        until(lambda: trigger.counters["in_progress"] == 1)
-        until(lambda: clock.waiters >= 1)
+        wait_until(lambda: trigger.counters["in_progress"] == 1)
+        wait_until(lambda: clock.waiters >= 1)
         clock.advance(1.9)
-        until(lambda: trigger.pipeline._time_until_due() is not None)
+        wait_until(lambda: trigger.pipeline._time_until_due() is not None)
         assert verbs(limited) == [Verb.ACCEPT]
         clock.advance(0.1)
-        until(lambda: trigger.counters["in_progress"] == 2)
+        wait_until(lambda: trigger.counters["in_progress"] == 2)
         assert verbs(limited)[1:] == [Verb.RELEASE] * 3  # what is behind the head goes back with it
         assert ran == [("a", 1)]
         history.complete(Q, "2", source="uuid", token=claim.token)
         clock.advance(5.0)
-        until(lambda: trigger.counters["completed"] == 3)
-        until(lambda: not limited.unsettled(Q))
+        wait_until(lambda: trigger.counters["completed"] == 3)
+        wait_until(lambda: not limited.unsettled(Q))
     assert ran == [("a", 1), ("c", 1), ("d", 1)]
 
 
 @pytest.mark.rule("RA-15")
 def test_a_handler_that_outlasts_the_limit_goes_on_and_its_copy_is_a_duplicate(
-    limited: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, until: Until, events: list[Event]
+    limited: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, events: list[Event]
 ) -> None:
     """The provider ends its hold by closing the receiver, as RabbitMQ does at its delivery timeout."""
     go_on = threading.Event()
@@ -216,19 +215,19 @@ def test_a_handler_that_outlasts_the_limit_goes_on_and_its_copy_is_a_duplicate(
     with worker:
         trigger = worker.triggers[Q]
         limited.deliver(Q, copy_of("1"))
-        until(lambda: ran == [1])
+        wait_until(lambda: ran == [1])
         clock.advance(21.0)
         limited.close_receivers()
-        until(lambda: len(limited.waiting(Q)) == 1)
+        wait_until(lambda: len(limited.waiting(Q)) == 1)
 
         def comes_again() -> bool:
             clock.advance(0.01)  # whoever opens the receiver again begins to wait when it likes
             return trigger.counters["in_progress"] == 1
 
-        until(comes_again)
+        wait_until(comes_again)
         go_on.set()
-        until(lambda: trigger.counters["duplicate"] == 1)
-        until(lambda: not limited.waiting(Q) and not limited.unsettled(Q))
+        wait_until(lambda: trigger.counters["duplicate"] == 1)
+        wait_until(lambda: not limited.waiting(Q) and not limited.unsettled(Q))
         assert trigger.counters["completed"] == 1
         assert limited.stale_settlements == 1
     assert ran == [1]
@@ -241,7 +240,6 @@ def test_a_suspended_trigger_holds_nothing(
     history: DocumentHistory,
     by_hand: ByHand,
     clock: ManualClock,
-    until: Until,
     switchable: Any,
 ) -> None:
     """It would keep the copy from those workers whose history answers; and it comes again when this one's does."""
@@ -257,10 +255,10 @@ def test_a_suspended_trigger_holds_nothing(
     with worker:
         trigger = worker.triggers[Q]
         backend.deliver(Q, copy_of("1"))
-        until(lambda: trigger.counters["in_progress"] == 1)
+        wait_until(lambda: trigger.counters["in_progress"] == 1)
         switched.off = Claim
         backend.deliver(Q, copy_of("2", "other"))
-        until(lambda: trigger.state == "suspended" and len(backend.waiting(Q)) == 2)
+        wait_until(lambda: trigger.state == "suspended" and len(backend.waiting(Q)) == 2)
         assert backend.unsettled(Q) == []
         pause = trigger.pipeline._time_until_due()
         assert pause is not None
@@ -268,8 +266,8 @@ def test_a_suspended_trigger_holds_nothing(
         history.complete(Q, "1", source="uuid", token=claim.token)
         switched.off = None
         clock.advance(1.0)
-        until(lambda: ran == ["other"] and trigger.counters["duplicate"] == 1)
-        until(lambda: not backend.unsettled(Q))
+        wait_until(lambda: ran == ["other"] and trigger.counters["duplicate"] == 1)
+        wait_until(lambda: not backend.unsettled(Q))
     assert Counter(verbs(backend)) == {Verb.RELEASE: 2, Verb.ACCEPT: 2}
 
 
@@ -277,7 +275,7 @@ def test_a_suspended_trigger_holds_nothing(
 @pytest.mark.parametrize("way", ["stop", "disable"])
 @pytest.mark.parametrize("settings", [{}, {"concurrency": 2}, {"transacted": True}], ids=str)
 def test_stop_and_disable_release_what_is_held(
-    backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, until: Until, way: str, settings: dict[str, Any]
+    backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, way: str, settings: dict[str, Any]
 ) -> None:
     history.claim(Q, "1", source="uuid", lease=1000.0)
     worker = by_hand(Worker(backend.url, history=history))
@@ -285,7 +283,7 @@ def test_stop_and_disable_release_what_is_held(
     with worker:
         trigger = worker.triggers[Q]
         backend.deliver(Q, copy_of("1"))
-        until(lambda: trigger.counters["in_progress"] == 1)
+        wait_until(lambda: trigger.counters["in_progress"] == 1)
         assert len(backend.unsettled(Q)) == 1
         if way == "disable":
             assert trigger.disable() == 0
@@ -301,12 +299,12 @@ def test_stop_and_disable_release_what_is_held(
         counts.append(delivery.delivery_count)
 
     with second:
-        until(lambda: counts == [1])  # nobody saw it: not counted
+        wait_until(lambda: counts == [1])  # nobody saw it: not counted
 
 
 @pytest.mark.rule("TR-67")
 def test_at_most_half_the_window_is_held_and_demand_withheld_until_one_is_due(
-    backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, until: Until
+    backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock
 ) -> None:
     claims = [history.claim(Q, str(number), source="uuid", lease=1000.0) for number in range(4)]
     worker = by_hand(Worker(backend.url, history=history))
@@ -317,11 +315,11 @@ def test_at_most_half_the_window_is_held_and_demand_withheld_until_one_is_due(
     with worker:
         trigger = worker.triggers[Q]
         backend.deliver(Q, [copy_of(str(number)) for number in range(4)])
-        until(lambda: len(backend.waiting(Q)) == 2 and len(backend.unsettled(Q)) == 2)
+        wait_until(lambda: len(backend.waiting(Q)) == 2 and len(backend.unsettled(Q)) == 2)
         assert len(trigger.pipeline._parts.deferred) == 2
         for number, claim in enumerate(claims):
             history.complete(Q, str(number), source="uuid", token=claim.token)
         assert trigger.counters["duplicate"] == 0
         clock.advance(5.0)
-        until(lambda: trigger.counters["duplicate"] == 4)
-        until(lambda: not backend.unsettled(Q))
+        wait_until(lambda: trigger.counters["duplicate"] == 4)
+        wait_until(lambda: not backend.unsettled(Q))

@@ -17,8 +17,8 @@ from jmsclient.history.entries import Alike, Claim, Command, Complete, Reply
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.transport.contract import Verb
-
-from ...seen import named
+from tests.seen import named
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 Until = Callable[..., None]
@@ -73,7 +73,7 @@ def messages(*uuids: str) -> list[Message]:
 
 @pytest.mark.rule("TR-38")
 def test_of_claims_made_together_one_is_refused_one_known_and_the_others_run_once(
-    backend: ScriptedBackend, until: Until, gated: Callable[[type[Command]], Gated]
+    backend: ScriptedBackend, gated: Callable[[type[Command]], Gated]
 ) -> None:
     history = gated(Claim)
     history.waits.set()
@@ -93,14 +93,14 @@ def test_of_claims_made_together_one_is_refused_one_known_and_the_others_run_onc
         backend.deliver(Q, messages("first"))
         assert history.waits.wait(60)
         backend.deliver(Q, [*messages(*new[:5], "known", "elsewhere", new[0]), *messages(*new[5:])])
-        until(lambda: worker.triggers[Q].pipeline._parts.intake.buffered == NUMBER + 3)
+        wait_until(lambda: worker.triggers[Q].pipeline._parts.intake.buffered == NUMBER + 3)
         history.opened.set()
         counters = worker.triggers[Q].pipeline.counters
-        until(lambda: counters.completed == NUMBER + 1)
-        until(lambda: counters.in_progress >= 1)
+        wait_until(lambda: counters.completed == NUMBER + 1)
+        wait_until(lambda: counters.in_progress >= 1)
         history.complete(Q, "elsewhere", token=elsewhere.token, source="uuid")
-        until(lambda: counters.duplicate == 3)
-        until(lambda: not backend.unsettled(Q))
+        wait_until(lambda: counters.duplicate == 3)
+        wait_until(lambda: not backend.unsettled(Q))
     assert sorted(ran) == sorted(["first", *new])
     assert history.most(Claim) == NUMBER + 3
     assert (counters.new, counters.completed) == (NUMBER + 1, NUMBER + 1)
@@ -108,7 +108,7 @@ def test_of_claims_made_together_one_is_refused_one_known_and_the_others_run_onc
 
 @pytest.mark.rule("TR-39")
 def test_of_completions_made_together_one_has_lost_its_lease_and_goes_back_alone(
-    backend: ScriptedBackend, until: Until, gated: Callable[[type[Command]], Gated], events: list[Event]
+    backend: ScriptedBackend, gated: Callable[[type[Command]], Gated], events: list[Event]
 ) -> None:
     history = gated(Complete)
     ran: list[str] = []
@@ -122,12 +122,12 @@ def test_of_completions_made_together_one_has_lost_its_lease_and_goes_back_alone
         backend.deliver(Q, messages("first"))
         assert history.waits.wait(60), "its completion is on its way"
         backend.deliver(Q, messages(*map(str, range(NUMBER))))
-        until(lambda: worker.triggers[Q].pipeline._parts.intake.buffered == NUMBER)
+        wait_until(lambda: worker.triggers[Q].pipeline._parts.intake.buffered == NUMBER)
         history.lost = "5"
         history.opened.set()
         counters = worker.triggers[Q].pipeline.counters
-        until(lambda: counters.completed == NUMBER and counters.lease_lost == 1)
-        until(lambda: len(backend.settlements) > NUMBER)
+        wait_until(lambda: counters.completed == NUMBER and counters.lease_lost == 1)
+        wait_until(lambda: len(backend.settlements) > NUMBER)
     first: dict[str | None, Verb] = {}
     for one in backend.settlements:
         first.setdefault(one.message_id, one.verb)
@@ -138,7 +138,7 @@ def test_of_completions_made_together_one_has_lost_its_lease_and_goes_back_alone
 
 @pytest.mark.rule("TR-61")
 def test_what_completes_together_after_its_trigger_was_disabled_is_recorded_and_not_acknowledged(
-    backend: ScriptedBackend, until: Until, events: list[Event]
+    backend: ScriptedBackend, events: list[Event]
 ) -> None:
     history, go_on = MemoryHistory(), threading.Event()
     ran: list[str] = []
@@ -152,14 +152,14 @@ def test_what_completes_together_after_its_trigger_was_disabled_is_recorded_and_
     uuids = [str(one) for one in range(4)]
     with worker:
         backend.deliver(Q, messages(*uuids))
-        until(lambda: len(ran) == 4)
+        wait_until(lambda: len(ran) == 4)
         try:
             assert worker.triggers[Q].disable(grace=0.0) == 4
         finally:
             go_on.set()
-        until(lambda: all(history.lookup(Q, one, source="uuid").state is State.COMPLETED for one in uuids))  # type: ignore[union-attr]
+        wait_until(lambda: all(history.lookup(Q, one, source="uuid").state is State.COMPLETED for one in uuids))  # type: ignore[union-attr]
         worker.triggers[Q].enable()
-        until(lambda: len([one for one in backend.settlements if one.verb is Verb.ACCEPT]) == 4)
+        wait_until(lambda: len([one for one in backend.settlements if one.verb is Verb.ACCEPT]) == 4)
         assert worker.triggers[Q].counters["duplicate"] == 4
     assert sorted(ran) == uuids, "what came again is a Duplicate"
     assert len(named(events, "stale_acknowledge")) == 4
@@ -167,7 +167,7 @@ def test_what_completes_together_after_its_trigger_was_disabled_is_recorded_and_
 
 @pytest.mark.rule("TR-67")
 def test_copies_held_of_some_that_complete_together_are_decided_then_and_the_others_stay_held(
-    backend: ScriptedBackend, until: Until, by_hand: Callable[[Worker], Worker], clock: ManualClock
+    backend: ScriptedBackend, by_hand: Callable[[Worker], Worker], clock: ManualClock
 ) -> None:
     """At once: no time passes."""
     go_on, last = threading.Event(), threading.Event()
@@ -184,16 +184,16 @@ def test_copies_held_of_some_that_complete_together_are_decided_then_and_the_oth
         with worker:
             counters = worker.triggers[Q].pipeline.counters
             backend.deliver(Q, messages(*uuids))
-            until(lambda: len(ran) == 7)
+            wait_until(lambda: len(ran) == 7)
             backend.deliver(Q, messages("0", "3", "last"))
-            until(lambda: counters.in_progress == 3)
+            wait_until(lambda: counters.in_progress == 3)
             go_on.set()
-            until(lambda: (counters.completed, counters.duplicate) == (6, 2))
-            until(lambda: len(backend.settlements) == 8)
+            wait_until(lambda: (counters.completed, counters.duplicate) == (6, 2))
+            wait_until(lambda: len(backend.settlements) == 8)
             assert len(backend.unsettled(Q)) == 2, "that which runs, and its copy"
             last.set()
-            until(lambda: (counters.completed, counters.duplicate) == (7, 3))
-            until(lambda: not backend.unsettled(Q))
+            wait_until(lambda: (counters.completed, counters.duplicate) == (7, 3))
+            wait_until(lambda: not backend.unsettled(Q))
     finally:
         go_on.set()
         last.set()

@@ -25,8 +25,8 @@ from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.transport.contract import Verb
 from jmsclient.transport.registry import parse_url
-
-from ...random_tries import tries
+from tests.random_tries import tries
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 Until = Callable[..., None]
@@ -126,7 +126,6 @@ def test_whatever_fails_each_key_stays_in_order(
     ran: Ran,
     clock: ManualClock,
     by_hand: ByHand,
-    until: Until,
     settings: dict[str, Any],
     seed: int,
 ) -> None:
@@ -144,31 +143,31 @@ def test_whatever_fails_each_key_stays_in_order(
     worker.trigger(Q, **{"concurrency": 4, "order_by": "customer", "on_error": "redeliver", "retry": 1, **settings})(handler)
     with passing(clock), worker:
         put(texts)
-        until(lambda: len(ran.done) == len(texts))
+        wait_until(lambda: len(ran.done) == len(texts))
     assert ran.overlaps == []
     assert {key: ran.of(key) for key in "abcdef"} == {key: [f"{key}{number}" for number in range(20)] for key in "abcdef"}
     assert ran.most <= settings.get("concurrency", 4)
 
 
 @pytest.mark.rule("TR-71")
-def test_a_busy_key_keeps_no_other_waiting(backend: ScriptedBackend, ran: Ran, until: Until) -> None:
+def test_a_busy_key_keeps_no_other_waiting(backend: ScriptedBackend, ran: Ran) -> None:
     """Not even behind more messages than handlers would be given in a second."""
     ran.gates = {"a0": threading.Event(), "b0": threading.Event()}
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, concurrency=3, order_by="customer")(ran)
     with worker:
         backend.deliver(Q, [order(f"a{number}") for number in range(60)] + [order("b0"), order("b1"), order("c0")])
-        until(lambda: ran.done == ["c0"])
+        wait_until(lambda: ran.done == ["c0"])
         assert sorted(ran.begun) == ["a0", "b0", "c0"]
         ran.gates["b0"].set()
-        until(lambda: ran.done == ["c0", "b0", "b1"])
+        wait_until(lambda: ran.done == ["c0", "b0", "b1"])
         ran.gates["a0"].set()
-        until(lambda: len(backend.settlements) == 63)
+        wait_until(lambda: len(backend.settlements) == 63)
     assert ran.of("a") == [f"a{number}" for number in range(60)]
 
 
 @pytest.mark.rule("TR-71")
-def test_async_handlers_keep_the_order_of_a_key_too(backend: ScriptedBackend, until: Until) -> None:
+def test_async_handlers_keep_the_order_of_a_key_too(backend: ScriptedBackend) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history="memory:")
 
@@ -179,7 +178,7 @@ def test_async_handlers_keep_the_order_of_a_key_too(backend: ScriptedBackend, un
 
     with worker:
         backend.deliver(Q, [order(f"{key}{number}", JMSXGroupID=key) for number in range(3) for key in "ab"])
-        until(lambda: len(backend.settlements) == 6)
+        wait_until(lambda: len(backend.settlements) == 6)
     assert [body for body in ran if body[0] == "a"] == ["a0", "a1", "a2"]
     assert [body for body in ran if body[0] == "b"] == ["b0", "b1", "b2"]
 
@@ -195,7 +194,6 @@ def test_whom_a_message_in_progress_elsewhere_keeps_waiting(
     ran: Ran,
     by_hand: ByHand,
     clock: ManualClock,
-    until: Until,
     events: list[Event],
     settings: dict[str, Any],
     passed: list[str],
@@ -206,15 +204,15 @@ def test_whom_a_message_in_progress_elsewhere_keeps_waiting(
     worker.trigger(Q, **settings)(ran)
     with worker:
         backend.deliver(Q, [order("a0"), order("a1"), order("b0")])
-        until(lambda: worker.triggers[Q].counters["in_progress"] == 1)
-        until(lambda: ran.done == passed)
-        until(lambda: clock.waiters)
+        wait_until(lambda: worker.triggers[Q].counters["in_progress"] == 1)
+        wait_until(lambda: ran.done == passed)
+        wait_until(lambda: clock.waiters)
         clock.advance(5.0)
-        until(lambda: worker.triggers[Q].counters["in_progress"] == 2)
+        wait_until(lambda: worker.triggers[Q].counters["in_progress"] == 2)
         assert ran.done == passed
         history.complete(Q, "a0", source="uuid", token=claim.token)
         clock.advance(5.0)
-        until(lambda: len(backend.settlements) == 3)
+        wait_until(lambda: len(backend.settlements) == 3)
     told = [one for one in events if one.name == "order_waits"]
     assert len(told) == (0 if "ordered" in settings else 1)  # said once a message, however often it is looked at
     for one in told:
@@ -224,7 +222,7 @@ def test_whom_a_message_in_progress_elsewhere_keeps_waiting(
 
 @pytest.mark.rule("TR-71")
 def test_a_parked_message_lets_the_next_pass_and_waits_for_its_key_when_it_is_decided(
-    backend: ScriptedBackend, ran: Ran, until: Until, tmp_path: Any
+    backend: ScriptedBackend, ran: Ran, tmp_path: Any
 ) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
     history.claim(Q, "a0", source="uuid", lease=0.001)  # by a worker that died
@@ -233,7 +231,7 @@ def test_a_parked_message_lets_the_next_pass_and_waits_for_its_key_when_it_is_de
     worker.trigger(Q, concurrency=4, order_by="customer")(ran)
     with worker:
         backend.deliver(Q, [order("a0"), order("a1"), order("a2")])
-        until(lambda: ran.begun == ["a1"])
+        wait_until(lambda: ran.begun == ["a1"])
         history.decide(Q, "a0", Status.NEW, "ada", source="uuid")
         looked = threading.Event()
         trigger = worker.triggers[Q]
@@ -241,33 +239,33 @@ def test_a_parked_message_lets_the_next_pass_and_waits_for_its_key_when_it_is_de
         trigger.pipeline.ask(looked.set)
         assert looked.wait(30)
         backend.deliver(Q, [order("b0")])
-        until(lambda: ran.done == ["b0"])
+        wait_until(lambda: ran.done == ["b0"])
         assert ran.begun == ["a1", "b0"]
         ran.gates["a1"].set()
-        until(lambda: len(ran.done) == 4)
-        until(lambda: trigger.counters["completed"] == 4)
+        wait_until(lambda: len(ran.done) == 4)
+        wait_until(lambda: trigger.counters["completed"] == 4)
     assert ran.overlaps == []
     history.close()
 
 
 @pytest.mark.rule("TR-71")
-def test_a_dead_letter_keeps_its_key_busy_until_its_copy_is_there(backend: ScriptedBackend, ran: Ran, until: Until) -> None:
+def test_a_dead_letter_keeps_its_key_busy_until_its_copy_is_there(backend: ScriptedBackend, ran: Ran) -> None:
     ran.fails = lambda body, run: ValueError("no") if body == "a0" else None
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, concurrency=4, order_by="customer", error_destination="queue:///errors")(ran)
     backend.hold_confirmations()
     with worker:
         backend.deliver(Q, [order("a0"), order("a1"), order("b0")])
-        until(lambda: ran.done == ["b0"])
-        until(lambda: backend.sent == 1)
+        wait_until(lambda: ran.done == ["b0"])
+        wait_until(lambda: backend.sent == 1)
         assert ran.begun.count("a1") == 0
         backend.release_confirmations()
-        until(lambda: ran.done == ["b0", "a1"])
+        wait_until(lambda: ran.done == ["b0", "a1"])
 
 
 @pytest.mark.rule("TR-71")
 def test_what_a_stop_or_a_suspension_gives_back_comes_again_in_order(
-    url: str, put: Callable[[list[str]], None], ran: Ran, clock: ManualClock, by_hand: ByHand, until: Until
+    url: str, put: Callable[[list[str]], None], ran: Ran, clock: ManualClock, by_hand: ByHand
 ) -> None:
     """Retries are used up, the trigger is suspended, and later its worker is started anew."""
     ran.fails = lambda body, run: TransientError("down") if run == 1 and body in ("a0", "b0") else None
@@ -276,36 +274,34 @@ def test_what_a_stop_or_a_suspension_gives_back_comes_again_in_order(
     texts = [f"{key}{number}" for number in range(4) for key in "ab"]
     with worker:
         put(texts)
-        until(lambda: worker.triggers[Q].state == "suspended" and not worker.triggers[Q].pipeline.busy)
+        wait_until(lambda: worker.triggers[Q].state == "suspended" and not worker.triggers[Q].pipeline.busy)
         assert ran.done == []
     with worker:
-        until(lambda: len(ran.done) == 8)
+        wait_until(lambda: len(ran.done) == 8)
     assert (ran.of("a"), ran.of("b")) == (["a0", "a1", "a2", "a3"], ["b0", "b1", "b2", "b3"])
 
 
 @pytest.mark.rule("TR-71")
-def test_after_a_lost_link_what_runs_still_keeps_its_key_busy(backend: ScriptedBackend, ran: Ran, until: Until) -> None:
+def test_after_a_lost_link_what_runs_still_keeps_its_key_busy(backend: ScriptedBackend, ran: Ran) -> None:
     ran.gates = {"a0": threading.Event()}
     worker = Worker(f"failover:({backend.url})?initial_reconnect_delay=0.001", history="memory:")
     worker.trigger(Q, concurrency=4, order_by="customer")(ran)
     with worker:
         backend.deliver(Q, [order("a0"), order("a1"), order("a2")])
-        until(lambda: ran.begun == ["a0"])
+        wait_until(lambda: ran.begun == ["a0"])
         backend.lose_link()
         backend.deliver(Q, [order("b0")])
-        until(lambda: ran.done == ["b0"])
+        wait_until(lambda: ran.done == ["b0"])
         assert ran.begun == ["a0", "b0"]
         ran.gates["a0"].set()
-        until(lambda: len(ran.done) == 4)
-        until(lambda: worker.triggers[Q].counters["duplicate"] == 1)
+        wait_until(lambda: len(ran.done) == 4)
+        wait_until(lambda: worker.triggers[Q].counters["duplicate"] == 1)
     assert ran.of("a") == ["a0", "a1", "a2"]
 
 
 @pytest.mark.rule("RA-15")
 @pytest.mark.parametrize("settings", [{"concurrency": 2, "order_by": "customer"}, {"prefetch": 10}], ids=str)
-def test_what_is_held_too_long_goes_back_in_order(
-    ran: Ran, by_hand: ByHand, clock: ManualClock, until: Until, settings: dict[str, Any]
-) -> None:
+def test_what_is_held_too_long_goes_back_in_order(ran: Ran, by_hand: ByHand, clock: ManualClock, settings: dict[str, Any]) -> None:
     """The younger ones go back too, or would be run before it."""
     ran.gates = {"a0": threading.Event()}
     with ScriptedBackend(replace(DEFAULT_CAPABILITIES, hold_limit=20.0)) as backend:
@@ -314,43 +310,41 @@ def test_what_is_held_too_long_goes_back_in_order(
         with worker:
             intake = worker.triggers[Q].pipeline._parts.intake
             backend.deliver(Q, [order("a0"), order("a1")])
-            until(lambda: ran.begun == ["a0"] and (intake.buffered or backend.waiting(Q)))
+            wait_until(lambda: ran.begun == ["a0"] and (intake.buffered or backend.waiting(Q)))
             clock.advance(6.0)
             backend.deliver(Q, [order("a2")])
-            until(lambda: intake.buffered + len(backend.waiting(Q)) == 2)
+            wait_until(lambda: intake.buffered + len(backend.waiting(Q)) == 2)
             clock.advance(6.0)
             worker.triggers[Q].pipeline._parts.waker.wake()  # a wait that began just after the advance would never time out
-            until(lambda: any(one.outcome.verb is Verb.RELEASE for one in backend.settlements) or backend.waiting(Q))
+            wait_until(lambda: any(one.outcome.verb is Verb.RELEASE for one in backend.settlements) or backend.waiting(Q))
             ran.gates["a0"].set()
-            until(lambda: len(ran.done) == 3)
+            wait_until(lambda: len(ran.done) == 3)
         assert ran.done == ["a0", "a1", "a2"]
 
 
 @pytest.mark.rule("TR-71")
 def test_messages_without_the_key_pass_freely_and_that_is_said_once(
-    backend: ScriptedBackend, ran: Ran, until: Until, events: list[Event]
+    backend: ScriptedBackend, ran: Ran, events: list[Event]
 ) -> None:
     ran.gates = {"-0": threading.Event()}
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, concurrency=2, order_by="customer")(ran)
     with worker:
         backend.deliver(Q, [order("-0"), order("-1"), order("-2")])
-        until(lambda: ran.done == ["-1", "-2"])
+        wait_until(lambda: ran.done == ["-1", "-2"])
         ran.gates["-0"].set()
     told = [one.name for one in events if one.fields.get("order_by") == "customer"]
     assert told == ["order_within_worker", "no_order_key"]
 
 
 @pytest.mark.rule("TR-62")
-def test_with_ordered_false_others_pass_a_message_that_waits_for_its_retry(
-    backend: ScriptedBackend, ran: Ran, until: Until
-) -> None:
+def test_with_ordered_false_others_pass_a_message_that_waits_for_its_retry(backend: ScriptedBackend, ran: Ran) -> None:
     ran.fails = lambda body, run: TransientError("busy") if body == "a0" and run == 1 else None
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, ordered=False, retry=Retry(1, first=0.2, factor=1))(ran)
     with worker:
         backend.deliver(Q, [order("a0"), order("a1")])
-        until(lambda: len(ran.done) == 2)
+        wait_until(lambda: len(ran.done) == 2)
     assert (ran.begun, ran.most) == (["a0", "a1", "a0"], 1)
 
 

@@ -18,8 +18,8 @@ from jmsclient.options import TriggerOptions
 from jmsclient.testing import ScriptedBackend, TestBroker
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.delivery import ResolverRequest
-
-from ...seen import verbs
+from tests.seen import verbs
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 Until = Callable[..., None]
@@ -46,7 +46,7 @@ def marked(events: list[Event]) -> list[Any]:
 
 
 def test_a_the_handler_does_not_run_while_the_history_is_away_and_runs_once_as_new_when_it_is_back(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, switchable: Switchable
+    backend: ScriptedBackend, history: DocumentHistory, switchable: Switchable
 ) -> None:
     away = switchable(history)
     ran: list[str] = []
@@ -59,19 +59,19 @@ def test_a_the_handler_does_not_run_while_the_history_is_away_and_runs_once_as_n
     with worker:
         away.off = Command
         backend.deliver(Q, message("m1", "1"))
-        until(lambda: worker.triggers[Q].pipeline.suspended == "history_unavailable")
+        wait_until(lambda: worker.triggers[Q].pipeline.suspended == "history_unavailable")
         time.sleep(0.3)
         assert ran == []
         assert Verb.ACCEPT not in verbs(backend)
         away.off = None
-        until(lambda: ran == ["m1"])
-        until(lambda: Verb.ACCEPT in verbs(backend))
+        wait_until(lambda: ran == ["m1"])
+        wait_until(lambda: Verb.ACCEPT in verbs(backend))
         assert worker.triggers[Q].pipeline.counters.new == 1
         assert worker.triggers[Q].pipeline.suspended is None
 
 
 def test_a_fail_open_runs_at_once_with_a_mark_on_each_message(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event], switchable: Switchable
+    backend: ScriptedBackend, history: DocumentHistory, events: list[Event], switchable: Switchable
 ) -> None:
     away = switchable(history)
     away.off = Command
@@ -84,13 +84,13 @@ def test_a_fail_open_runs_at_once_with_a_mark_on_each_message(
 
     with worker:
         backend.deliver(Q, [message("a", "1"), message("b", "2")])
-        until(lambda: len(backend.settlements) == 2)
+        wait_until(lambda: len(backend.settlements) == 2)
         assert worker.triggers[Q].pipeline.counters.store_errors < 3  # not asked for each message
         assert worker.triggers[Q].pipeline.suspended is None
         away.off = None
-        until(lambda: history.lookup(Q, "2", source="uuid") is not None)
+        wait_until(lambda: history.lookup(Q, "2", source="uuid") is not None)
         backend.deliver(Q, [message("a", "1"), message("c", "3")])  # what ran meanwhile is known now
-        until(lambda: len(backend.settlements) == 4)
+        wait_until(lambda: len(backend.settlements) == 4)
     assert ran == ["a", "b", "c"]
     assert marked(events) == ["1", "2"]
     assert verbs(backend) == [Verb.ACCEPT] * 4
@@ -100,7 +100,7 @@ def test_a_fail_open_runs_at_once_with_a_mark_on_each_message(
 
 @pytest.mark.rule("TR-50")
 def test_a_trigger_that_runs_on_acknowledges_the_message_and_records_it_later(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event], switchable: Switchable
+    backend: ScriptedBackend, history: DocumentHistory, events: list[Event], switchable: Switchable
 ) -> None:
     away = switchable(history)
     ran: list[str] = []
@@ -113,16 +113,16 @@ def test_a_trigger_that_runs_on_acknowledges_the_message_and_records_it_later(
 
     with worker:
         backend.deliver(Q, message("m1", "1"))
-        until(lambda: verbs(backend) == [Verb.ACCEPT])
+        wait_until(lambda: verbs(backend) == [Verb.ACCEPT])
         away.off = None
-        until(lambda: history.statistics().get("completed"))
+        wait_until(lambda: history.statistics().get("completed"))
     assert ran == ["m1"]
     assert [one.name for one in events].count("completed_not_recorded") == 1
 
 
 @pytest.mark.rule("TR-50")
 def test_what_was_committed_is_recorded_when_the_history_is_back(
-    history: DocumentHistory, until: Until, events: list[Event], switchable: Switchable
+    history: DocumentHistory, events: list[Event], switchable: Switchable
 ) -> None:
     """TR-37: the message was committed with what its handler sent; a further copy of it is a Duplicate."""
     away = switchable(history)
@@ -139,11 +139,11 @@ def test_what_was_committed_is_recorded_when_the_history_is_back(
 
         with worker:
             broker.send(Q, "m1", properties={"uuid": "1"})
-            until(lambda: worker.triggers[Q].counters["store_errors"] > 3)
+            wait_until(lambda: worker.triggers[Q].counters["store_errors"] > 3)
             away.off = None
-            until(lambda: worker.triggers[Q].state == "enabled")
+            wait_until(lambda: worker.triggers[Q].state == "enabled")
             broker.send(Q, "m1", properties={"uuid": "1"})
-            until(lambda: worker.triggers[Q].counters["duplicate"] == 1)
+            wait_until(lambda: worker.triggers[Q].counters["duplicate"] == 1)
         assert [one.body for one in broker.messages("queue:///invoices")] == ["m1"]
     assert ran == ["m1"]
     assert not {"completed_not_recorded", "taken_message_gone", "given_back"} & {one.name for one in events}
@@ -151,7 +151,7 @@ def test_what_was_committed_is_recorded_when_the_history_is_back(
 
 @pytest.mark.rule("TR-49")
 def test_in_doubt_carries_out_the_in_doubt_policy(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event], switchable: Switchable
+    backend: ScriptedBackend, history: DocumentHistory, events: list[Event], switchable: Switchable
 ) -> None:
     away = switchable(history)
     away.off = Command
@@ -163,7 +163,7 @@ def test_in_doubt_carries_out_the_in_doubt_policy(
 
     with worker:
         backend.deliver(Q, [message("a", "1"), message("b", "2")])
-        until(lambda: len(backend.settlements) == 2)
+        wait_until(lambda: len(backend.settlements) == 2)
     assert verbs(backend) == [Verb.ACCEPT] * 2
     copies = backend.waiting("queue:///errors")
     assert [copy.properties()["JMS_jmsclient_reason"] for copy in copies] == ["in_doubt: history_unavailable"] * 2
@@ -172,7 +172,7 @@ def test_in_doubt_carries_out_the_in_doubt_policy(
 
 @pytest.mark.rule("TR-49")
 def test_in_doubt_parks_and_acknowledges_only_when_the_history_is_back(
-    backend: ScriptedBackend, until: Until, tmp_path: Path, switchable: Switchable
+    backend: ScriptedBackend, tmp_path: Path, switchable: Switchable
 ) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
     away = switchable(history)
@@ -186,10 +186,10 @@ def test_in_doubt_parks_and_acknowledges_only_when_the_history_is_back(
 
     with worker:
         backend.deliver(Q, message("a", "1"))
-        until(lambda: worker.triggers[Q].pipeline.counters.in_doubt == 1)
+        wait_until(lambda: worker.triggers[Q].pipeline.counters.in_doubt == 1)
         assert backend.settlements == []
         away.off = None
-        until(lambda: verbs(backend) == [Verb.ACCEPT])
+        wait_until(lambda: verbs(backend) == [Verb.ACCEPT])
     (parked,) = history.in_doubt(Q)
     history.close()
     assert (parked.id, parked.reason) == ("1", "history_unavailable")
@@ -198,7 +198,7 @@ def test_in_doubt_parks_and_acknowledges_only_when_the_history_is_back(
 @pytest.mark.rule("TR-49")
 @pytest.mark.parametrize("answer", [Status.NEW, Status.DUPLICATE])
 def test_resolver_asks_the_resolver_about_each_message(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, switchable: Switchable, answer: Status
+    backend: ScriptedBackend, history: DocumentHistory, switchable: Switchable, answer: Status
 ) -> None:
     away = switchable(history)
     away.off = Command
@@ -217,7 +217,7 @@ def test_resolver_asks_the_resolver_about_each_message(
 
     with worker:
         backend.deliver(Q, [message("a", "1"), message("b", "2")])
-        until(lambda: len(backend.settlements) == 2)
+        wait_until(lambda: len(backend.settlements) == 2)
     assert verbs(backend) == [Verb.ACCEPT] * 2
     assert [(one.id, one.delivery_count, one.entry) for one in asked] == [("1", 1, None), ("2", 1, None)]
     assert ran == (["a", "b"] if answer is Status.NEW else [])
@@ -225,7 +225,7 @@ def test_resolver_asks_the_resolver_about_each_message(
 
 @pytest.mark.rule("TR-56")
 def test_a_resolver_that_answered_is_not_asked_again_when_its_claim_finds_no_history(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, switchable: Switchable
+    backend: ScriptedBackend, history: DocumentHistory, switchable: Switchable
 ) -> None:
     away = switchable(history)
     history.claim(Q, "1", source="uuid", lease=0.0)
@@ -245,12 +245,12 @@ def test_a_resolver_that_answered_is_not_asked_again_when_its_claim_finds_no_his
 
     with worker:
         backend.deliver(Q, message("a", "1"))
-        until(lambda: verbs(backend) == [Verb.ACCEPT])
+        wait_until(lambda: verbs(backend) == [Verb.ACCEPT])
     assert (len(asked), ran) == (1, ["a"])
 
 
 def test_a_stop_does_not_wait_for_a_history_that_is_only_to_be_noted_in(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, switchable: Switchable
+    backend: ScriptedBackend, history: DocumentHistory, switchable: Switchable
 ) -> None:
     away = switchable(history)
     away.off = Command
@@ -261,14 +261,14 @@ def test_a_stop_does_not_wait_for_a_history_that_is_only_to_be_noted_in(
 
     worker.start()
     backend.deliver(Q, message("a", "1"))
-    until(lambda: verbs(backend) == [Verb.ACCEPT])
+    wait_until(lambda: verbs(backend) == [Verb.ACCEPT])
     begun = time.monotonic()
     assert worker.stop(60.0).clean
     assert time.monotonic() - begun < 30.0
 
 
 def test_messages_without_an_id_all_run_with_one_warning_and_no_record(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event]
+    backend: ScriptedBackend, history: DocumentHistory, events: list[Event]
 ) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
@@ -288,7 +288,7 @@ def test_messages_without_an_id_all_run_with_one_warning_and_no_record(
             backend.deliver(Q, one)
         backend.deliver(Q, message("5", "X"))
         backend.deliver("queue:///other", message("6", "X"))
-        until(lambda: len(backend.settlements) == 6)
+        wait_until(lambda: len(backend.settlements) == 6)
     assert sorted(ran) == ["1", "2", "3", "4", "5", "6"]
     assert [one.name for one in events].count("no_id") == 1
     assert "duplicate" not in [one.name for one in events]
@@ -302,7 +302,7 @@ def test_messages_without_an_id_all_run_with_one_warning_and_no_record(
 
 
 def test_strict_refuses_messages_without_an_id_with_a_named_reason(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event]
+    backend: ScriptedBackend, history: DocumentHistory, events: list[Event]
 ) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
@@ -317,7 +317,7 @@ def test_strict_refuses_messages_without_an_id_with_a_named_reason(
             one.content.message_id = ""
             backend.deliver(Q, one)
         backend.deliver(Q, message("3", "X"))
-        until(lambda: len(backend.settlements) == 3)
+        wait_until(lambda: len(backend.settlements) == 3)
     assert ran == ["3"]
     refused = backend.waiting("queue:///errors")
     assert [one.body() for one in refused] == ["1", "2"]

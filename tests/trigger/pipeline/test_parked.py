@@ -19,6 +19,7 @@ from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.pipeline import parked
 from jmsclient.worker.worker import config_of
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 Until = Callable[..., None]
@@ -50,9 +51,7 @@ def state(history: DocumentHistory, id: str = "1") -> State | None:  # noqa: A00
 
 
 @pytest.mark.rule("TR-34")
-def test_new_runs_the_stored_copy_with_its_own_id(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event]
-) -> None:
+def test_new_runs_the_stored_copy_with_its_own_id(backend: ScriptedBackend, history: DocumentHistory, events: list[Event]) -> None:
     ran: list[Any] = []
     worker = Worker(backend.url, history=history)
 
@@ -68,13 +67,13 @@ def test_new_runs_the_stored_copy_with_its_own_id(
     with worker:
         counters = worker.triggers[Q].pipeline.counters
         backend.deliver(Q, [Message("late copy", properties={"uuid": "1"})])
-        until(lambda: backend.settlements)  # acknowledged: the parked copy stands for it
+        wait_until(lambda: backend.settlements)  # acknowledged: the parked copy stands for it
         history.decide(Q, "1", Status.NEW, "ada")
-        until(lambda: state(history) is State.COMPLETED)
-        until(lambda: counters.completed == 1)
+        wait_until(lambda: state(history) is State.COMPLETED)
+        wait_until(lambda: counters.completed == 1)
         assert (counters.decided, counters.new) == (1, 1)
         backend.deliver(Q, [Message("another copy", properties={"uuid": "1"})])
-        until(lambda: counters.duplicate == 1)
+        wait_until(lambda: counters.duplicate == 1)
     assert ran == [("ID:1", "tea", "1", 2, 2)]
     assert [one.body() for one in backend.waiting("queue:///invoices")] == ["bill"]
     assert (history.in_doubt(Q), history.decided(Q)) == ([], [])
@@ -84,7 +83,7 @@ def test_new_runs_the_stored_copy_with_its_own_id(
 
 
 @pytest.mark.rule("TR-34")
-def test_duplicate_settles_it_and_nothing_runs(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
+def test_duplicate_settles_it_and_nothing_runs(backend: ScriptedBackend, history: DocumentHistory) -> None:
     worker = Worker(backend.url, history=history)
 
     @worker.trigger(Q)
@@ -94,7 +93,7 @@ def test_duplicate_settles_it_and_nothing_runs(backend: ScriptedBackend, history
     park(history)
     history.decide(Q, "1", Status.DUPLICATE, "ada")
     with worker:
-        until(lambda: state(history) is State.COMPLETED)
+        wait_until(lambda: state(history) is State.COMPLETED)
     entry = history.lookup(Q, "1", source="uuid")
     assert entry is not None
     assert (entry.outcome, entry.decided_by) == ("decided: duplicate", "ada")
@@ -102,7 +101,7 @@ def test_duplicate_settles_it_and_nothing_runs(backend: ScriptedBackend, history
 
 
 @pytest.mark.rule("TR-34")
-def test_of_two_workers_one_runs_it(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
+def test_of_two_workers_one_runs_it(backend: ScriptedBackend, history: DocumentHistory) -> None:
     ran: list[str] = []
 
     def make() -> Worker:
@@ -119,14 +118,14 @@ def test_of_two_workers_one_runs_it(backend: ScriptedBackend, history: DocumentH
     with make() as one, make() as other:
         for number in range(30):
             history.decide(Q, str(number), Status.NEW, "ada")
-        until(lambda: len(ran) >= 30)
-        until(lambda: sum(w.triggers[Q].pipeline.counters.completed for w in (one, other)) == 30)
+        wait_until(lambda: len(ran) >= 30)
+        wait_until(lambda: sum(w.triggers[Q].pipeline.counters.completed for w in (one, other)) == 30)
     assert sorted(ran) == sorted(str(number) for number in range(30))
     assert history.decided(Q) == []
 
 
 @pytest.mark.rule("TR-34")
-def test_a_decided_copy_is_retried_like_any_other(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
+def test_a_decided_copy_is_retried_like_any_other(backend: ScriptedBackend, history: DocumentHistory) -> None:
     attempts: list[int] = []
     worker = Worker(backend.url, history=history)
 
@@ -139,14 +138,12 @@ def test_a_decided_copy_is_retried_like_any_other(backend: ScriptedBackend, hist
     park(history)
     history.decide(Q, "1", Status.NEW, "ada")
     with worker:
-        until(lambda: state(history) is State.COMPLETED)
+        wait_until(lambda: state(history) is State.COMPLETED)
     assert attempts == [2, 3]
 
 
 @pytest.mark.rule("TR-34")
-def test_a_stop_during_its_retry_leaves_it_to_the_next_worker(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until
-) -> None:
+def test_a_stop_during_its_retry_leaves_it_to_the_next_worker(backend: ScriptedBackend, history: DocumentHistory) -> None:
     ran: list[int] = []
 
     def make() -> Worker:
@@ -163,17 +160,17 @@ def test_a_stop_during_its_retry_leaves_it_to_the_next_worker(
     park(history)
     history.decide(Q, "1", Status.NEW, "ada")
     with make() as worker:
-        until(lambda: worker.triggers[Q].pipeline.counters.retrying == 1)
+        wait_until(lambda: worker.triggers[Q].pipeline.counters.retrying == 1)
     assert state(history) is State.RETRYING
     with make():
-        until(lambda: state(history) is State.COMPLETED)
+        wait_until(lambda: state(history) is State.COMPLETED)
     assert ran == [2, 3]
 
 
 @pytest.mark.rule("TR-34", "TR-45")
 @pytest.mark.parametrize("on_error", ["redeliver", "dead_letter"])
 def test_what_fails_again_and_has_nowhere_to_go_is_parked_again(
-    history: DocumentHistory, until: Until, on_error: Any, caplog: pytest.LogCaptureFixture
+    history: DocumentHistory, on_error: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     worker = Worker(history=history)
 
@@ -186,15 +183,15 @@ def test_what_fails_again_and_has_nowhere_to_go_is_parked_again(
     with ScriptedBackend(capabilities=Capabilities(drain="yes", reject="dead_letter", release_without_count=True)) as backend:
         config_of(worker).url = backend.url
         with worker:
-            until(lambda: worker.triggers[Q].pipeline.counters.parked == 1)
+            wait_until(lambda: worker.triggers[Q].pipeline.counters.parked == 1)
             (one,) = history.in_doubt(Q)
             assert (one.reason, one.decision, one.attempt) == ("failed", None, 2)
             assert backend.settlements == []
-            until(lambda: f"(failed). Review it with `jmsclient in-doubt show 1 --trigger {Q}" in caplog.text)
+            wait_until(lambda: f"(failed). Review it with `jmsclient in-doubt show 1 --trigger {Q}" in caplog.text)
 
 
 @pytest.mark.rule("TR-45")
-def test_an_error_destination_gets_it_and_it_is_completed(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
+def test_an_error_destination_gets_it_and_it_is_completed(backend: ScriptedBackend, history: DocumentHistory) -> None:
     worker = Worker(backend.url, history=history)
 
     @worker.trigger(Q, error_destination="queue:///errors")
@@ -204,27 +201,23 @@ def test_an_error_destination_gets_it_and_it_is_completed(backend: ScriptedBacke
     park(history)
     history.decide(Q, "1", Status.NEW, "ada")
     with worker:
-        until(lambda: state(history) is State.COMPLETED)
+        wait_until(lambda: state(history) is State.COMPLETED)
     (copy,) = backend.waiting("queue:///errors")
     assert (copy.body(), copy.properties()["JMS_jmsclient_error_type"]) == ("tea", "ValueError")
 
 
 @pytest.mark.rule("TR-58")
-def test_a_person_that_says_new_outranks_the_delivery_limit(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until
-) -> None:
+def test_a_person_that_says_new_outranks_the_delivery_limit(backend: ScriptedBackend, history: DocumentHistory) -> None:
     worker = Worker(backend.url, history=history)
     worker.trigger(Q, max_deliveries=3)(lambda: None)
     park(history, delivery_count=99)
     history.decide(Q, "1", Status.NEW, "ada")
     with worker:
-        until(lambda: state(history) is State.COMPLETED)
+        wait_until(lambda: state(history) is State.COMPLETED)
 
 
 @pytest.mark.rule("TR-36")
-def test_a_run_that_was_abandoned_is_parked_again_or_the_resolvers(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until
-) -> None:
+def test_a_run_that_was_abandoned_is_parked_again_or_the_resolvers(backend: ScriptedBackend, history: DocumentHistory) -> None:
     def die_with_it() -> None:
         park(history)
         history.decide(Q, "1", Status.NEW, "ada")
@@ -236,7 +229,7 @@ def test_a_run_that_was_abandoned_is_parked_again_or_the_resolvers(
     plain = Worker(backend.url, history=history)
     plain.trigger(Q, in_doubt="acknowledge")(lambda: None)  # whatever the policy: the history has the only copy
     with plain:
-        until(lambda: plain.triggers[Q].pipeline.counters.parked == 1)
+        wait_until(lambda: plain.triggers[Q].pipeline.counters.parked == 1)
     (one,) = history.in_doubt(Q)
     assert (one.reason, one.decision) == ("abandoned", None)
     history.decide(Q, "1", Status.NEW, "ada")
@@ -249,14 +242,12 @@ def test_a_run_that_was_abandoned_is_parked_again_or_the_resolvers(
         ran.append(delivery.attempt)
 
     with resolving:
-        until(lambda: state(history) is State.COMPLETED)
+        wait_until(lambda: state(history) is State.COMPLETED)
     assert ran == [4]
 
 
 @pytest.mark.rule("TR-34")
-def test_it_waits_while_no_handler_is_free_and_while_suspended(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until
-) -> None:
+def test_it_waits_while_no_handler_is_free_and_while_suspended(backend: ScriptedBackend, history: DocumentHistory) -> None:
     go_on, ran = threading.Event(), list[str]()
     worker = Worker(backend.url, history=history)
 
@@ -268,20 +259,18 @@ def test_it_waits_while_no_handler_is_free_and_while_suspended(
     park(history)
     with worker:
         backend.deliver(Q, "first")
-        until(lambda: ran == ["first"])
+        wait_until(lambda: ran == ["first"])
         history.decide(Q, "1", Status.NEW, "ada")
-        until(lambda: bool(worker.triggers[Q].pipeline._parts.decided))
+        wait_until(lambda: bool(worker.triggers[Q].pipeline._parts.decided))
         assert ran == ["first"]
         go_on.set()
-        until(lambda: state(history) is State.COMPLETED)
+        wait_until(lambda: state(history) is State.COMPLETED)
     assert ran == ["first", "tea"]
     assert [one.outcome.verb for one in backend.settlements] == [Verb.ACCEPT]
 
 
 @pytest.mark.rule("TR-49")
-def test_without_its_history_a_copy_stays_where_it_is(
-    backend: ScriptedBackend, until: Until, switchable: Callable[..., Any]
-) -> None:
+def test_without_its_history_a_copy_stays_where_it_is(backend: ScriptedBackend, switchable: Callable[..., Any]) -> None:
     history = open_history("memory:")
     failing = switchable(history)
     ran: list[str] = []
@@ -295,15 +284,15 @@ def test_without_its_history_a_copy_stays_where_it_is(
     failing.off = Claim
     with worker:
         backend.deliver(Q, "other")
-        until(lambda: ran == ["other"])  # decided without the history
+        wait_until(lambda: ran == ["other"])  # decided without the history
         history.decide(Q, "1", Status.NEW, "ada")
         failing.off = None
-        until(lambda: state(history) is State.COMPLETED)
+        wait_until(lambda: state(history) is State.COMPLETED)
     assert ran == ["other", "tea"]
 
 
 def test_a_copy_that_cannot_be_read_is_told_once_and_left(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event]
+    backend: ScriptedBackend, history: DocumentHistory, events: list[Event]
 ) -> None:
     worker = Worker(backend.url, history=history)
     worker.trigger(Q)(lambda: None)
@@ -312,7 +301,7 @@ def test_a_copy_that_cannot_be_read_is_told_once_and_left(
     history.decide(Q, "broken", Status.NEW, "ada")
     history.decide(Q, "2", Status.NEW, "ada")
     with worker:
-        until(lambda: state(history, "2") is State.COMPLETED)
+        wait_until(lambda: state(history, "2") is State.COMPLETED)
         history.exchange([])
     assert [one.name for one in events].count("parked_unreadable") == 1
     assert [one.id for one in history.decided(Q)] == ["broken"]
@@ -320,7 +309,7 @@ def test_a_copy_that_cannot_be_read_is_told_once_and_left(
 
 @pytest.mark.rule("TR-32")
 def test_each_copy_without_an_id_is_parked_under_one_of_its_own_and_can_be_decided(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until
+    backend: ScriptedBackend, history: DocumentHistory
 ) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
@@ -340,6 +329,6 @@ def test_each_copy_without_an_id_is_parked_under_one_of_its_own_and_can_be_decid
         )
     history.decide(Q, "none:b", Status.NEW, "ada")
     with worker:
-        until(lambda: history.lookup(Q, "none:b", source="made-up").state is State.COMPLETED)  # type: ignore[union-attr]
+        wait_until(lambda: history.lookup(Q, "none:b", source="made-up").state is State.COMPLETED)  # type: ignore[union-attr]
     assert ran == ["b"]
     assert [one.id for one in history.in_doubt(Q)] == ["none:a"]

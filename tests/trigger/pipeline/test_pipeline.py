@@ -20,8 +20,8 @@ from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.delivery import ResolverRequest
 from jmsclient.trigger.state.work_item import history_id
-
-from ...seen import verbs
+from tests.seen import verbs
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 Until = Callable[..., None]
@@ -38,9 +38,7 @@ def counters(worker: Worker) -> Any:
 
 
 @pytest.mark.rule("TR-34")
-def test_new_is_run_completed_and_accepted_and_its_copy_is_not_run(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until
-) -> None:
+def test_new_is_run_completed_and_accepted_and_its_copy_is_not_run(backend: ScriptedBackend, history: DocumentHistory) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
 
@@ -53,7 +51,7 @@ def test_new_is_run_completed_and_accepted_and_its_copy_is_not_run(
     with worker:
         backend.deliver(Q, [Message("a", properties={"uuid": "1"}), Message("again", properties={"uuid": "1"})])
         backend.deliver(Q, [Message("b", properties={"uuid": "2"})])
-        until(lambda: len(backend.settlements) == 3)
+        wait_until(lambda: len(backend.settlements) == 3)
         assert counters(worker).duplicate == 1
     assert ran == ["a", "b"]
     assert verbs(backend) == [Verb.ACCEPT] * 3
@@ -63,7 +61,7 @@ def test_new_is_run_completed_and_accepted_and_its_copy_is_not_run(
 
 
 @pytest.mark.rule("TR-37")
-def test_completed_is_in_the_history_before_the_message_is_accepted(backend: ScriptedBackend, until: Until) -> None:
+def test_completed_is_in_the_history_before_the_message_is_accepted(backend: ScriptedBackend) -> None:
     log: list[str] = []
     inner = open_history("memory:")
 
@@ -86,12 +84,12 @@ def test_completed_is_in_the_history_before_the_message_is_accepted(backend: Scr
 
     with worker:
         backend.deliver(Q, "a")
-        until(lambda: len(backend.settlements) == 1)
+        wait_until(lambda: len(backend.settlements) == 1)
     assert log == ["Claim:0", "handler", "Complete:0"]
 
 
 @pytest.mark.rule("TR-28")
-def test_a_handler_cannot_acknowledge(backend: ScriptedBackend, until: Until) -> None:
+def test_a_handler_cannot_acknowledge(backend: ScriptedBackend) -> None:
     refused: list[Exception] = []
     worker = Worker(backend.url)
 
@@ -104,7 +102,7 @@ def test_a_handler_cannot_acknowledge(backend: ScriptedBackend, until: Until) ->
 
     with worker:
         backend.deliver(Q, "a")
-        until(lambda: len(backend.settlements) == 1)
+        wait_until(lambda: len(backend.settlements) == 1)
     assert "the trigger acknowledges" in str(refused[0])
 
 
@@ -113,9 +111,7 @@ def test_a_handler_cannot_acknowledge(backend: ScriptedBackend, until: Until) ->
     ("on_error", "verb"), [("dead_letter", Verb.DEAD_LETTER), ("redeliver", Verb.RETRY), ("acknowledge", Verb.ACCEPT)]
 )
 @pytest.mark.parametrize("with_history", [True, False])
-def test_a_failed_handler_ends_as_on_error_says(
-    backend: ScriptedBackend, until: Until, on_error: Any, verb: Verb, with_history: bool
-) -> None:
+def test_a_failed_handler_ends_as_on_error_says(backend: ScriptedBackend, on_error: Any, verb: Verb, with_history: bool) -> None:
     history = open_history("memory:") if with_history else None
     failing = threading.Event()
     failing.set()
@@ -129,14 +125,14 @@ def test_a_failed_handler_ends_as_on_error_says(
 
     with worker:
         backend.deliver(Q, [Message("a", properties={"uuid": "1"})])
-        until(lambda: len(backend.settlements) >= 1)
+        wait_until(lambda: len(backend.settlements) >= 1)
         first = backend.settlements[0]
         assert first.outcome.verb is verb
         if on_error == "dead_letter":
             assert first.outcome.properties["JMS_jmsclient_error_type"] == "ValueError"
             assert first.outcome.properties["JMS_jmsclient_error_text"] == "bad iban second line"
         if on_error == "redeliver" and with_history:  # TR-46: our own redelivery is New, attempt 2
-            until(lambda: len(backend.settlements) == 2)
+            wait_until(lambda: len(backend.settlements) == 2)
             assert verbs(backend) == [Verb.RETRY, Verb.ACCEPT]
     if history is not None:
         entry = history.lookup(Q, "1", source="uuid")
@@ -147,7 +143,7 @@ def test_a_failed_handler_ends_as_on_error_says(
 
 @pytest.mark.rule("TR-45")
 def test_an_error_destination_gets_a_full_copy_and_the_entry_is_completed(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until
+    backend: ScriptedBackend, history: DocumentHistory
 ) -> None:
     worker = Worker(backend.url, history=history)
 
@@ -157,7 +153,7 @@ def test_an_error_destination_gets_a_full_copy_and_the_entry_is_completed(
 
     with worker:
         backend.deliver(Q, [Message("a", properties={"uuid": "1", "n": 2}, correlation_id="c")])
-        until(lambda: len(backend.settlements) == 1)
+        wait_until(lambda: len(backend.settlements) == 1)
     (copy,) = backend.waiting("queue:///errors")
     assert copy.body() == "a"
     assert copy.header("correlation_id") == "c"
@@ -171,9 +167,7 @@ def test_an_error_destination_gets_a_full_copy_and_the_entry_is_completed(
 
 @pytest.mark.rule("TR-55")
 @pytest.mark.parametrize("answer", list(Status))
-def test_the_resolver_decides_about_an_abandoned_message(
-    backend: ScriptedBackend, until: Until, answer: Status, tmp_path: Any
-) -> None:
+def test_the_resolver_decides_about_an_abandoned_message(backend: ScriptedBackend, answer: Status, tmp_path: Any) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
     history.claim(Q, "1", source="uuid", lease=0.0)
     ran: list[int] = []
@@ -191,10 +185,10 @@ def test_the_resolver_decides_about_an_abandoned_message(
 
     with worker:
         backend.deliver(Q, [Message("a", properties={"uuid": "1"})], delivery_count=2)
-        until(lambda: len(backend.settlements) == 1)
+        wait_until(lambda: len(backend.settlements) == 1)
         again = [Message("a", properties={"uuid": "1"})]
         backend.deliver(Q, again)
-        until(lambda: len(backend.settlements) == 2)
+        wait_until(lambda: len(backend.settlements) == 2)
     assert verbs(backend) == [Verb.ACCEPT] * 2
     assert len(asked) == 1  # the next copy finds the answer in the history
     assert asked[0].entry is not None
@@ -209,7 +203,7 @@ def test_the_resolver_decides_about_an_abandoned_message(
 
 
 @pytest.mark.rule("TR-34")
-def test_in_doubt_is_parked_once_with_a_full_copy(backend: ScriptedBackend, until: Until, tmp_path: Any) -> None:
+def test_in_doubt_is_parked_once_with_a_full_copy(backend: ScriptedBackend, tmp_path: Any) -> None:
     from jmsclient.message.envelope import decode
 
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
@@ -222,7 +216,7 @@ def test_in_doubt_is_parked_once_with_a_full_copy(backend: ScriptedBackend, unti
 
     with worker:
         backend.deliver(Q, [Message("whole", properties={"uuid": "1", "k": "v"}, correlation_id="c") for _ in range(3)])
-        until(lambda: len(backend.settlements) == 3)
+        wait_until(lambda: len(backend.settlements) == 3)
         assert counters(worker).in_doubt == 1
     (parked,) = history.in_doubt(Q)
     history.close()
@@ -232,7 +226,7 @@ def test_in_doubt_is_parked_once_with_a_full_copy(backend: ScriptedBackend, unti
 
 
 @pytest.mark.rule("TR-35")
-def test_a_copy_in_progress_is_held_and_then_a_duplicate(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
+def test_a_copy_in_progress_is_held_and_then_a_duplicate(backend: ScriptedBackend, history: DocumentHistory) -> None:
     """TR-67: the scripted backend cannot delay a release, so the client holds it, unsettled."""
     claim = history.claim(Q, "1", source="uuid", lease=2.0)
     ran: list[str] = []
@@ -244,16 +238,16 @@ def test_a_copy_in_progress_is_held_and_then_a_duplicate(backend: ScriptedBacken
 
     with worker:
         backend.deliver(Q, [Message("copy", properties={"uuid": "1"}), Message("other", properties={"uuid": "2"})])
-        until(lambda: ran == ["other"])  # held ones delay no other message
+        wait_until(lambda: ran == ["other"])  # held ones delay no other message
         assert counters(worker).in_progress == 1
         history.complete(Q, "1", source="uuid", token=claim.token)
-        until(lambda: len(backend.settlements) == 2)
+        wait_until(lambda: len(backend.settlements) == 2)
     assert ran == ["other"]
     assert verbs(backend) == [Verb.ACCEPT] * 2
 
 
 @pytest.mark.rule("TR-62")
-def test_a_serial_trigger_waits_behind_its_held_head(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
+def test_a_serial_trigger_waits_behind_its_held_head(backend: ScriptedBackend, history: DocumentHistory) -> None:
     history.claim(Q, "1", source="uuid", token="other", lease=0.3)
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
@@ -264,13 +258,13 @@ def test_a_serial_trigger_waits_behind_its_held_head(backend: ScriptedBackend, h
 
     with worker:
         backend.deliver(Q, [Message("first", properties={"uuid": "1"}), Message("second", properties={"uuid": "2"})])
-        until(lambda: len(backend.settlements) == 2)
+        wait_until(lambda: len(backend.settlements) == 2)
     assert ran == ["first", "second"]
 
 
 @pytest.mark.rule("TR-39")
 def test_a_lost_lease_is_neither_completed_nor_accepted(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event]
+    backend: ScriptedBackend, history: DocumentHistory, events: list[Event]
 ) -> None:
     worker = Worker(backend.url, history=history)
     taken_over = threading.Event()
@@ -287,14 +281,14 @@ def test_a_lost_lease_is_neither_completed_nor_accepted(
 
     with worker:
         backend.deliver(Q, [Message("a", properties={"uuid": "1"})])
-        until(lambda: len(backend.settlements) == 2)
+        wait_until(lambda: len(backend.settlements) == 2)
     assert verbs(backend) == [Verb.RETRY, Verb.ACCEPT]  # given back (TR-66), then a Duplicate
     assert [one.name for one in events if one.name == "lease_lost"] == ["lease_lost"]
 
 
 @pytest.mark.rule("TR-40")
 def test_a_lease_is_renewed_while_the_handler_runs(
-    backend: ScriptedBackend, until: Until, by_hand: Callable[[Worker], Worker], leased: Any
+    backend: ScriptedBackend, by_hand: Callable[[Worker], Worker], leased: Any
 ) -> None:
     started, release = threading.Event(), threading.Event()
     worker = by_hand(Worker(backend.url, history=leased))
@@ -310,13 +304,13 @@ def test_a_lease_is_renewed_while_the_handler_runs(
         leased.outlast(30.0)
         assert leased.lookup(Q, "1", source="uuid").lease_alive
         release.set()
-        until(lambda: len(backend.settlements) == 1)
+        wait_until(lambda: len(backend.settlements) == 1)
     assert verbs(backend) == [Verb.ACCEPT]
 
 
 @pytest.mark.rule("TR-49")
 def test_without_its_history_a_trigger_suspends_and_resumes_by_itself(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event], switchable: Callable[..., Any]
+    backend: ScriptedBackend, history: DocumentHistory, events: list[Event], switchable: Callable[..., Any]
 ) -> None:
     failing = switchable(history)
     failing.off = Claim
@@ -329,11 +323,11 @@ def test_without_its_history_a_trigger_suspends_and_resumes_by_itself(
 
     with worker:
         backend.deliver(Q, ["a", "b"])
-        until(lambda: worker.triggers[Q].pipeline.suspended == "history_unavailable")
+        wait_until(lambda: worker.triggers[Q].pipeline.suspended == "history_unavailable")
         assert ran == []
-        until(lambda: len(backend.waiting(Q)) == 2)  # given back, uncounted
+        wait_until(lambda: len(backend.waiting(Q)) == 2)  # given back, uncounted
         failing.off = None
-        until(lambda: len(ran) == 2)
+        wait_until(lambda: len(ran) == 2)
     assert ran == [1, 1]
     assert Verb.RETRY not in verbs(backend)
     assert [one.name for one in events if one.name in ("suspended", "resumed")] == ["suspended", "resumed"]
@@ -343,7 +337,6 @@ def test_without_its_history_a_trigger_suspends_and_resumes_by_itself(
 def test_a_completion_that_cannot_be_written_waits_for_the_history(
     backend: ScriptedBackend,
     history: DocumentHistory,
-    until: Until,
     events: list[Event],
     switchable: Callable[..., Any],
     monkeypatch: pytest.MonkeyPatch,
@@ -360,10 +353,10 @@ def test_a_completion_that_cannot_be_written_waits_for_the_history(
 
     with worker:
         backend.deliver(Q, [Message("a", properties={"uuid": "1"})])
-        until(lambda: counters(worker).store_errors > 2)
+        wait_until(lambda: counters(worker).store_errors > 2)
         assert verbs(backend) == []
         failing.off = None
-        until(lambda: verbs(backend) == [Verb.ACCEPT])
+        wait_until(lambda: verbs(backend) == [Verb.ACCEPT])
     assert "completed_not_recorded" not in [one.name for one in events]
 
 
@@ -385,7 +378,7 @@ def test_the_id_is_the_uuid_property_or_the_message_id() -> None:
     assert history_id(Message("x").content) is None
 
 
-def test_a_handler_sends_after_it_returned_and_nothing_when_it_raises(backend: ScriptedBackend, until: Until) -> None:
+def test_a_handler_sends_after_it_returned_and_nothing_when_it_raises(backend: ScriptedBackend) -> None:
     worker = Worker(backend.url)
 
     @worker.trigger(Q, on_error="acknowledge")
@@ -396,12 +389,12 @@ def test_a_handler_sends_after_it_returned_and_nothing_when_it_raises(backend: S
 
     with worker:
         backend.deliver(Q, ["good", "bad"])
-        until(lambda: len(backend.settlements) == 2)
+        wait_until(lambda: len(backend.settlements) == 2)
     (invoice,) = backend.waiting("queue:///invoices")
     assert invoice.body() == '{"order":"good"}'
 
 
-def test_stopping_runs_nothing_new_and_gives_back_what_is_buffered(backend: ScriptedBackend, until: Until) -> None:
+def test_stopping_runs_nothing_new_and_gives_back_what_is_buffered(backend: ScriptedBackend) -> None:
     started, go_on = threading.Event(), threading.Event()
     ran: list[str] = []
     worker = Worker(backend.url)
@@ -415,7 +408,7 @@ def test_stopping_runs_nothing_new_and_gives_back_what_is_buffered(backend: Scri
     worker.start()
     backend.deliver(Q, ["1", "2", "3", "4"])
     assert started.wait(30)
-    until(lambda: worker.triggers[Q].pipeline._parts.intake.buffered == 3)
+    wait_until(lambda: worker.triggers[Q].pipeline._parts.intake.buffered == 3)
     worker.request_stop(10.0)
     go_on.set()
     report = worker.stop(10.0)
@@ -514,7 +507,7 @@ def test_a_second_request_shortens_the_grace_and_nothing_lengthens_it(backend: S
 
 @pytest.mark.rule("TR-58")
 def test_beyond_the_delivery_limit_a_message_is_dead_lettered_unrun_and_a_duplicate_stays_one(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until
+    backend: ScriptedBackend, history: DocumentHistory
 ) -> None:
     """TR-58."""
     claim = history.claim(Q, "done", source="uuid")
@@ -530,6 +523,6 @@ def test_beyond_the_delivery_limit_a_message_is_dead_lettered_unrun_and_a_duplic
         backend.deliver(Q, [Message("limit", properties={"uuid": "limit"})], delivery_count=2)
         backend.deliver(Q, [Message("beyond", properties={"uuid": "beyond"})], delivery_count=3)
         backend.deliver(Q, [Message("done", properties={"uuid": "done"})], delivery_count=3)
-        until(lambda: len(backend.settlements) == 3)
+        wait_until(lambda: len(backend.settlements) == 3)
     assert ran == ["limit"]
     assert verbs(backend) == [Verb.ACCEPT, Verb.DEAD_LETTER, Verb.ACCEPT]

@@ -16,6 +16,7 @@ from jmsclient.options import TriggerOptions
 from jmsclient.testing import ScriptedBackend, TestBroker
 from jmsclient.transport.contract import Verb
 from jmsclient.worker.worker import config_of
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 OTHER = "queue:///other"
@@ -39,7 +40,7 @@ def suspended(worker: Worker, name: str = Q) -> str | None:
 @pytest.mark.rule("TR-57")
 @pytest.mark.parametrize("max_retries", [0, 1])
 def test_suspend_gives_back_in_order_and_the_monitor_resumes(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event], max_retries: int
+    backend: ScriptedBackend, history: DocumentHistory, events: list[Event], max_retries: int
 ) -> None:
     ran: list[tuple[str, int]] = []
     available = threading.Event()
@@ -59,21 +60,21 @@ def test_suspend_gives_back_in_order_and_the_monitor_resumes(
 
     with worker:
         backend.deliver(Q, [message("first", "1"), message("second", "2")])
-        until(lambda: suspended(worker) == "retry_failure")
-        until(lambda: len(backend.waiting(Q)) == 2)
+        wait_until(lambda: suspended(worker) == "retry_failure")
+        wait_until(lambda: len(backend.waiting(Q)) == 2)
         assert [content.body() for content in backend.waiting(Q)] == ["first", "second"]
         entry = history.lookup(Q, "1", source="uuid")
         assert entry is not None
         assert (entry.state, entry.lease_alive) == (State.RETRYING, False)
         available.set()
-        until(lambda: len(ran) == 2)
+        wait_until(lambda: len(ran) == 2)
     assert ran == [("first", max_retries + 2), ("second", 1)]
     told = [(one.name, one.fields["reason"]) for one in events if one.name in ("suspended", "resumed")]
     assert told == [("suspended", "retry_failure"), ("resumed", "retry_failure")]
 
 
 @pytest.mark.rule("TR-60")
-def test_one_true_resumes_every_trigger_that_shares_the_monitor(backend: ScriptedBackend, until: Until) -> None:
+def test_one_true_resumes_every_trigger_that_shares_the_monitor(backend: ScriptedBackend) -> None:
     ran: list[str] = []
     ready = threading.Event()
     asked: list[int] = []
@@ -94,14 +95,14 @@ def test_one_true_resumes_every_trigger_that_shares_the_monitor(backend: Scripte
     with worker:
         backend.deliver(Q, "a")
         backend.deliver(OTHER, "b")
-        until(lambda: suspended(worker, Q) and suspended(worker, OTHER) and asked)
+        wait_until(lambda: suspended(worker, Q) and suspended(worker, OTHER) and asked)
         ready.set()
-        until(lambda: suspended(worker, Q) is None and suspended(worker, OTHER) is None)
-        until(lambda: "b" in ran)
+        wait_until(lambda: suspended(worker, Q) is None and suspended(worker, OTHER) is None)
+        wait_until(lambda: "b" in ran)
 
 
 @pytest.mark.rule("TR-60")
-def test_an_exception_counts_as_false_and_tries_may_be_limited(backend: ScriptedBackend, until: Until, events: list[Event]) -> None:
+def test_an_exception_counts_as_false_and_tries_may_be_limited(backend: ScriptedBackend, events: list[Event]) -> None:
     asked: list[int] = []
 
     def monitor() -> bool:
@@ -117,7 +118,7 @@ def test_an_exception_counts_as_false_and_tries_may_be_limited(backend: Scripted
 
     with worker:
         backend.deliver(Q, "a")
-        until(lambda: len(asked) == 2)
+        wait_until(lambda: len(asked) == 2)
         threading.Event().wait(0.1)
         assert len(asked) == 2
         assert suspended(worker) == "retry_failure"
@@ -126,7 +127,7 @@ def test_an_exception_counts_as_false_and_tries_may_be_limited(backend: Scripted
 
 @pytest.mark.rule("TR-59")
 def test_the_application_resumes_and_so_does_a_restart(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event]
+    backend: ScriptedBackend, history: DocumentHistory, events: list[Event]
 ) -> None:
     attempts: list[int] = []
     worker = Worker(backend.url, history=history)
@@ -139,18 +140,18 @@ def test_the_application_resumes_and_so_does_a_restart(
 
     with worker:
         backend.deliver(Q, message("a", "1"))
-        until(lambda: suspended(worker) == "retry_failure")
+        wait_until(lambda: suspended(worker) == "retry_failure")
         worker.triggers[Q].resume()
-        until(lambda: len(attempts) == 2 and suspended(worker) == "retry_failure")
+        wait_until(lambda: len(attempts) == 2 and suspended(worker) == "retry_failure")
     assert [one.fields["actor"] for one in events if one.name == "resumed"] == ["application"]
     with worker:
-        until(lambda: [one.outcome.verb for one in backend.settlements][-1:] == [Verb.ACCEPT])
+        wait_until(lambda: [one.outcome.verb for one in backend.settlements][-1:] == [Verb.ACCEPT])
     assert attempts == [1, 2, 3]
 
 
 @pytest.mark.rule("TR-56")
 def test_a_transient_error_of_the_resolver_suspends_where_that_is_configured(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until
+    backend: ScriptedBackend, history: DocumentHistory
 ) -> None:
     history.claim(Q, "1", source="uuid", lease=0.0)
     ready = threading.Event()
@@ -168,9 +169,9 @@ def test_a_transient_error_of_the_resolver_suspends_where_that_is_configured(
 
     with worker:
         backend.deliver(Q, message("a", "1"))
-        until(lambda: suspended(worker) == "retry_failure")
+        wait_until(lambda: suspended(worker) == "retry_failure")
         ready.set()
-        until(lambda: [one.outcome.verb for one in backend.settlements][-1:] == [Verb.ACCEPT])
+        wait_until(lambda: [one.outcome.verb for one in backend.settlements][-1:] == [Verb.ACCEPT])
     assert counts == [1]  # no handler had seen it: given back uncounted
 
 
@@ -185,7 +186,7 @@ def test_a_monitor_that_would_never_be_asked_is_refused(backend: ScriptedBackend
 
 
 @pytest.mark.rule("RA-16")
-def test_a_stop_while_suspended_still_runs_what_was_taken(until: Until) -> None:
+def test_a_stop_while_suspended_still_runs_what_was_taken() -> None:
     """Taken messages are acknowledged already: under DELIVER_ALL only a handler can save them."""
     ran: list[str] = []
     worker = Worker()
@@ -201,8 +202,8 @@ def test_a_stop_while_suspended_still_runs_what_was_taken(until: Until) -> None:
         with connect(broker.url) as connection:
             connection.create_session().create_producer(Q, persistent=False).send_many(["1", "2", "3"])
         worker.start()
-        until(lambda: suspended(worker) == "retry_failure")
-        until(lambda: broker.messages(Q) == [])
+        wait_until(lambda: suspended(worker) == "retry_failure")
+        wait_until(lambda: broker.messages(Q) == [])
         assert ran == ["1"]
         report = worker.stop(10.0)
     assert ran == ["1", "2", "3"]

@@ -12,6 +12,7 @@ from jmsclient import Retry, TransientError, Worker
 from jmsclient.events import Event
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.worker.worker import current_run
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 AHEAD = f"{Q}?readAheadAllowed=YES"
@@ -28,7 +29,7 @@ class Busy:
         self,
         backend: ScriptedBackend,
         clock: ManualClock,
-        until: Until,
+        wait_until: Until,
         by_hand: Callable[[Worker], Worker],
         *,
         seconds: float = 0.0,
@@ -50,12 +51,12 @@ class Busy:
         self.ids = backend.deliver(Q, TEXTS, persistent=False)
         assert self.started.wait(30)
         self.pipeline = self.worker.triggers["t"].pipeline
-        until(lambda: self.pipeline._parts.intake.counters.taken == 5)
+        wait_until(lambda: self.pipeline._parts.intake.counters.taken == 5)
 
 
 @pytest.fixture
-def busy(backend: ScriptedBackend, clock: ManualClock, until: Until, by_hand: Any) -> Callable[..., Busy]:
-    return lambda **settings: Busy(backend, clock, until, by_hand, **settings)
+def busy(backend: ScriptedBackend, clock: ManualClock, by_hand: Any) -> Callable[..., Busy]:
+    return lambda **settings: Busy(backend, clock, wait_until, by_hand, **settings)
 
 
 def named(events: list[Event], name: str) -> list[Event]:
@@ -68,7 +69,7 @@ def ids_of(events: list[Event]) -> list[str]:
 
 @pytest.mark.parametrize("concurrency", [1, 2])
 def test_a_worker_without_a_grace_runs_what_it_has_read_ahead(
-    busy: Callable[..., Busy], until: Until, when: When, events: list[Event], concurrency: int
+    busy: Callable[..., Busy], when: When, events: list[Event], concurrency: int
 ) -> None:
     """However long that takes; at the signal it says how many messages that are."""
     one = busy(seconds=40.0, concurrency=concurrency)
@@ -128,7 +129,7 @@ def test_an_exception_that_strikes_a_stop_ends_it_and_everything_is_closed(
 
 @pytest.mark.rule("TR-57")
 def test_a_stop_tries_a_taken_message_again_and_gives_up_none(
-    backend: ScriptedBackend, clock: ManualClock, until: Until, by_hand: Any, events: list[Event], when: When
+    backend: ScriptedBackend, clock: ManualClock, by_hand: Any, events: list[Event], when: When
 ) -> None:
     """What the provider brings again goes back instead; a taken one was gone."""
     ran: list[str] = []
@@ -142,8 +143,8 @@ def test_a_stop_tries_a_taken_message_again_and_gives_up_none(
 
     worker.start()
     backend.deliver(Q, "tea", persistent=False)
-    until(lambda: len(ran) == 1)
-    until(lambda: worker.triggers["t"].pipeline._parts.policy_runner.due())
+    wait_until(lambda: len(ran) == 1)
+    wait_until(lambda: worker.triggers["t"].pipeline._parts.policy_runner.due())
     passing = threading.Event()
 
     def pass_time() -> None:

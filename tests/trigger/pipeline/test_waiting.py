@@ -13,6 +13,7 @@ from jmsclient.events import Event
 from jmsclient.testing import ScriptedBackend, TestBroker
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.worker.worker import config_of
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 Until = Callable[..., None]
@@ -21,7 +22,7 @@ Until = Callable[..., None]
 @pytest.mark.rule("RA-13")
 @pytest.mark.parametrize("concurrency", [1, 2])  # one is inline: the watchdog looks
 def test_what_no_handler_takes_goes_to_others_and_demand_comes_back(
-    until: Until, events: list[Event], monkeypatch: pytest.MonkeyPatch, concurrency: int
+    events: list[Event], monkeypatch: pytest.MonkeyPatch, concurrency: int
 ) -> None:
     monkeypatch.setattr("jmsclient.jms.settings.destinations.ConsumerOptions", partial(ConsumerOptions, idle_timeout=0.2))
     go_on = threading.Event()
@@ -41,19 +42,19 @@ def test_what_no_handler_takes_goes_to_others_and_demand_comes_back(
         with slow:
             for number in range(6):
                 broker.send(Q, str(number))
-            until(lambda: slow.triggers[Q].pipeline._parts.intake.counters.delivered == concurrency)
+            wait_until(lambda: slow.triggers[Q].pipeline._parts.intake.counters.delivered == concurrency)
             with quick:
-                until(lambda: len(counts) == 6 - concurrency)
+                wait_until(lambda: len(counts) == 6 - concurrency)
                 assert all(count == 1 for _, count in counts)
             go_on.set()
             broker.send(Q, "again")
-            until(lambda: slow.triggers[Q].counters["completed"] == concurrency + 1)
+            wait_until(lambda: slow.triggers[Q].counters["completed"] == concurrency + 1)
             assert broker.messages(Q) == []
     assert [one.name for one in events].count("idle") >= 1
 
 
 @pytest.mark.rule("RA-15")
-def test_nothing_waits_longer_than_half_of_what_the_provider_allows(until: Until, events: list[Event]) -> None:
+def test_nothing_waits_longer_than_half_of_what_the_provider_allows(events: list[Event]) -> None:
     go_on = threading.Event()
     worker = Worker(history="memory:")
 
@@ -66,15 +67,15 @@ def test_nothing_waits_longer_than_half_of_what_the_provider_allows(until: Until
         config_of(worker).url = backend.url
         backend.deliver(Q, [str(number) for number in range(4)])
         with worker:
-            until(lambda: any(one.name == "hold_limit" for one in events))
-            until(lambda: len(backend.settlements) >= 2)
+            wait_until(lambda: any(one.name == "hold_limit" for one in events))
+            wait_until(lambda: len(backend.settlements) >= 2)
             go_on.set()
-            until(lambda: worker.triggers[Q].counters["completed"] == 4)
+            wait_until(lambda: worker.triggers[Q].counters["completed"] == 4)
         assert backend.violations == []
 
 
 @pytest.mark.rule("RA-9")
-def test_slow_handlers_hold_no_more_than_they_can_do_soon(until: Until) -> None:
+def test_slow_handlers_hold_no_more_than_they_can_do_soon() -> None:
     """Of twelve slow messages one worker took ten, while the other had nothing to do."""
     go_on = threading.Event()
     done: list[str] = []
@@ -93,14 +94,14 @@ def test_slow_handlers_hold_no_more_than_they_can_do_soon(until: Until) -> None:
         for number in range(12):
             broker.send(Q, str(number))
         with slow:
-            until(lambda: slow.triggers[Q].pipeline._parts.intake.counters.delivered == 1)
+            wait_until(lambda: slow.triggers[Q].pipeline._parts.intake.counters.delivered == 1)
             with free:
-                until(lambda: len(done) == 10)
+                wait_until(lambda: len(done) == 10)
                 go_on.set()
 
 
 @pytest.mark.rule("RA-9")
-def test_quick_handlers_are_given_the_whole_window(until: Until) -> None:
+def test_quick_handlers_are_given_the_whole_window() -> None:
     go_on, all_there = threading.Event(), threading.Event()
     ran: list[str] = []
     worker = Worker(history="memory:")
@@ -118,6 +119,6 @@ def test_quick_handlers_are_given_the_whole_window(until: Until) -> None:
             broker.send(Q, str(number))
         with worker:
             assert all_there.wait(30)
-            until(lambda: worker.triggers[Q].pipeline._parts.intake.buffered > 5)
+            wait_until(lambda: worker.triggers[Q].pipeline._parts.intake.buffered > 5)
             go_on.set()
-            until(lambda: len(ran) == 100)
+            wait_until(lambda: len(ran) == 100)

@@ -13,6 +13,7 @@ from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.transport.contract import Verb
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 ORDERS = [f"{number:02}" for number in range(30)]
@@ -41,7 +42,7 @@ def verbs(backend):
     ],
     ids=lambda settings: "-".join(settings),
 )
-def test_a_stop_runs_the_prefetched_messages(backend, until, history, settings):
+def test_a_stop_runs_the_prefetched_messages(backend, history, settings):
     backend.deliver(Q, [Message(body, properties={"key": "a"}) for body in ORDERS])
     worker, ran, failures = Worker(backend.url, history=history), [], ["03"] if "retry" in settings else []
 
@@ -58,7 +59,7 @@ def test_a_stop_runs_the_prefetched_messages(backend, until, history, settings):
     go = threading.Event()
     worker.trigger(Q, prefetch=10, **settings)(book_all if "batch" in settings else book)
     with worker:
-        until(lambda: worker.triggers[Q].buffer["fetched"] == 10)
+        wait_until(lambda: worker.triggers[Q].buffer["fetched"] == 10)
         worker.request_stop()
         go.set()
     assert verbs(backend) == {Verb.ACCEPT}
@@ -66,7 +67,7 @@ def test_a_stop_runs_the_prefetched_messages(backend, until, history, settings):
     assert len(backend.waiting(Q)) == len(ORDERS) - len(ran) > 0
 
 
-def test_a_stop_decides_held_copies(backend, until):
+def test_a_stop_decides_held_copies(backend):
     backend.deliver(Q, [Message("tea", properties={"uuid": "same"}) for _ in range(2)])
     worker, go = Worker(backend.url, history="memory:"), threading.Event()
 
@@ -75,14 +76,14 @@ def test_a_stop_decides_held_copies(backend, until):
         go.wait(30)
 
     with worker:
-        until(lambda: worker.triggers[Q].counters["in_progress"])
+        wait_until(lambda: worker.triggers[Q].counters["in_progress"])
         worker.request_stop()
         go.set()
     assert [one.outcome.verb for one in backend.settlements] == [Verb.ACCEPT] * 2
 
 
 @pytest.mark.slow
-def test_a_suspension_keeps_the_prefetched_messages(backend, until, events, switchable):
+def test_a_suspension_keeps_the_prefetched_messages(backend, events, switchable):
     history, ran = switchable(MemoryHistory()), []
     history.off = Claim
     worker = Worker(backend.url, history=history)
@@ -93,13 +94,13 @@ def test_a_suspension_keeps_the_prefetched_messages(backend, until, events, swit
 
     with worker:
         backend.deliver(Q, ORDERS)
-        until(lambda: any(event.name == "suspended" for event in events))
+        wait_until(lambda: any(event.name == "suspended" for event in events))
         history.off = None
-        until(lambda: len(ran) == len(ORDERS))
+        wait_until(lambda: len(ran) == len(ORDERS))
     assert (ran, verbs(backend)) == (ORDERS, {Verb.ACCEPT})
 
 
-def test_no_handler_starts_that_the_grace_period_would_cut_off(backend, until, events, clock, by_hand):
+def test_no_handler_starts_that_the_grace_period_would_cut_off(backend, events, clock, by_hand):
     backend.deliver(Q, ORDERS)
     worker, go = by_hand(Worker(backend.url, grace=10)), threading.Event()
 
@@ -109,7 +110,7 @@ def test_no_handler_starts_that_the_grace_period_would_cut_off(backend, until, e
         clock.advance(3)
 
     with worker:
-        until(lambda: worker.triggers[Q].buffer["fetched"] == 20)
+        wait_until(lambda: worker.triggers[Q].buffer["fetched"] == 20)
         worker.request_stop()
         go.set()
         report = worker.stop()
@@ -120,7 +121,7 @@ def test_no_handler_starts_that_the_grace_period_would_cut_off(backend, until, e
 
 @pytest.mark.real
 @pytest.mark.parametrize(("broker", "query"), [("rabbitmq", ""), ("rabbitmq4", "declare=classic"), ("rabbitmq4", "")])
-def test_restarts_release_nothing_on_rabbitmq(request, until, broker, query):
+def test_restarts_release_nothing_on_rabbitmq(request, broker, query):
     url, queue, ran = request.getfixturevalue(f"{broker}_url"), f"deploy-{uuid.uuid4().hex}", []
     with connect(url + ("&" if "?" in url else "?") + query if query else url) as connection:
         connection.create_session().create_producer(queue).send_many(map(str, range(100)))
@@ -133,6 +134,6 @@ def test_restarts_release_nothing_on_rabbitmq(request, until, broker, query):
             time.sleep(0.005)
 
         with worker:
-            until(lambda enough=enough: len(ran) >= enough)
+            wait_until(lambda enough=enough: len(ran) >= enough)
             assert [one.released for one in worker.stop().triggers] == [0]
     assert ran == list(range(100))

@@ -19,6 +19,7 @@ from jmsclient.jms.connection import connect_to
 from jmsclient.options import ConnectionOptions
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.transport.registry import parse_url
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 Until = Callable[..., None]
@@ -119,9 +120,7 @@ def test_where_order_was_asked_for_others_wait_behind_it(
 
 
 @pytest.mark.rule("TR-67")
-def test_at_most_half_the_window_waits_in_the_client(
-    backend: ScriptedBackend, by_hand: ByHand, clock: ManualClock, until: Until
-) -> None:
+def test_at_most_half_the_window_waits_in_the_client(backend: ScriptedBackend, by_hand: ByHand, clock: ManualClock) -> None:
     """Beyond that a message goes back at once, counted, and no more is asked for before one is due."""
     ran = Ran()
     worker = by_hand(Worker(backend.url, history=MemoryHistory(clock=clock)))
@@ -129,7 +128,7 @@ def test_at_most_half_the_window_waits_in_the_client(
     with worker:
         backend.deliver(Q, [f"!{number}" for number in range(40)], delivery_count=7)
         assert [count for _, count in ran.several(8)] == [7] * 8
-        until(lambda: len(backend.waiting(Q)) == 36)
+        wait_until(lambda: len(backend.waiting(Q)) == 36)
         assert ran.silent
         assert (len(backend.unsettled(Q)), backend.demand(Q)) == (4, 0)
         clock.advance(3.3)
@@ -138,7 +137,7 @@ def test_at_most_half_the_window_waits_in_the_client(
 
 @pytest.mark.rule("TR-57")
 @pytest.mark.parametrize("how", ["a suspension", "a stop"])
-def test_what_a_suspended_or_stopping_trigger_gives_back_uses_up_no_limit(how: str, until: Until) -> None:
+def test_what_a_suspended_or_stopping_trigger_gives_back_uses_up_no_limit(how: str) -> None:
     """The fault is not the message's: its queue would have it on the error destination after one failure."""
     url = f"embedded:uncounted-{secrets.token_hex(6)}?redelivery_limit=0"
     ran = Ran()
@@ -160,21 +159,21 @@ def test_what_a_suspended_or_stopping_trigger_gives_back_uses_up_no_limit(how: s
             with worker:
                 assert ran.next() == ("!", 1)
                 if how == "a suspension":
-                    until(lambda: worker.triggers[Q].reason == "retry_failure")
-                    until(lambda: connection.administration.statistics(Q).messages_current == 1)
+                    wait_until(lambda: worker.triggers[Q].reason == "retry_failure")
+                    wait_until(lambda: connection.administration.statistics(Q).messages_current == 1)
                     worker.triggers[Q].resume()
                     assert ran.next() == ("!", 1)
-                until(lambda: worker.triggers[Q].counters["retrying"] or how == "a suspension")
+                wait_until(lambda: worker.triggers[Q].counters["retrying"] or how == "a suspension")
         ran.broken = False
         with worker:
             assert ran.next() == ("!", 1)
-        until(lambda: connection.administration.statistics(Q).messages_pending == 0)
+        wait_until(lambda: connection.administration.statistics(Q).messages_pending == 0)
         assert connection.administration.statistics(Q).messages_acknowledged == 1
 
 
 @pytest.mark.parametrize("with_history", [True, False])
 def test_a_trigger_on_its_own_error_destination_leaves_its_messages_there(
-    by_hand: ByHand, clock: ManualClock, until: Until, with_history: bool
+    by_hand: ByHand, clock: ManualClock, with_history: bool
 ) -> None:
     """It copied them to where they were: without an end, or until the copy was taken for a Duplicate and was gone."""
     url = f"embedded:own-{secrets.token_hex(6)}"

@@ -8,10 +8,11 @@ import pytest
 from jmsclient import Worker, connect
 from jmsclient.history import open_history
 from jmsclient.trigger.execution.dead_letters import REASON
+from tests.support.waiting import wait_until
 
 
 @pytest.mark.parametrize(("body", "reason"), [("hangs", "in_doubt: timeout"), ("fails", "unfinished")])
-def test_the_copy_is_in_doubt_only_if_the_handler_may_have_taken_effect(tmp_path, until, events, body, reason):
+def test_the_copy_is_in_doubt_only_if_the_handler_may_have_taken_effect(tmp_path, events, body, reason):
     url, release, ran = f"embedded:{uuid.uuid4().hex}", threading.Event(), []
 
     def handle(text: str):
@@ -27,7 +28,7 @@ def test_the_copy_is_in_doubt_only_if_the_handler_may_have_taken_effect(tmp_path
         connection._core.transport.administration().pause_production()
         try:
             with worker:
-                until(lambda: any(event.name == "dead_letter_failed" for event in events))
+                wait_until(lambda: any(event.name == "dead_letter_failed" for event in events))
         finally:
             release.set()
         connection._core.transport.administration().resume_production()

@@ -18,8 +18,8 @@ from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.execution.dead_letters import ORIGINAL_DESTINATION
 from jmsclient.trigger.pipeline import parked
-
-from ...seen import verbs
+from tests.seen import verbs
+from tests.support.waiting import wait_until
 
 A, B = "queue:///orders", "queue:///payments"
 J = "booking"
@@ -48,9 +48,7 @@ class Paid:
 
 
 @pytest.mark.rule("TR-63")
-def test_and_runs_the_complete_set_once_in_the_order_declared(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until
-) -> None:
+def test_and_runs_the_complete_set_once_in_the_order_declared(backend: ScriptedBackend, history: DocumentHistory) -> None:
     ran: list[Any] = []
     worker = Worker(backend.url, history=history)
 
@@ -61,14 +59,14 @@ def test_and_runs_the_complete_set_once_in_the_order_declared(
 
     with worker:
         backend.deliver(B, [part({"amount": 1}, "b1"), part({"amount": 2}, "b2", "y")])
-        until(lambda: len(backend.settlements) == 2)  # acknowledged: the history has them
+        wait_until(lambda: len(backend.settlements) == 2)  # acknowledged: the history has them
         assert ran == []
         backend.deliver(B, [part({"amount": 1}, "b1")])  # a second copy of a member
-        until(lambda: worker.triggers[J].counters["duplicate"] == 1)
+        wait_until(lambda: worker.triggers[J].counters["duplicate"] == 1)
         backend.deliver(A, [part({"id": 7}, "a1")])
-        until(lambda: len(backend.waiting("queue:///done")) == 1)
+        wait_until(lambda: len(backend.waiting("queue:///done")) == 1)
         backend.deliver(A, [part({"id": 7}, "a1")])
-        until(lambda: worker.triggers[J].counters["duplicate"] == 2)
+        wait_until(lambda: worker.triggers[J].counters["duplicate"] == 2)
     assert ran == [[("a1", {"id": 7}), ("b1", {"amount": 1})]]
     assert set(verbs(backend)) == {Verb.ACCEPT}
     for uuid in ("a1", "b1", "b2"):
@@ -79,9 +77,7 @@ def test_and_runs_the_complete_set_once_in_the_order_declared(
 
 
 @pytest.mark.rule("TR-63")
-def test_sets_survive_a_restart_and_a_handler_that_fails_for_now(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until
-) -> None:
+def test_sets_survive_a_restart_and_a_handler_that_fails_for_now(backend: ScriptedBackend, history: DocumentHistory) -> None:
     attempts: list[int] = []
 
     def make() -> Worker:
@@ -99,15 +95,15 @@ def test_sets_survive_a_restart_and_a_handler_that_fails_for_now(
 
     with make():
         backend.deliver(A, part("a", "a1"))
-        until(lambda: len(backend.settlements) == 1)
+        wait_until(lambda: len(backend.settlements) == 1)
     with make() as worker:
         backend.deliver(B, part("b", "b1"))
-        until(lambda: worker.triggers[J].counters["completed"] == 2)  # the member, then the set
+        wait_until(lambda: worker.triggers[J].counters["completed"] == 2)  # the member, then the set
     assert attempts == [1, 2]
 
 
 @pytest.mark.rule("TR-63")
-def test_an_expired_set_is_parked_and_can_be_run_as_it_is(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
+def test_an_expired_set_is_parked_and_can_be_run_as_it_is(backend: ScriptedBackend, history: DocumentHistory) -> None:
     ran: list[list[str]] = []
     worker = Worker(backend.url, history=history)
 
@@ -117,19 +113,19 @@ def test_an_expired_set_is_parked_and_can_be_run_as_it_is(backend: ScriptedBacke
 
     with worker:
         backend.deliver(A, part("alone", "a1"))
-        until(lambda: [one.reason for one in history.in_doubt(J)] == ["join_expired"])
+        wait_until(lambda: [one.reason for one in history.in_doubt(J)] == ["join_expired"])
         backend.deliver(B, part("late", "b1"))
-        until(lambda: sorted(one.reason for one in history.in_doubt(J)) == ["join_expired", "join_taken"])
+        wait_until(lambda: sorted(one.reason for one in history.in_doubt(J)) == ["join_expired", "join_taken"])
         history.decide(J, "x", Status.NEW, "ada")
-        until(lambda: ran == [["alone"]])
+        wait_until(lambda: ran == [["alone"]])
         history.decide(J, "b1", Status.DUPLICATE, "ada")
-        until(lambda: history.in_doubt(J) == [] and history.decided(J) == [])
+        wait_until(lambda: history.in_doubt(J) == [] and history.decided(J) == [])
     assert ran == [["alone"]]
 
 
 @pytest.mark.rule("TR-63")
 def test_a_second_message_for_a_taken_place_is_parked(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event]
+    backend: ScriptedBackend, history: DocumentHistory, events: list[Event]
 ) -> None:
     ran: list[list[str]] = []
     worker = Worker(backend.url, history=history)
@@ -140,13 +136,13 @@ def test_a_second_message_for_a_taken_place_is_parked(
 
     with worker:
         backend.deliver(A, [part("first", "a1"), part("second", "a2")])
-        until(lambda: [(one.id, one.reason) for one in history.in_doubt(J)] == [("a2", "join_taken")])
+        wait_until(lambda: [(one.id, one.reason) for one in history.in_doubt(J)] == [("a2", "join_taken")])
         backend.deliver(B, part("b", "b1"))
-        until(lambda: ran == [["first", "b"]])
+        wait_until(lambda: ran == [["first", "b"]])
 
 
 @pytest.mark.rule("TR-63")
-def test_xor_runs_the_first_only(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
+def test_xor_runs_the_first_only(backend: ScriptedBackend, history: DocumentHistory) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
 
@@ -156,16 +152,16 @@ def test_xor_runs_the_first_only(backend: ScriptedBackend, history: DocumentHist
 
     with worker:
         backend.deliver(A, part("first", "a1"))
-        until(lambda: ran == ["first"])
+        wait_until(lambda: ran == ["first"])
         backend.deliver(B, [part("second", "b1"), part("other", "b2", "y")])
-        until(lambda: ran == ["first", "other"])
-        until(lambda: len(backend.settlements) == 3)
+        wait_until(lambda: ran == ["first", "other"])
+        wait_until(lambda: len(backend.settlements) == 3)
     assert set(verbs(backend)) == {Verb.ACCEPT}
     assert history.in_doubt(J) == []
 
 
 @pytest.mark.rule("TR-63")
-def test_or_runs_each(backend: ScriptedBackend, until: Until) -> None:
+def test_or_runs_each(backend: ScriptedBackend) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history="memory:")
 
@@ -176,7 +172,7 @@ def test_or_runs_each(backend: ScriptedBackend, until: Until) -> None:
     with worker:
         backend.deliver(A, part("a", "1"))
         backend.deliver(B, [part("b", "2", None), part("again", "1")])
-        until(lambda: len(backend.settlements) == 3)
+        wait_until(lambda: len(backend.settlements) == 3)
         assert worker.triggers[J].counters["duplicate"] == 1  # one history for all of its destinations
         assert worker.triggers[J].disable() == 0
         assert (backend.demand(A), backend.demand(B)) == (0, 0)
@@ -186,7 +182,7 @@ def test_or_runs_each(backend: ScriptedBackend, until: Until) -> None:
 @pytest.mark.rule("TR-63")
 @pytest.mark.parametrize("kind", ["and", "xor"])
 def test_a_message_without_activation_is_refused(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event], kind: Any
+    backend: ScriptedBackend, history: DocumentHistory, events: list[Event], kind: Any
 ) -> None:
     worker = Worker(backend.url, history=history)
 
@@ -197,13 +193,13 @@ def test_a_message_without_activation_is_refused(
     worker.join([A, B], kind, "activation", name=J, error_destination="queue:///errors")(both if kind == "and" else first)
     with worker:
         backend.deliver(A, part("a", "a1", None))
-        until(lambda: len(backend.waiting("queue:///errors")) == 1)
-        until(lambda: verbs(backend) == [Verb.ACCEPT])
+        wait_until(lambda: len(backend.waiting("queue:///errors")) == 1)
+        wait_until(lambda: verbs(backend) == [Verb.ACCEPT])
     assert [one.name for one in events].count("no_activation") == 1
 
 
 @pytest.mark.rule("TR-36")
-def test_a_worker_that_died_before_it_joined_joins_again(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
+def test_a_worker_that_died_before_it_joined_joins_again(backend: ScriptedBackend, history: DocumentHistory) -> None:
     ran: list[list[str]] = []
     worker = Worker(backend.url, history=history)
 
@@ -215,7 +211,7 @@ def test_a_worker_that_died_before_it_joined_joins_again(backend: ScriptedBacken
     with worker:
         backend.deliver(A, part("a", "a1"), delivery_count=2)
         backend.deliver(B, part("b", "b1"))
-        until(lambda: ran == [["a", "b"]])
+        wait_until(lambda: ran == [["a", "b"]])
 
 
 @pytest.mark.rule("TR-63")
@@ -257,7 +253,7 @@ def test_a_join_is_checked_when_it_is_declared() -> None:
 @pytest.mark.rule("TR-70")
 @pytest.mark.parametrize("kind", ["and", "xor"])
 def test_a_set_that_was_dead_lettered_runs_once_when_its_members_are_put_back(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, kind: Any
+    backend: ScriptedBackend, history: DocumentHistory, kind: Any
 ) -> None:
     ran: list[list[str]] = []
     broken = True
@@ -286,25 +282,25 @@ def test_a_set_that_was_dead_lettered_runs_once_when_its_members_are_put_back(
         backend.deliver(A, [part("a", "a1")])
         if kind == "and":
             backend.deliver(B, [part("b", "b1")])
-        until(lambda: len(backend.waiting(errors)) == size)
-        until(lambda: worker.triggers[J].counters["completed"] >= size + 1)
+        wait_until(lambda: len(backend.waiting(errors)) == size)
+        wait_until(lambda: worker.triggers[J].counters["completed"] >= size + 1)
         dead = sorted(backend.waiting(errors), key=lambda one: str(one.properties()["uuid"]))  # they joined in any order
         assert [one.properties()[ORIGINAL_DESTINATION] for one in dead] == [A, B][:size]
         broken = False
         copies = [Message(str(one.body()), properties=dict(one.properties())) for one in dead]
         for message, where in zip(copies, (A, B), strict=False):
             backend.deliver(where, [message])
-        until(lambda: len(ran) == 2)
-        until(lambda: history.decided(J) == [])
+        wait_until(lambda: len(ran) == 2)
+        wait_until(lambda: history.decided(J) == [])
         for message, where in zip(copies, (A, B), strict=False):  # a second time
             backend.deliver(where, [message])
-        until(lambda: worker.triggers[J].counters["duplicate"] == size)
+        wait_until(lambda: worker.triggers[J].counters["duplicate"] == size)
     assert ran == [["a1", "b1"][:size]] * 2
     assert history.in_doubt(J) == []
 
 
 @pytest.mark.rule("TR-70")
-def test_a_requeued_member_begins_its_set_anew_over_an_abandoned_claim(backend, history, until):
+def test_a_requeued_member_begins_its_set_anew_over_an_abandoned_claim(backend, history):
     ran, errors = [], "queue:///errors"
     worker = Worker(backend.url, history=history)
 
@@ -317,14 +313,14 @@ def test_a_requeued_member_begins_its_set_anew_over_an_abandoned_claim(backend, 
     history.exchange([Claim(trigger=J, id="a2", source="uuid", token="dead", history_ttl=60.0, lease=0.001)])
     with worker:
         backend.deliver(A, [part("a", "a1")])
-        until(lambda: backend.waiting(errors) and worker.triggers[J].counters["completed"] >= 2)
+        wait_until(lambda: backend.waiting(errors) and worker.triggers[J].counters["completed"] >= 2)
         (dead,) = backend.waiting(errors)
         backend.deliver(A, [Message("a", properties={**dead.properties(), "uuid": "a2"})])
-        until(lambda: len(ran) == 2)
+        wait_until(lambda: len(ran) == 2)
 
 
 @pytest.mark.rule("TR-63")
-def test_a_member_without_a_place_is_parked_although_in_doubt_is_run(backend, history, until):
+def test_a_member_without_a_place_is_parked_although_in_doubt_is_run(backend, history):
     worker = Worker(backend.url, history=history)
 
     @worker.join([A, B], "and", "activation", name=J, in_doubt="run")
@@ -333,5 +329,5 @@ def test_a_member_without_a_place_is_parked_although_in_doubt_is_run(backend, hi
 
     with worker:
         backend.deliver(A, [part("a", "a1"), part("a", "a2")])
-        until(lambda: len(backend.settlements) == 2)
+        wait_until(lambda: len(backend.settlements) == 2)
     assert [one.reason for one in history.in_doubt(J) if one.source == "uuid"] == ["join_taken"]

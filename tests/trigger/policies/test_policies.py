@@ -25,8 +25,8 @@ from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.delivery import ResolverRequest
 from jmsclient.worker.worker import config_of
-
-from ...seen import named, verbs
+from tests.seen import named, verbs
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 ERRORS = "queue:///errors"
@@ -57,7 +57,7 @@ IN_DOUBT = {
 @pytest.mark.rule("TR-34")
 @pytest.mark.parametrize("policy", IN_DOUBT)
 def test_an_abandoned_message_is_treated_as_the_policy_says(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event], policy: Any
+    backend: ScriptedBackend, history: DocumentHistory, events: list[Event], policy: Any
 ) -> None:
     verb, runs, state, copies = IN_DOUBT[policy]
     history.claim(Q, "1", source="uuid", lease=0.0)
@@ -70,7 +70,7 @@ def test_an_abandoned_message_is_treated_as_the_policy_says(
 
     with worker:
         backend.deliver(Q, message("1"), delivery_count=2)
-        until(lambda: backend.settlements)
+        wait_until(lambda: backend.settlements)
         counters = worker.triggers[Q].counters  # a message that goes back comes again
         assert counters["abandoned"] == 1 or (policy == "redeliver" and counters["abandoned"] == counters["in_doubt"] > 0)
     assert verbs(backend)[0] is verb
@@ -95,7 +95,7 @@ def test_park_needs_a_durable_history(backend: ScriptedBackend) -> None:
 @pytest.mark.rule("TR-35")
 @pytest.mark.parametrize("durable", [False, True])
 def test_in_progress_may_be_taken_for_in_doubt_as_the_vendor_does(
-    backend: ScriptedBackend, until: Until, events: list[Event], tmp_path: Path, durable: bool
+    backend: ScriptedBackend, events: list[Event], tmp_path: Path, durable: bool
 ) -> None:
     """Acknowledged while the first worker still runs: its `complete` then settles the parked copy (TR-34)."""
     history = open_history(f"sqlite:{tmp_path / 'history.db'}" if durable else "memory:")
@@ -104,7 +104,7 @@ def test_in_progress_may_be_taken_for_in_doubt_as_the_vendor_does(
     worker.trigger(Q, in_progress="in_doubt", error_destination=ERRORS)(lambda: pytest.fail("it must not run"))
     with worker:
         backend.deliver(Q, message("1"))
-        until(lambda: verbs(backend) == [Verb.ACCEPT])
+        wait_until(lambda: verbs(backend) == [Verb.ACCEPT])
         counters = worker.triggers[Q].counters
         assert (counters["in_progress"], counters["in_doubt"], counters["parked"]) == (1, 1, durable)
     (told,) = named(events, "in_doubt")
@@ -118,7 +118,7 @@ def test_in_progress_may_be_taken_for_in_doubt_as_the_vendor_does(
 
 @pytest.mark.rule("TR-36")
 def test_abandoned_may_be_run_again_and_the_event_says_so(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event]
+    backend: ScriptedBackend, history: DocumentHistory, events: list[Event]
 ) -> None:
     history.claim(Q, "1", source="uuid", lease=0.0)
     attempts: list[int] = []
@@ -130,7 +130,7 @@ def test_abandoned_may_be_run_again_and_the_event_says_so(
 
     with worker:
         backend.deliver(Q, [message("1"), message("2")], delivery_count=2)
-        until(lambda: len(backend.settlements) == 2)
+        wait_until(lambda: len(backend.settlements) == 2)
         assert worker.triggers[Q].counters["abandoned"] == 1
     assert attempts == [2, 1]
     assert [(one.fields["id"], one.fields["over"]) for one in named(events, "new")] == [("1", "processing"), ("2", None)]
@@ -139,7 +139,7 @@ def test_abandoned_may_be_run_again_and_the_event_says_so(
 @pytest.mark.rule("TR-40")
 @pytest.mark.parametrize("taken_over", [False, True])
 def test_a_lease_is_renewed_for_max_run_time_and_no_longer(
-    backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, until: Until, taken_over: bool
+    backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, taken_over: bool
 ) -> None:
     """Past its lease a run still completes with its own token, unless another has the entry now (TR-39)."""
     go_on = threading.Event()
@@ -152,22 +152,22 @@ def test_a_lease_is_renewed_for_max_run_time_and_no_longer(
     with worker:
         pipeline = worker.triggers[Q].pipeline
         backend.deliver(Q, message("1"))
-        until(lambda: pipeline._parts.leases.due())
+        wait_until(lambda: pipeline._parts.leases.due())
         for passed in range(10, 50, 10):
             clock.advance(10.0)
-            until(lambda passed=passed: pipeline._parts.leases.due() in ([], [1000.0 + passed + 10.0]))
+            wait_until(lambda passed=passed: pipeline._parts.leases.due() in ([], [1000.0 + passed + 10.0]))
             entry = history.lookup(Q, "1", source="uuid")
             assert entry is not None
             assert entry.lease_alive
         clock.advance(31.0)  # 71 s since the claim, 31 s since the last renewal
-        until(lambda: pipeline._parts.leases.due() == [])
+        wait_until(lambda: pipeline._parts.leases.due() == [])
         entry = history.lookup(Q, "1", source="uuid")
         assert entry is not None
         assert (entry.state, entry.lease_alive) == (State.PROCESSING, False)
         if taken_over:
             assert history.claim(Q, "1", source="uuid", token="other", take_over=True).claimed
         go_on.set()
-        until(lambda: backend.settlements)
+        wait_until(lambda: backend.settlements)
         assert worker.triggers[Q].counters["lease_lost"] == taken_over
     assert verbs(backend)[0] is (Verb.RETRY if taken_over else Verb.ACCEPT)
     entry = history.lookup(Q, "1", source="uuid")
@@ -177,7 +177,7 @@ def test_a_lease_is_renewed_for_max_run_time_and_no_longer(
 
 @pytest.mark.rule("TR-34")
 def test_a_late_complete_of_the_first_worker_settles_the_copy_that_a_second_one_parked(
-    backend: ScriptedBackend, until: Until, tmp_path: Path
+    backend: ScriptedBackend, tmp_path: Path
 ) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
     started, go_on = threading.Event(), threading.Event()
@@ -193,19 +193,19 @@ def test_a_late_complete_of_the_first_worker_settles_the_copy_that_a_second_one_
         backend.deliver(Q, message("1"))
         assert started.wait(30)
         backend.deliver("queue:///copies", message("1"), delivery_count=2)
-        until(lambda: [one.reason for one in history.in_doubt("book")] == ["abandoned"])
+        wait_until(lambda: [one.reason for one in history.in_doubt("book")] == ["abandoned"])
         go_on.set()
-        until(lambda: first.triggers["book"].counters["completed"] == 1)
+        wait_until(lambda: first.triggers["book"].counters["completed"] == 1)
         assert history.in_doubt("book") == []
         backend.deliver("queue:///copies", message("1"))
-        until(lambda: second.triggers["book"].counters["duplicate"] == 1)
+        wait_until(lambda: second.triggers["book"].counters["duplicate"] == 1)
     history.close()
 
 
 @pytest.mark.rule("TR-28")
 @pytest.mark.parametrize(("setting", "runs"), [("check", 1), ("bypass", 2)])
 def test_messages_that_are_not_persistent_are_checked_unless_bypassed(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, setting: Any, runs: int
+    backend: ScriptedBackend, history: DocumentHistory, setting: Any, runs: int
 ) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
@@ -220,8 +220,8 @@ def test_messages_that_are_not_persistent_are_checked_unless_bypassed(
             light.content.persistent = False
             backend.deliver(Q, [light, message("2", "heavy")])
         trigger = worker.triggers[Q]
-        until(lambda: trigger.counters["completed"] + trigger.counters["duplicate"] == 4)
-        until(lambda: not backend.unsettled(Q))
+        wait_until(lambda: trigger.counters["completed"] + trigger.counters["duplicate"] == 4)
+        wait_until(lambda: not backend.unsettled(Q))
     assert (ran.count("light"), ran.count("heavy")) == (runs, 1)
     assert (history.lookup(Q, "1", source="uuid") is None) is (setting == "bypass")
 
@@ -229,7 +229,7 @@ def test_messages_that_are_not_persistent_are_checked_unless_bypassed(
 @pytest.mark.rule("TR-32")
 @pytest.mark.parametrize("with_history", [False, True])
 def test_without_an_id_the_resolver_is_told_so_and_no_entry_is_made(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, with_history: bool
+    backend: ScriptedBackend, history: DocumentHistory, with_history: bool
 ) -> None:
     asked: list[ResolverRequest] = []
     ran: list[str] = []
@@ -248,7 +248,7 @@ def test_without_an_id_the_resolver_is_told_so_and_no_entry_is_made(
         nameless = Message("a")
         nameless.content.message_id = ""
         backend.deliver(Q, nameless, delivery_count=2)
-        until(lambda: verbs(backend) == [Verb.ACCEPT])
+        wait_until(lambda: verbs(backend) == [Verb.ACCEPT])
     assert [(one.id, one.source, one.trigger, one.delivery_count, one.entry) for one in asked] == [(None, None, Q, 2, None)]
     assert asked[0].message.text == "a"
     assert ran == ["a"]
@@ -256,7 +256,7 @@ def test_without_an_id_the_resolver_is_told_so_and_no_entry_is_made(
 
 
 @pytest.mark.rule("TR-33")
-def test_two_triggers_on_one_topic_each_have_a_history_of_their_own(until: Until) -> None:
+def test_two_triggers_on_one_topic_each_have_a_history_of_their_own() -> None:
     """And one that keeps its name keeps its history, whatever its function is called."""
     history = open_history("memory:")
     ran: list[str] = []
@@ -278,11 +278,11 @@ def test_two_triggers_on_one_topic_each_have_a_history_of_their_own(until: Until
         config_of(worker).url = config_of(renamed).url = broker.url
         with worker:
             broker.send("topic:///prices", "7", properties={"uuid": "x"})
-            until(lambda: sorted(ran) == ["draw", "ring"])
-            until(lambda: all(one.counters["completed"] == 1 for one in worker.triggers.values()))
+            wait_until(lambda: sorted(ran) == ["draw", "ring"])
+            wait_until(lambda: all(one.counters["completed"] == 1 for one in worker.triggers.values()))
         with renamed:
             broker.send("topic:///prices", "7", properties={"uuid": "x"})
-            until(lambda: renamed.triggers["chart"].counters["duplicate"] == 1)
+            wait_until(lambda: renamed.triggers["chart"].counters["duplicate"] == 1)
     assert sorted(ran) == ["draw", "ring"]
     history.close()
 
@@ -302,7 +302,7 @@ class LosesReplies(MemoryHistory):
 
 @pytest.mark.rule("TR-39")
 def test_a_claim_that_was_never_confirmed_is_released_by_its_token(
-    backend: ScriptedBackend, by_hand: ByHand, clock: ManualClock, until: Until
+    backend: ScriptedBackend, by_hand: ByHand, clock: ManualClock
 ) -> None:
     """It was made, nobody heard: without the release its message would be in progress for a lease, and then In Doubt."""
     history = LosesReplies(clock=clock)
@@ -316,13 +316,13 @@ def test_a_claim_that_was_never_confirmed_is_released_by_its_token(
 
     with worker:
         backend.deliver(Q, message("1"))
-        until(lambda: worker.triggers[Q].state == "suspended" and clock.waiters >= 1)
+        wait_until(lambda: worker.triggers[Q].state == "suspended" and clock.waiters >= 1)
         entry = history.lookup(Q, "1", source="uuid")
         assert entry is not None
         assert entry.state is State.PROCESSING
         assert attempts == []
         clock.advance(1.0)  # the probe
-        until(lambda: verbs(backend)[-1:] == [Verb.ACCEPT])
+        wait_until(lambda: verbs(backend)[-1:] == [Verb.ACCEPT])
         assert worker.triggers[Q].counters["in_progress"] == 0
     assert attempts == [1]
 
@@ -330,7 +330,7 @@ def test_a_claim_that_was_never_confirmed_is_released_by_its_token(
 @pytest.mark.rule("TR-55")
 @pytest.mark.parametrize("answer", [Status.NEW, Status.DUPLICATE])
 def test_of_two_whose_resolvers_say_new_one_claims_it_and_runs(
-    backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, until: Until, answer: Status
+    backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, answer: Status
 ) -> None:
     """The claim is what decides, for both were asked about the same abandoned run; and it is counted once a delivery (TR-65)."""
     history.claim("book", "1", source="uuid", lease=0.0)
@@ -357,11 +357,11 @@ def test_of_two_whose_resolvers_say_new_one_claims_it_and_runs(
         for number in range(2):
             backend.deliver(f"queue:///copies{number}", message("1"), delivery_count=2)
         if answer is Status.NEW:
-            until(lambda: total("in_progress") == 1 and attempts == [2])
+            wait_until(lambda: total("in_progress") == 1 and attempts == [2])
         go_on.set()
-        until(lambda: total("completed") + total("duplicate") >= 1)
+        wait_until(lambda: total("completed") + total("duplicate") >= 1)
         clock.advance(5.0)
-        until(lambda: len(backend.settlements) == 2)
+        wait_until(lambda: len(backend.settlements) == 2)
         assert (total("resolver_calls"), total("abandoned"), total("lease_lost")) == (2, 2, 0)
     assert attempts == [2] * (answer is Status.NEW)
     assert verbs(backend) == [Verb.ACCEPT] * 2
@@ -373,7 +373,7 @@ def test_of_two_whose_resolvers_say_new_one_claims_it_and_runs(
 @pytest.mark.rule("TR-40")
 @pytest.mark.parametrize("is_async", [False, True])
 def test_leases_of_services_that_run_long_are_renewed(
-    backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, until: Until, is_async: bool
+    backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, is_async: bool
 ) -> None:
     go_on = threading.Event()
     started: list[str] = []
@@ -391,21 +391,19 @@ def test_leases_of_services_that_run_long_are_renewed(
     with worker:
         leases = worker.triggers[Q].pipeline._parts.leases
         backend.deliver(Q, [message("1"), message("2")])
-        until(lambda: len(started) == 2)
+        wait_until(lambda: len(started) == 2)
         for passed in range(10, 200, 10):
-            until(lambda passed=passed: min(leases.due(), default=0.0) == 1000.0 + passed)
+            wait_until(lambda passed=passed: min(leases.due(), default=0.0) == 1000.0 + passed)
             clock.advance(10.0)
-        until(lambda: min(leases.due(), default=0.0) == 1200.0)
+        wait_until(lambda: min(leases.due(), default=0.0) == 1200.0)
         entries = history.lookup_many(Q, [("1", "uuid"), ("2", "uuid")])
         assert [(entry.state, entry.lease_alive) for entry in entries if entry] == [(State.PROCESSING, True)] * 2
         go_on.set()
-        until(lambda: verbs(backend) == [Verb.ACCEPT] * 2)
+        wait_until(lambda: verbs(backend) == [Verb.ACCEPT] * 2)
 
 
 @pytest.mark.rule("TR-55")
-def test_what_the_resolver_says_besides_is_told(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event]
-) -> None:
+def test_what_the_resolver_says_besides_is_told(backend: ScriptedBackend, history: DocumentHistory, events: list[Event]) -> None:
     answers: list[Any] = [(Status.DUPLICATE, "booked on Monday"), Status.NEW, (Status.NEW,)]
     for id_ in "123":
         history.claim(Q, id_, source="uuid", lease=0.0)
@@ -413,7 +411,7 @@ def test_what_the_resolver_says_besides_is_told(
     worker.trigger(Q, resolver=lambda _: answers.pop(0))(lambda: None)
     with worker:
         backend.deliver(Q, [message(id_) for id_ in "123"], delivery_count=2)
-        until(lambda: len(backend.settlements) == 3)
+        wait_until(lambda: len(backend.settlements) == 3)
     told = named(events, "resolved")
     assert [(one.fields["answer"], one.fields["said"]) for one in told] == [
         ("duplicate", "booked on Monday"),
@@ -427,7 +425,7 @@ def test_what_the_resolver_says_besides_is_told(
 @pytest.mark.parametrize("action", ["dead_letter", "acknowledge"])
 @pytest.mark.parametrize("with_history", [False, True])
 def test_beyond_the_limit_a_message_is_not_run(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event], action: Any, with_history: bool
+    backend: ScriptedBackend, history: DocumentHistory, events: list[Event], action: Any, with_history: bool
 ) -> None:
     ran: list[int] = []
     worker = Worker(backend.url, history=history if with_history else None)
@@ -445,7 +443,7 @@ def test_beyond_the_limit_a_message_is_not_run(
     with worker:
         for number, count in enumerate((3, 4, -1)):  # the limit itself, above it, a count that says nothing
             backend.deliver(Q, message(str(number)), delivery_count=count)
-        until(lambda: len(backend.settlements) == 3)
+        wait_until(lambda: len(backend.settlements) == 3)
     assert ran == [3, -1]
     assert verbs(backend) == [Verb.ACCEPT] * 3
     assert len(backend.waiting(ERRORS)) == (action == "dead_letter")
@@ -488,7 +486,7 @@ def test_where_nothing_is_known_to_put_a_message_the_trigger_does_not_start(sett
 
 
 @pytest.mark.rule("TR-33")
-def test_workers_that_share_a_history_handle_each_message_of_a_topic_once(until: Until) -> None:
+def test_workers_that_share_a_history_handle_each_message_of_a_topic_once() -> None:
     history = open_history("memory:")
     ran: list[str] = []
     workers = [Worker(history=history) for _ in range(2)]
@@ -505,7 +503,7 @@ def test_workers_that_share_a_history_handle_each_message_of_a_topic_once(until:
             for number in range(20):
                 broker.send("topic:///prices", str(number))
             triggers = [trigger for worker in workers for trigger in worker.triggers.values()]
-            until(lambda: sum(trigger.counters["completed"] for trigger in triggers) == 20)
-            until(lambda: sum(trigger.counters["duplicate"] for trigger in triggers) == 20)
+            wait_until(lambda: sum(trigger.counters["completed"] for trigger in triggers) == 20)
+            wait_until(lambda: sum(trigger.counters["duplicate"] for trigger in triggers) == 20)
     assert sorted(ran, key=int) == [str(number) for number in range(20)]
     history.close()

@@ -17,8 +17,8 @@ from jmsclient.history import Claim, DocumentHistory, Release, State, open_histo
 from jmsclient.testing import ScriptedBackend, TestBroker
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.execution.dead_letters import ERROR_AT, FAILED_AT, FAILED_RUN
-
-from ...seen import named
+from tests.seen import named
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 DLQ = "queue:///DLQ"
@@ -42,7 +42,7 @@ def put_back(broker: TestBroker, dead: Message, body: str) -> None:
 @pytest.mark.parametrize("level", [logging.WARNING, logging.INFO])  # a duplicate that nobody hears of is accepted at once
 @pytest.mark.parametrize("mended", ["as it was", "mended"])
 def test_a_dead_letter_that_is_put_back_runs_once(
-    history: DocumentHistory, until: Until, caplog: pytest.LogCaptureFixture, level: int, mended: str
+    history: DocumentHistory, caplog: pytest.LogCaptureFixture, level: int, mended: str
 ) -> None:
     caplog.set_level(level, "jmsclient.trigger")
     ran: list[str] = []
@@ -60,23 +60,23 @@ def test_a_dead_letter_that_is_put_back_runs_once(
         broker.send(Q, Message("as it was", properties={"uuid": "1"}))
         first = broker.receive(DLQ)
         assert first is not None
-        until(lambda: counters.completed == 1)
+        wait_until(lambda: counters.completed == 1)
         put_back(broker, first, "as it was")  # and the bug is still there
         second = broker.receive(DLQ)
         assert second is not None
-        until(lambda: counters.completed == 2)
+        wait_until(lambda: counters.completed == 2)
         assert first.properties[FAILED_RUN] != second.properties[FAILED_RUN]
         broken = False
         for dead in (first, second, second):
             put_back(broker, dead, mended)
-        until(lambda: counters.completed == 3 and counters.duplicate + counters.id_reused == 2)
-        until(lambda: broker.messages(Q) == [])
+        wait_until(lambda: counters.completed == 3 and counters.duplicate + counters.id_reused == 2)
+        wait_until(lambda: broker.messages(Q) == [])
     assert ran == ["as it was", "as it was", mended]
 
 
 @pytest.mark.rule("TR-70")
 def test_a_dead_letter_that_is_put_back_while_the_history_is_away_runs_when_that_is_back(
-    backend: ScriptedBackend, switchable: Any, events: list[Event], until: Until
+    backend: ScriptedBackend, switchable: Any, events: list[Event]
 ) -> None:
     with switchable(open_history("memory:")) as history:
         history.complete(Q, "1", source="uuid", token="failed", outcome="dead_lettered")
@@ -90,9 +90,9 @@ def test_a_dead_letter_that_is_put_back_while_the_history_is_away_runs_when_that
 
         with worker:
             backend.deliver(Q, [Message("tea", properties={"uuid": "1", FAILED_AT: 1.0, FAILED_RUN: "failed"})])
-            until(lambda: named(events, "in_doubt"))
+            wait_until(lambda: named(events, "in_doubt"))
             history.off = None
-            until(lambda: named(events, "acknowledged"))
+            wait_until(lambda: named(events, "acknowledged"))
     assert ran == ["tea"]
 
 
@@ -101,7 +101,7 @@ def test_a_dead_letter_that_is_put_back_while_the_history_is_away_runs_when_that
 @pytest.mark.parametrize("known", [True, False], ids=["the entry is there", "the entry has expired"])
 @pytest.mark.parametrize("named_run", [{FAILED_RUN: "failed"}, {}], ids=["with a token", "of an older version"])
 def test_what_becomes_a_dead_letter_again_while_the_history_is_away_can_still_be_put_back(
-    switchable: Any, events: list[Event], until: Until, *, policy: Any, known: bool, named_run: dict[str, str]
+    switchable: Any, events: list[Event], *, policy: Any, known: bool, named_run: dict[str, str]
 ) -> None:
     """The second copy named a run that the history never heard of, and was acknowledged as a Duplicate."""
     with switchable(open_history("memory:")) as history:
@@ -120,16 +120,14 @@ def test_what_becomes_a_dead_letter_again_while_the_history_is_away_can_still_be
             dead = broker.receive(DLQ, 30)
             assert dead is not None
             history.off = None
-            until(lambda: named(events, "history_back"))
+            wait_until(lambda: named(events, "history_back"))
             put_back(broker, dead, "7")
-            until(lambda: ran or named(events, "duplicate"))
+            wait_until(lambda: ran or named(events, "duplicate"))
     assert ran == [7]
 
 
 @pytest.mark.rule("TR-70")
-def test_it_runs_also_where_the_worker_was_killed_before_it_could_say_that_the_copy_was_sent(
-    history: DocumentHistory, until: Until
-) -> None:
+def test_it_runs_also_where_the_worker_was_killed_before_it_could_say_that_the_copy_was_sent(history: DocumentHistory) -> None:
     """The original comes again too, and is a Duplicate then."""
     history.claim(Q, "1", source="uuid", token="killed")
     history.release(Q, "1", source="uuid", token="killed", to=State.FAILED)
@@ -143,9 +141,9 @@ def test_it_runs_also_where_the_worker_was_killed_before_it_could_say_that_the_c
     with TestBroker(worker) as broker:
         counters = worker.triggers[Q].pipeline.counters
         broker.send(Q, Message("copy", properties={"uuid": "1", FAILED_AT: 1.0, FAILED_RUN: "killed"}))
-        until(lambda: counters.completed == 1)
+        wait_until(lambda: counters.completed == 1)
         broker.send(Q, Message("original", properties={"uuid": "1"}))
-        until(lambda: counters.duplicate == 1)
+        wait_until(lambda: counters.duplicate == 1)
         assert broker.messages(DLQ) == []
     assert ran == ["copy"]
 
@@ -153,7 +151,7 @@ def test_it_runs_also_where_the_worker_was_killed_before_it_could_say_that_the_c
 @pytest.mark.rule("TR-70")
 @pytest.mark.parametrize(("outcome", "runs"), [("failed", 1), ("done", 0)])
 def test_a_dead_letter_of_an_older_version_runs_once_over_an_entry_that_failed(
-    history: DocumentHistory, until: Until, outcome: str, runs: int
+    history: DocumentHistory, outcome: str, runs: int
 ) -> None:
     history.claim(Q, "1", source="uuid", token="older")
     history.complete(Q, "1", source="uuid", token="older", outcome=outcome)
@@ -169,15 +167,13 @@ def test_a_dead_letter_of_an_older_version_runs_once_over_an_entry_that_failed(
         counters = worker.triggers[Q].pipeline.counters
         for _ in range(2):  # the second as if the first had been killed before its acknowledge
             broker.send(Q, Message("a", properties={"uuid": "1", FAILED_AT: 1.0}))
-        until(lambda: counters.completed + counters.duplicate == 2)
+        wait_until(lambda: counters.completed + counters.duplicate == 2)
     assert len(ran) == runs
 
 
 @pytest.mark.rule("TR-70")
 @pytest.mark.parametrize("in_doubt", [False, True])
-def test_what_the_provider_moved_by_itself_names_no_run_and_is_new_again(
-    backend: ScriptedBackend, until: Until, in_doubt: bool
-) -> None:
+def test_what_the_provider_moved_by_itself_names_no_run_and_is_new_again(backend: ScriptedBackend, in_doubt: bool) -> None:
     history = open_history("memory:")
     if in_doubt:
         history.claim(Q, "1", source="uuid", lease=0.0)
@@ -192,15 +188,15 @@ def test_what_the_provider_moved_by_itself_names_no_run_and_is_new_again(
 
     with worker:
         backend.deliver(Q, [Message("bad", properties={"uuid": "1"})])
-        until(lambda: [one.outcome.verb for one in backend.settlements] == [Verb.DEAD_LETTER])
-        until(lambda: history.lookup(Q, "1", source="uuid").state is State.RETRYING)  # type: ignore[union-attr]
+        wait_until(lambda: [one.outcome.verb for one in backend.settlements] == [Verb.DEAD_LETTER])
+        wait_until(lambda: history.lookup(Q, "1", source="uuid").state is State.RETRYING)  # type: ignore[union-attr]
         backend.deliver(Q, [Message("mended", properties={"uuid": "1"})])
-        until(lambda: len(backend.settlements) == 2)
+        wait_until(lambda: len(backend.settlements) == 2)
     assert ran == (["mended"] if in_doubt else ["bad", "mended"])
 
 
 @pytest.mark.rule("TR-70")
-def test_the_history_learns_of_a_rejection_after_the_provider(backend: ScriptedBackend, until: Until) -> None:
+def test_the_history_learns_of_a_rejection_after_the_provider(backend: ScriptedBackend) -> None:
     """Or a kill between the two would have a failed message run again by itself."""
     settled_before: list[int] = []
 
@@ -218,12 +214,12 @@ def test_the_history_learns_of_a_rejection_after_the_provider(backend: ScriptedB
 
     with worker:
         backend.deliver(Q, "a")
-        until(lambda: settled_before)
+        wait_until(lambda: settled_before)
     assert settled_before == [1]
 
 
 @pytest.mark.rule("TR-70")
-def test_a_dead_letter_of_an_in_doubt_message_is_new_when_it_is_put_back(until: Until) -> None:
+def test_a_dead_letter_of_an_in_doubt_message_is_new_when_it_is_put_back() -> None:
     """Whoever puts it back has looked, and says so by that."""
     history = open_history("memory:")
     history.claim(Q, "1", source="uuid", token="killed", lease=0.0)
@@ -240,12 +236,12 @@ def test_a_dead_letter_of_an_in_doubt_message_is_new_when_it_is_put_back(until: 
         assert dead is not None
         assert dead.properties[FAILED_RUN] == "killed"
         put_back(broker, dead, "a")
-        until(lambda: worker.triggers[Q].pipeline.counters.completed == 1)
+        wait_until(lambda: worker.triggers[Q].pipeline.counters.completed == 1)
     assert ran == ["a"]
 
 
 @pytest.mark.rule("TR-70")
-def test_it_can_be_moved_back_at_the_broker(tmp_path: Path, until: Until) -> None:
+def test_it_can_be_moved_back_at_the_broker(tmp_path: Path) -> None:
     """As a console does it, by administration."""
     history = open_history("memory:")
     ran: list[str] = []
@@ -260,16 +256,16 @@ def test_it_can_be_moved_back_at_the_broker(tmp_path: Path, until: Until) -> Non
 
     with TestBroker(worker) as broker, connect(broker.url) as connection:
         broker.send(Q, "a")
-        until(lambda: worker.triggers[Q].pipeline.counters.completed == 1)
+        wait_until(lambda: worker.triggers[Q].pipeline.counters.completed == 1)
         broken = False
         connection.administration.pause_consumption(DLQ)
         connection.administration.move(DLQ, Q)
-        until(lambda: worker.triggers[Q].pipeline.counters.completed == 2)
+        wait_until(lambda: worker.triggers[Q].pipeline.counters.completed == 2)
     assert ran == ["a", "a"]
 
 
 @pytest.mark.rule("TR-45")
-def test_a_dead_letter_says_where_in_the_handler_it_failed_and_no_values(until: Until, events: list[Event]) -> None:
+def test_a_dead_letter_says_where_in_the_handler_it_failed_and_no_values(events: list[Event]) -> None:
     worker = Worker(history="memory:")
 
     def price_of(order: str) -> int:
@@ -282,7 +278,7 @@ def test_a_dead_letter_says_where_in_the_handler_it_failed_and_no_values(until: 
     with TestBroker(worker) as broker:
         broker.send(Q, "a")
         dead = broker.receive(DLQ)
-        until(lambda: worker.triggers[Q].pipeline.counters.dead_lettered == 1)
+        wait_until(lambda: worker.triggers[Q].pipeline.counters.dead_lettered == 1)
     assert dead is not None
     frames = str(dead.properties[ERROR_AT])
     assert re.fullmatch(r"test_put_back.py:\d+ book > test_put_back.py:\d+ price_of", frames)
@@ -292,7 +288,7 @@ def test_a_dead_letter_says_where_in_the_handler_it_failed_and_no_values(until: 
 
 
 @pytest.mark.rule("TR-45")
-def test_a_stop_does_not_wait_for_a_history_that_cannot_be_told_of_a_rejection(backend: ScriptedBackend, until: Until) -> None:
+def test_a_stop_does_not_wait_for_a_history_that_cannot_be_told_of_a_rejection(backend: ScriptedBackend) -> None:
     asked: list[int] = []
 
     class Leaving(type(open_history("memory:"))):  # type: ignore[misc]
@@ -310,5 +306,5 @@ def test_a_stop_does_not_wait_for_a_history_that_cannot_be_told_of_a_rejection(b
 
     with worker:
         backend.deliver(Q, "a")
-        until(lambda: asked)
+        wait_until(lambda: asked)
     assert [one.outcome.verb for one in backend.settlements] == [Verb.DEAD_LETTER]

@@ -3,9 +3,10 @@
 from jmsclient import Worker, connect
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import open_history
+from tests.support.waiting import wait_until
 
 
-def test_a_dead_letter_that_is_requeued_during_an_outage_runs_once_the_history_is_back(tmp_path, until, monkeypatch):
+def test_a_dead_letter_that_is_requeued_during_an_outage_runs_once_the_history_is_back(tmp_path, monkeypatch):
     monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.FIRST_PROBE", 0.005)
     url, ran, failures = "embedded:refused-parking", [], []
     with open_history(f"sqlite:{tmp_path / 'history.db'}") as history, connect(url) as connection:
@@ -24,9 +25,9 @@ def test_a_dead_letter_that_is_requeued_during_an_outage_runs_once_the_history_i
         monkeypatch.setattr(history, "exchange", exchange)
         with worker:
             connection.send("orders", "a")
-            until(lambda: worker.triggers["t"].counters["completed"])
+            wait_until(lambda: worker.triggers["t"].counters["completed"])
             failures.append(HistoryUnavailableError("down"))
             connection.administration.pause_consumption("DLQ")
             connection.administration.move("DLQ", "orders")
-            until(lambda: worker.triggers["t"].counters["completed"] == 2)
+            wait_until(lambda: worker.triggers["t"].counters["completed"] == 2)
         assert (ran, failures, history.in_doubt()) == (["a", "a"], [], [])

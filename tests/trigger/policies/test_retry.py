@@ -14,8 +14,8 @@ from jmsclient.events import Event
 from jmsclient.history import DocumentHistory, State, open_history
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.transport.contract import Verb
-
-from ...seen import verbs
+from tests.seen import verbs
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 Until = Callable[..., None]
@@ -33,7 +33,7 @@ def history() -> DocumentHistory:
 @pytest.mark.rule("TR-57")
 @pytest.mark.parametrize("with_history", [True, False])
 def test_a_transient_error_is_retried_in_place_before_the_message_is_settled(
-    backend: ScriptedBackend, until: Until, events: list[Event], with_history: bool
+    backend: ScriptedBackend, events: list[Event], with_history: bool
 ) -> None:
     history = open_history("memory:") if with_history else None
     attempts: list[int] = []
@@ -50,7 +50,7 @@ def test_a_transient_error_is_retried_in_place_before_the_message_is_settled(
 
     with worker:
         backend.deliver(Q, message("a", "1"))
-        until(lambda: len(backend.settlements) == 1)
+        wait_until(lambda: len(backend.settlements) == 1)
         assert worker.triggers[Q].pipeline.counters.retrying == 2
     assert attempts == [1, 2, 3]
     assert verbs(backend) == [Verb.ACCEPT]
@@ -64,7 +64,7 @@ def test_a_transient_error_is_retried_in_place_before_the_message_is_settled(
 
 @pytest.mark.rule("TR-57")
 def test_while_it_waits_the_entry_is_retrying_and_its_lease_is_kept_alive(
-    backend: ScriptedBackend, until: Until, by_hand: Callable[[Worker], Worker], leased: Any, clock: ManualClock
+    backend: ScriptedBackend, by_hand: Callable[[Worker], Worker], leased: Any, clock: ManualClock
 ) -> None:
     attempts: list[int] = []
     worker = by_hand(Worker(backend.url, history=leased))
@@ -81,17 +81,17 @@ def test_while_it_waits_the_entry_is_retrying_and_its_lease_is_kept_alive(
 
     with worker:
         backend.deliver(Q, message("a", "1"))
-        until(lambda: state() is State.RETRYING)
+        wait_until(lambda: state() is State.RETRYING)
         leased.outlast(30.0)
         entry = leased.lookup(Q, "1", source="uuid")
         assert (entry.state, entry.lease_alive, attempts) == (State.RETRYING, True, [1])
         clock.advance(900.0)  # and what it waits longer by chance
-        until(lambda: len(backend.settlements) == 1)
+        wait_until(lambda: len(backend.settlements) == 1)
     assert attempts == [1, 2]
 
 
 @pytest.mark.rule("TR-45")
-def test_retries_used_up_end_as_on_error_says(backend: ScriptedBackend, history: DocumentHistory, until: Until) -> None:
+def test_retries_used_up_end_as_on_error_says(backend: ScriptedBackend, history: DocumentHistory) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
 
@@ -102,7 +102,7 @@ def test_retries_used_up_end_as_on_error_says(backend: ScriptedBackend, history:
 
     with worker:
         backend.deliver(Q, message("a", "1"))
-        until(lambda: len(backend.settlements) == 1)
+        wait_until(lambda: len(backend.settlements) == 1)
     assert ran == ["a"] * 3
     (copy,) = backend.waiting("queue:///errors")
     assert copy.properties()["JMS_jmsclient_error_type"] == "TransientError"
@@ -112,7 +112,7 @@ def test_retries_used_up_end_as_on_error_says(backend: ScriptedBackend, history:
 
 
 @pytest.mark.rule("TR-45")
-def test_any_other_error_is_not_retried(backend: ScriptedBackend, until: Until) -> None:
+def test_any_other_error_is_not_retried(backend: ScriptedBackend) -> None:
     ran: list[str] = []
     worker = Worker(backend.url)
 
@@ -123,13 +123,13 @@ def test_any_other_error_is_not_retried(backend: ScriptedBackend, until: Until) 
 
     with worker:
         backend.deliver(Q, "a")
-        until(lambda: len(backend.settlements) == 1)
+        wait_until(lambda: len(backend.settlements) == 1)
     assert ran == ["a"]
     assert verbs(backend) == [Verb.DEAD_LETTER]
 
 
 @pytest.mark.rule("TR-57")
-def test_retry_after_wins_over_the_interval(backend: ScriptedBackend, until: Until) -> None:
+def test_retry_after_wins_over_the_interval(backend: ScriptedBackend) -> None:
     times: list[float] = []
     worker = Worker(backend.url)
 
@@ -141,14 +141,14 @@ def test_retry_after_wins_over_the_interval(backend: ScriptedBackend, until: Unt
 
     with worker:
         backend.deliver(Q, "a")
-        until(lambda: len(backend.settlements) == 1)
+        wait_until(lambda: len(backend.settlements) == 1)
     assert 0.04 <= times[1] - times[0] < 2.0
 
 
 @pytest.mark.rule("TR-62")
 @pytest.mark.parametrize(("concurrency", "order"), [(1, ["first", "first", "second"]), (2, ["first", "second", "first"])])
 def test_a_serial_trigger_keeps_its_order_while_one_waits_a_concurrent_one_runs_others(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, concurrency: int, order: list[str]
+    backend: ScriptedBackend, history: DocumentHistory, concurrency: int, order: list[str]
 ) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
@@ -161,14 +161,14 @@ def test_a_serial_trigger_keeps_its_order_while_one_waits_a_concurrent_one_runs_
 
     with worker:
         backend.deliver(Q, [message("first", "1")])
-        until(lambda: ran == ["first"])
+        wait_until(lambda: ran == ["first"])
         backend.deliver(Q, [message("second", "2")])
-        until(lambda: len(backend.settlements) == 2)
+        wait_until(lambda: len(backend.settlements) == 2)
     assert ran == order
 
 
 @pytest.mark.rule("TR-57")
-def test_waiting_retries_leave_every_handler_of_a_concurrent_trigger_free(backend: ScriptedBackend, until: Until) -> None:
+def test_waiting_retries_leave_every_handler_of_a_concurrent_trigger_free(backend: ScriptedBackend) -> None:
     ran: list[str] = []
     worker = Worker(backend.url)
 
@@ -180,14 +180,14 @@ def test_waiting_retries_leave_every_handler_of_a_concurrent_trigger_free(backen
 
     with worker:
         backend.deliver(Q, ["busy 1", "busy 2", "busy 3", "a", "b", "c"])
-        until(lambda: len(backend.settlements) == 3)
+        wait_until(lambda: len(backend.settlements) == 3)
         assert sorted(ran) == ["a", "b", "busy 1", "busy 2", "busy 3", "c"]
 
 
 @pytest.mark.rule("TR-57")
 @pytest.mark.parametrize("with_history", [True, False])
 def test_a_stop_interrupts_the_pause_and_the_message_goes_back_as_a_planned_redelivery(
-    backend: ScriptedBackend, until: Until, with_history: bool
+    backend: ScriptedBackend, with_history: bool
 ) -> None:
     history = open_history("memory:") if with_history else None
     attempts: list[int] = []
@@ -201,7 +201,7 @@ def test_a_stop_interrupts_the_pause_and_the_message_goes_back_as_a_planned_rede
 
     worker.start()
     backend.deliver(Q, message("a", "1"))
-    until(lambda: worker.triggers[Q].pipeline.counters.retrying == 1)
+    wait_until(lambda: worker.triggers[Q].pipeline.counters.retrying == 1)
     begun = time.monotonic()
     report = worker.stop(60.0)
     assert time.monotonic() - begun < 30.0
@@ -213,15 +213,13 @@ def test_a_stop_interrupts_the_pause_and_the_message_goes_back_as_a_planned_rede
     assert entry is not None
     assert (entry.state, entry.lease_alive) == (State.RETRYING, False)
     with worker:  # TR-46: it is New, whatever its count
-        until(lambda: len(backend.settlements) == 2)
+        wait_until(lambda: len(backend.settlements) == 2)
     assert attempts == [1, 2]
     assert verbs(backend) == [Verb.RELEASE, Verb.ACCEPT]
 
 
 @pytest.mark.rule("TR-57")
-def test_a_transient_error_during_the_stop_is_not_waited_for(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until
-) -> None:
+def test_a_transient_error_during_the_stop_is_not_waited_for(backend: ScriptedBackend, history: DocumentHistory) -> None:
     started, go_on = threading.Event(), threading.Event()
     worker = Worker(backend.url, history=history)
 
@@ -245,7 +243,7 @@ def test_a_transient_error_during_the_stop_is_not_waited_for(
 
 @pytest.mark.rule("TR-39")
 def test_a_retry_that_another_worker_took_over_is_given_back(
-    backend: ScriptedBackend, history: DocumentHistory, until: Until, events: list[Event]
+    backend: ScriptedBackend, history: DocumentHistory, events: list[Event]
 ) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
@@ -257,13 +255,13 @@ def test_a_retry_that_another_worker_took_over_is_given_back(
 
     with worker:
         backend.deliver(Q, message("a", "1"))
-        until(lambda: worker.triggers[Q].pipeline.counters.retrying == 1)
+        wait_until(lambda: worker.triggers[Q].pipeline.counters.retrying == 1)
         entry = history.lookup(Q, "1", source="uuid")
         assert entry is not None
         history.release(Q, "1", source="uuid", token=entry.token, to=State.RETRYING)
         history.claim(Q, "1", source="uuid", token="somebody else")
         history.complete(Q, "1", source="uuid", token="somebody else")
-        until(lambda: len(backend.settlements) == 2)
+        wait_until(lambda: len(backend.settlements) == 2)
     assert ran == ["a"]
     assert verbs(backend) == [Verb.RETRY, Verb.ACCEPT]  # then a Duplicate
     assert "lease_lost" in [one.name for one in events]
@@ -271,9 +269,7 @@ def test_a_retry_that_another_worker_took_over_is_given_back(
 
 @pytest.mark.rule("TR-62")
 @pytest.mark.parametrize("history", ["memory:", None])  # without one there is nothing to tell before it goes back
-def test_a_serial_trigger_that_gives_its_head_back_keeps_its_order(
-    backend: ScriptedBackend, until: Until, history: str | None
-) -> None:
+def test_a_serial_trigger_that_gives_its_head_back_keeps_its_order(backend: ScriptedBackend, history: str | None) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
 
@@ -285,12 +281,12 @@ def test_a_serial_trigger_that_gives_its_head_back_keeps_its_order(
 
     backend.deliver(Q, list("12345"))
     with worker:
-        until(lambda: len(ran) == 7)
+        wait_until(lambda: len(ran) == 7)
     assert ran == ["1", "1", "2", "3", "4", "4", "5"]
 
 
 @pytest.mark.rule("TR-62")
-def test_a_prefetched_set_is_shared_by_all_threads(backend: ScriptedBackend, until: Until) -> None:
+def test_a_prefetched_set_is_shared_by_all_threads(backend: ScriptedBackend) -> None:
     """22 messages, 4 threads, prefetch 10: no thread idles while another has more than one waiting."""
     import threading
 
@@ -306,8 +302,8 @@ def test_a_prefetched_set_is_shared_by_all_threads(backend: ScriptedBackend, unt
 
     backend.deliver(Q, [str(number) for number in range(22)])
     with worker:
-        until(lambda: sum(map(len, ran.values())) == 22)  # all others, though one thread is busy with the first
+        wait_until(lambda: sum(map(len, ran.values())) == 22)  # all others, though one thread is busy with the first
         slow.set()
-        until(lambda: len(backend.settlements) == 22)
+        wait_until(lambda: len(backend.settlements) == 22)
     (busy,) = [numbers for numbers in ran.values() if 0 in numbers]
     assert busy == [0]

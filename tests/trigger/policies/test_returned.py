@@ -28,6 +28,7 @@ from jmsclient.message import MessageKind, PlainContent
 from jmsclient.testing import TestBroker
 from jmsclient.trigger.delivery import PendingMessage
 from jmsclient.trigger.execution.handler_session import NOBODY
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 OUT = "queue:///invoices"
@@ -71,7 +72,7 @@ def refused(kept: list[Delivery]) -> None:
 
 
 @pytest.mark.rule("TR-37")
-def test_a_send_after_the_handler_has_returned_says_so(until: Until) -> None:
+def test_a_send_after_the_handler_has_returned_says_so() -> None:
     kept: list[Delivery] = []
     worker = Worker()
 
@@ -82,13 +83,13 @@ def test_a_send_after_the_handler_has_returned_says_so(until: Until) -> None:
 
     with TestBroker(worker) as broker:
         broker.send(Q, "a")
-        until(lambda: worker.triggers[Q].counters["completed"] == 1)
+        wait_until(lambda: worker.triggers[Q].counters["completed"] == 1)
         refused(kept)
         assert sent(broker) == ["a"]
 
 
 @pytest.mark.rule("TR-37")
-def test_so_does_one_of_a_task_that_an_async_handler_left_behind(until: Until) -> None:
+def test_so_does_one_of_a_task_that_an_async_handler_left_behind() -> None:
     told: list[Exception] = []
     tasks: list[asyncio.Task[None]] = []
     worker = Worker()
@@ -111,12 +112,12 @@ def test_so_does_one_of_a_task_that_an_async_handler_left_behind(until: Until) -
 
     with TestBroker(worker) as broker:
         broker.send(Q, "a")
-        until(lambda: told)
-        until(lambda: sent(broker) == ["in time"])
+        wait_until(lambda: told)
+        wait_until(lambda: sent(broker) == ["in time"])
 
 
 @pytest.mark.rule("TR-48")
-def test_so_do_all_of_a_batch(until: Until) -> None:
+def test_so_do_all_of_a_batch() -> None:
     kept: list[Delivery] = []
     worker = Worker()
 
@@ -134,14 +135,14 @@ def test_so_do_all_of_a_batch(until: Until) -> None:
         for body in "abc":
             broker.send(Q, body)
             broker.send("queue:///async", body)
-        until(lambda: sum(one.counters["completed"] for one in worker.triggers.values()) == 6)
+        wait_until(lambda: sum(one.counters["completed"] for one in worker.triggers.values()) == 6)
         assert len(kept) == 6
         refused(kept)
         assert sent(broker) == ["a", "b", "c"]
 
 
 @pytest.mark.rule("TR-63")
-def test_so_does_that_of_a_set(tmp_path: Path, until: Until) -> None:
+def test_so_does_that_of_a_set(tmp_path: Path) -> None:
     kept: list[Delivery] = []
     worker = Worker(history=f"sqlite:{tmp_path / 'history.db'}")
 
@@ -153,12 +154,12 @@ def test_so_does_that_of_a_set(tmp_path: Path, until: Until) -> None:
     with TestBroker(worker) as broker:
         for side in ("left", "right"):
             broker.send(f"queue:///{side}", side, properties={"activation": "1"})
-        until(lambda: sent(broker) == ["both"])
+        wait_until(lambda: sent(broker) == ["both"])
         refused(kept)
 
 
 @pytest.mark.rule("TR-57")
-def test_an_attempt_that_raised_is_over_too_and_the_next_has_a_delivery_of_its_own(until: Until) -> None:
+def test_an_attempt_that_raised_is_over_too_and_the_next_has_a_delivery_of_its_own() -> None:
     kept: list[Delivery] = []
     worker = Worker(history="memory:")
 
@@ -172,7 +173,7 @@ def test_an_attempt_that_raised_is_over_too_and_the_next_has_a_delivery_of_its_o
 
     with TestBroker(worker) as broker:
         broker.send(Q, "a")
-        until(lambda: worker.triggers[Q].counters["completed"] == 1)
+        wait_until(lambda: worker.triggers[Q].counters["completed"] == 1)
         refused(kept)
         assert sent(broker) == ["attempt 2"]
 
@@ -251,7 +252,7 @@ def not_lent(call: Callable[[], object]) -> None:
 
 
 @pytest.mark.rule("TR-62")
-def test_a_session_that_was_kept_is_nobodys_between_two_messages(until: Until) -> None:
+def test_a_session_that_was_kept_is_nobodys_between_two_messages() -> None:
     kept: list[tuple[Session, Delivery, MessageProducer, MessageConsumer]] = []
     worker = Worker()
 
@@ -265,8 +266,8 @@ def test_a_session_that_was_kept_is_nobodys_between_two_messages(until: Until) -
     with TestBroker(worker) as broker:
         for body in "ab":
             broker.send(Q, body)
-            until(lambda body=body: sent(broker) == list("ab"[: "ab".index(body) + 1]))
-            until(lambda body=body: worker.triggers[Q].counters["completed"] == "ab".index(body) + 1)
+            wait_until(lambda body=body: sent(broker) == list("ab"[: "ab".index(body) + 1]))
+            wait_until(lambda body=body: worker.triggers[Q].counters["completed"] == "ab".index(body) + 1)
             for session, delivery, producer, consumer in kept:
                 not_lent(lambda: producer.send("stray"))  # noqa: B023  called at once
                 not_lent(lambda: producer.send_many(["stray"]))  # noqa: B023
@@ -281,7 +282,7 @@ def test_a_session_that_was_kept_is_nobodys_between_two_messages(until: Until) -
 
 
 @pytest.mark.rule("TR-62")
-def test_a_thread_that_a_handler_left_behind_does_not_join_the_next_transaction(until: Until) -> None:
+def test_a_thread_that_a_handler_left_behind_does_not_join_the_next_transaction() -> None:
     kept: list[Session] = []
     told: list[Exception] = []
     worker = Worker()
@@ -304,14 +305,14 @@ def test_a_thread_that_a_handler_left_behind_does_not_join_the_next_transaction(
     with TestBroker(worker) as broker:
         for body in "ab":
             broker.send(Q, body)
-        until(lambda: worker.triggers[Q].counters["completed"] == 2)
+        wait_until(lambda: worker.triggers[Q].counters["completed"] == 2)
         assert sent(broker) == ["b"]
     assert ["valid only until the handler returns" in str(error) for error in told] == [True]
 
 
 @pytest.mark.rule("TR-62")
 @pytest.mark.parametrize("batch", [1, 2])
-def test_nor_does_a_task_while_threads_that_an_async_handler_waits_for_may_use_its_session(until: Until, batch: int) -> None:
+def test_nor_does_a_task_while_threads_that_an_async_handler_waits_for_may_use_its_session(batch: int) -> None:
     told: list[Exception] = []
     tasks: list[asyncio.Task[None]] = []
     second = asyncio.Event()
@@ -344,15 +345,15 @@ def test_nor_does_a_task_while_threads_that_an_async_handler_waits_for_may_use_i
     worker.trigger(Q, transacted=True, batch=batch)(book if batch == 1 else book_all)
     with TestBroker(worker) as broker:
         broker.send(Q, "a")
-        until(lambda: worker.triggers[Q].counters["completed"] == 1)
+        wait_until(lambda: worker.triggers[Q].counters["completed"] == 1)
         broker.send(Q, "b")
-        until(lambda: worker.triggers[Q].counters["completed"] == 2)
+        wait_until(lambda: worker.triggers[Q].counters["completed"] == 2)
         assert sent(broker) == ["b", "b", "b"]
     assert ["valid only until the handler returns" in str(error) for error in told] == [True]
 
 
 @pytest.mark.rule("TR-46")
-def test_what_was_inside_when_the_handler_raised_is_rolled_back_with_it(until: Until) -> None:
+def test_what_was_inside_when_the_handler_raised_is_rolled_back_with_it() -> None:
     """A thread that an async handler left behind is inside its session; the end waits for that, and it is in the transaction."""
     inside, ended = threading.Event(), threading.Event()
     threads: list[threading.Thread] = []
@@ -368,7 +369,7 @@ def test_what_was_inside_when_the_handler_raised_is_rolled_back_with_it(until: U
 
         def send_late() -> None:
             inside.set()
-            until(lambda: session._core.guard.owner == NOBODY)
+            wait_until(lambda: session._core.guard.owner == NOBODY)
             line.send(parse_destination(OUT), [PlainContent(kind=MessageKind.TEXT, body="late", message_id="ID:1")])
             ended.set()
 
@@ -379,6 +380,6 @@ def test_what_was_inside_when_the_handler_raised_is_rolled_back_with_it(until: U
 
     with TestBroker(worker) as broker:
         broker.send(Q, "a")
-        until(lambda: worker.triggers[Q].counters["completed"] == 1)
+        wait_until(lambda: worker.triggers[Q].counters["completed"] == 1)
         assert ended.is_set()
         assert sent(broker) == []
