@@ -70,11 +70,11 @@ bench: $(STAMP)  ## run the benchmarks, print speed ratios and write bench.jsonl
 	$(BIN)/python tests/benchmarks/bench.py $(ARGS)
 
 chaos: $(STAMP)  ## run two chained triggers through failovers of RabbitMQ, Artemis, Redis and PostgreSQL
-	$(BIN)/python -m tests.chaos $(ARGS)
+	$(BIN)/python -m tests.scenarios.chaos $(ARGS)
 
 simulate: SCHEDULES ?= 1000000
 simulate: $(QUICK_STAMP)  ## simulate a million random fault schedules (overnight); SEED=N replays one
-	$(BIN)/python -m tests.simulation $(if $(SEED),--seed $(SEED),--first $$(date +%s)000 --schedules $(SCHEDULES) --processes 0)
+	$(BIN)/python -m tests.scenarios.simulation $(if $(SEED),--seed $(SEED),--first $$(date +%s)000 --schedules $(SCHEDULES) --processes 0)
 
 # The jar is committed, so that installing needs no compiler. It includes its source, which a test compares with the current one.
 jar:  ## rebuild the JVM backend's reader.jar; needs a JDK

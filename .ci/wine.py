@@ -20,10 +20,10 @@ from pathlib import Path
 
 from packaging.requirements import Requirement
 
-from tests.brokers.artemis import Artemis
-from tests.brokers.launching import cache
-from tests.history.postgresql_program import PostgresqlProgram, postgresql_programs
-from tests.history.redis_program import RedisProgram
+from tests.support.brokers.artemis import Artemis
+from tests.support.brokers.launching import cache
+from tests.support.servers.postgresql import PostgresqlProgram, postgresql_programs
+from tests.support.servers.redis import RedisProgram
 
 VERSION = "3.12"
 HOME = cache() / f"windows-python-{VERSION}"

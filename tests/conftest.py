@@ -22,21 +22,22 @@ from hypothesis import HealthCheck, settings
 from jmsclient.events import logger_of
 from jmsclient.settings import CONFIG_VARIABLE, VARIABLES
 from jmsclient_embedded import registry
-from tests.brokers.fixtures import *  # noqa: F403  fixtures for every room
-from tests.brokers.launching import mortal
 from tests.embedded.shutdown import close_broker
-from tests.ending import (  # noqa: F401  hooks
+from tests.support.brokers.fixtures import *  # noqa: F403  fixtures for all tests
+from tests.support.brokers.launching import mortal
+from tests.support.environment import free_port, unavailable
+from tests.support.hang_watchdog import (  # noqa: F401  hooks
     pytest_configure,
     pytest_runtest_teardown,
     pytest_timeout_cancel_timer,
     pytest_timeout_set_timer,
     pytest_unconfigure,
 )
-from tests.random_tries import tries
+from tests.support.random_cases import tries
 from tests.support.rule_option import pytest_addoption, pytest_collection_modifyitems  # noqa: F401  hooks
 
 with contextlib.suppress(ImportError):
-    from tests.processes import pytest_xdist_make_scheduler  # noqa: F401  a hook; without pytest-xdist there is one process
+    from tests.support.xdist_scheduler import pytest_xdist_make_scheduler  # noqa: F401  a hook; without pytest-xdist there is one process
 
 # What a shell starts in the background ignores Ctrl-C, and so would all programs that tests start and interrupt.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -55,7 +56,6 @@ for area in ("amqp", "background", "connection", "consumer", "embedded", "histor
     logger_of(area)
 
 REDIS_URL = "JMSCLIENT_TEST_REDIS_URL"
-REQUIRE_REAL = "JMSCLIENT_REQUIRE_REAL"
 
 
 @pytest.hookimpl(wrapper=True)
@@ -76,13 +76,6 @@ def _brokers_in_memory_end() -> Iterator[None]:
     for broker in list(registry._brokers.values()):
         if broker.store is None:
             close_broker(broker)
-
-
-def unavailable(reason: str) -> None:
-    """Skip, or fail where everything is said to be installed."""
-    if os.environ.get(REQUIRE_REAL) == "1":
-        pytest.fail(f"{reason}, and {REQUIRE_REAL}=1 says that it must be there", pytrace=False)
-    pytest.skip(reason)
 
 
 @pytest.fixture(scope="session")
@@ -115,12 +108,6 @@ def java() -> None:
     missing = [tool for tool in ("mvn", "javac", "java") if shutil.which(tool) is None]
     if missing:
         unavailable(f"{', '.join(missing)} is not installed (Java 17 and Maven)")
-
-
-def free_port() -> int:
-    """A port that nobody listened on a moment ago."""
-    with socket.create_server(("127.0.0.1", 0)) as one:
-        return int(one.getsockname()[1])
 
 
 def wait_until_it_answers(process: subprocess.Popen[bytes], port: int, log: Path) -> None:

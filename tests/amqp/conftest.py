@@ -3,27 +3,16 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 import jmsclient
 from jmsclient import events
-from jmsclient.clock import SYSTEM_CLOCK, Clock
-from jmsclient.destination import Queue
-from jmsclient.message import MessageKind, PlainContent
-from jmsclient.testing.conformance import RecordingListener, RecordingSink
-from jmsclient.transport.contract import Arrival, Receiver, ReceiverSpec, Transport, TransportSession
-from jmsclient.transport.registry import find_backend, parse_url
-from tests.amqp.peer import Peer
-from tests.brokers.launching import compiled
-from tests.brokers.proxy import Proxy
-from tests.support.waiting import TIMEOUT
-
-QUEUE = Queue("q")
+from tests.support.amqp.peer import Peer
+from tests.support.amqp.transport import Client
+from tests.support.brokers.proxy import Proxy
 
 
 @pytest.fixture
@@ -55,42 +44,6 @@ def peer() -> Iterator[Peer]:
         yield one
 
 
-class Client:
-    """One transport, one session, and short words for what tests do with them."""
-
-    def __init__(self, url: str, *, transacted: bool = False, client_id: str | None = None, clock: Clock = SYSTEM_CLOCK) -> None:
-        endpoint = parse_url(url, client_id=client_id, clock=clock)
-        self.clock = endpoint.clock
-        self.listener = RecordingListener()
-        self.transport: Transport = find_backend(endpoint.scheme).connect(endpoint, self.listener, deadline=self.deadline())
-        self.session: TransportSession = self.transport.open_session(transacted=transacted, deadline=self.deadline())
-
-    def deadline(self, seconds: float = TIMEOUT) -> float | None:
-        return self.clock.deadline(seconds)
-
-    def receive(self, **spec: Any) -> tuple[Receiver, RecordingSink]:
-        sink = RecordingSink()
-        return self.session.open_receiver(ReceiverSpec(**{"destination": QUEUE, **spec}), sink, self.deadline()), sink
-
-    def send(
-        self, *bodies: str, room: float = TIMEOUT, confirm: float = TIMEOUT, to: Queue = QUEUE, persistent: bool = False
-    ) -> list[Any]:
-        sender = self.session.open_sender(to, self.deadline())
-        contents = [
-            PlainContent(kind=MessageKind.TEXT, body=body, message_id=f"ID:{body}", persistent=persistent) for body in bodies
-        ]
-        return list(sender.send(contents, room_deadline=self.deadline(room), confirm_timeout=confirm))
-
-
-def wait_for(sink: RecordingSink, count: int) -> list[Arrival]:
-    """Until the sink has as many."""
-    end = time.monotonic() + TIMEOUT
-    while len(sink.arrivals) < count:
-        assert time.monotonic() < end, f"expected {count}, got {sink.bodies}"
-        time.sleep(0.002)
-    return sink.arrivals[:count]
-
-
 @pytest.fixture
 def behind() -> Iterator[Callable[[str], Proxy]]:
     """`behind(url)`: a proxy before the broker of that URL."""
@@ -116,8 +69,3 @@ def connect() -> Iterator[Callable[..., Client]]:
     yield make
     for client in clients:
         client.transport.close(client.deadline(2.0))
-
-
-def compiled_java(pom: Path, source: Path, name: str) -> str:
-    """The class path of a Java program of the tests."""
-    return compiled(pom, source, name)

@@ -7,7 +7,7 @@ import pytest
 
 import jmsclient
 from jmsclient_amqp.primitives import NULL, binary, described, listed, long, mapped, symbol, text, timestamp, uint, ulong
-from tests.amqp.peer import ATTACH, DISPOSITION, FALSE, TRANSFER, TRUE, attach
+from tests.support.amqp.peer import ATTACH, DISPOSITION, FALSE, TRANSFER, TRUE, attach
 
 MESSAGES = 200
 TEXTS = [

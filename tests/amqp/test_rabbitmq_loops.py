@@ -10,8 +10,8 @@ from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import open_history
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.message import envelope
-from tests.amqp.test_rabbitmq_topology import channel_to, depth, publish, reconnect, texts
-from tests.amqp.test_safe_copies import count, failing_worker
+from tests.support.amqp.dead_letters import count, failing_worker
+from tests.support.amqp.rabbitmq import channel_to, depth, publish, reconnect, texts
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300), pytest.mark.filterwarnings("ignore:BlockingConnection is deprecated")]

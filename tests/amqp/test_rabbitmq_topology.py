@@ -2,7 +2,6 @@
 
 import secrets
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from datetime import UTC, datetime
 
 import pytest
@@ -10,8 +9,8 @@ import pytest
 from jmsclient import AcknowledgeMode, Queue, Topic, Worker, connect
 from jmsclient.errors import IllegalStateError, InvalidDestinationError, ResourceAllocationError, SendError
 from jmsclient.transport.contract import NotAQueueError
-from tests.amqp.faults import cut
-from tests.amqp.test_safe_copies import count, failing_worker, receive_all
+from tests.support.amqp.dead_letters import count, failing_worker, receive_all
+from tests.support.amqp.rabbitmq import channel_to, depth, publish, reconnect, texts
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300), pytest.mark.filterwarnings("ignore:BlockingConnection is deprecated")]
@@ -27,16 +26,6 @@ def name():
     return "t" + secrets.token_hex(4)
 
 
-@contextmanager
-def channel_to(url):
-    import pika
-
-    with pika.BlockingConnection(pika.URLParameters(url)) as connection:
-        channel = connection.channel()
-        channel.confirm_delivery()
-        yield channel
-
-
 @pytest.fixture
 def channel(url, name):
     """A pika channel, on which the topic exchange `name` is declared."""
@@ -45,30 +34,9 @@ def channel(url, name):
         yield channel
 
 
-def publish(channel, exchange, key, *bodies):
-    import pika
-
-    for body in bodies:
-        channel.basic_publish(exchange, key, body, pika.BasicProperties("text/plain", message_id=body, delivery_mode=2))
-
-
 def bound_queue(channel, queue, exchange, key, arguments=None):
     channel.queue_declare(queue, durable=True, arguments=arguments)
     channel.queue_bind(queue, exchange, key)
-
-
-def depth(channel, queue):
-    return channel.queue_declare(queue, passive=True).method.message_count
-
-
-def texts(heard, event):
-    return [one.text for one in heard if one.name == event]
-
-
-def reconnect(connection):
-    before = connection._core.transport.present
-    cut(before)
-    wait_until(lambda: connection._core.transport.present not in (before, None))
 
 
 @pytest.mark.parametrize(("broker", "key"), [("rabbitmq42", "a/b ü+#"), ("rabbitmq42", ""), ("rabbitmq", "order.created")])

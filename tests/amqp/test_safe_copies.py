@@ -7,8 +7,9 @@ from urllib.parse import urlsplit
 import pytest
 from click.testing import CliRunner
 
-from jmsclient import Queue, Topic, Worker, connect
+from jmsclient import Queue, Topic, connect
 from jmsclient.cli.dead_letters import retry
+from tests.support.amqp.dead_letters import count, failing_worker, receive_all
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
@@ -22,27 +23,6 @@ def name():
 def send(url, destination):
     with connect(url) as connection:
         connection.create_session().create_producer(destination).send("order")
-
-
-def receive_all(url, queue):
-    with connect(url) as connection:
-        consumer = connection.create_session().create_consumer(queue)
-        first = consumer.receive(10)
-        return [one.body for one in (first, *iter(lambda: consumer.receive(0.2), None)) if one is not None]
-
-
-def failing_worker(url, source, history=None, **settings):
-    worker = Worker(url, history=history)
-
-    @worker.trigger(source, name="book", **settings)
-    def book(body: str) -> None:
-        raise KeyError("price")
-
-    return worker
-
-
-def count(worker, counter):
-    return worker.triggers["book"].counters[counter]
 
 
 @pytest.mark.parametrize(

@@ -19,14 +19,12 @@ from pathlib import Path
 
 from bench_pairs import LeftOut
 
-TESTS = Path(__file__).parents[1]
-
-from tests.brokers.artemis import Artemis
-from tests.brokers.launching import NotAvailable, compiled
+from tests.support.brokers.artemis import Artemis
+from tests.support.brokers.launching import NotAvailable, compiled
 
 CORES = sorted(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else []
 CLIENT, BROKER = CORES[:1], CORES[1:2]
-_JAVA = TESTS / "brokers" / "java"
+_JAVA = Path(__file__).parents[1] / "support" / "brokers" / "java"
 _numbers = itertools.count(1)
 
 

@@ -82,8 +82,8 @@ def broker_url():
         raise LeftOut("needs Linux and the other frameworks: .venv/bin/pip install -e '.[bench]'")
     if url := os.environ.get("JMSCLIENT_TEST_RABBITMQ42_URL"):
         return url
-    from tests.brokers.launching import NotAvailable
-    from tests.brokers.rabbitmq42 import RabbitMQ42
+    from tests.support.brokers.launching import NotAvailable
+    from tests.support.brokers.rabbitmq42 import RabbitMQ42
 
     broker = RabbitMQ42(Path(_resources.enter_context(tempfile.TemporaryDirectory())))
     try:

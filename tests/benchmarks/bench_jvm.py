@@ -18,8 +18,8 @@ from artemis_places import CLIENT, broker, java, new_queue, on
 from bench_pairs import LeftOut, Ratio, Size, on_a_thread
 
 import jmsclient
-from tests.brokers.jms_providers import ARTEMIS_CLIENT, fetch
-from tests.brokers.launching import NotAvailable
+from tests.support.brokers.jms_providers import ARTEMIS_CLIENT, fetch
+from tests.support.brokers.launching import NotAvailable
 
 READ_AHEAD = "READ_AHEAD"
 """A mode beside the acknowledge modes: AUTO with `readAheadAllowed=YES`."""

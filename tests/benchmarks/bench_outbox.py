@@ -19,9 +19,9 @@ from bench_pairs import QUICK, LeftOut, Ratio, Size
 from jmsclient import Connection, Message, Queue, connect
 from jmsclient.history.outbox import BATCH_MESSAGES
 from jmsclient.outbox import Outbox
-from tests.brokers.launching import NotAvailable
-from tests.brokers.rabbitmq42 import RabbitMQ42
-from tests.history.postgresql_program import PostgresqlProgram, postgresql_programs
+from tests.support.brokers.launching import NotAvailable
+from tests.support.brokers.rabbitmq42 import RabbitMQ42
+from tests.support.servers.postgresql import PostgresqlProgram, postgresql_programs
 
 BODY = "x" * 100
 ROWS = 10_000

@@ -26,7 +26,7 @@ from bench_trigger import Q, flushed, messages, redis_port
 import jmsclient
 from jmsclient import Message, Worker
 from jmsclient.history import DocumentHistory, HistoryTransaction, SqlHistory, open_history
-from tests.history.postgresql_program import PostgresqlProgram, postgresql_programs
+from tests.support.servers.postgresql import PostgresqlProgram, postgresql_programs
 
 BODY = "x" * 100
 PLACEHOLDER = {"PostgreSQL": "%s", "SQLite": "?"}

@@ -9,8 +9,8 @@ from shop.models import Order
 
 from jmsclient import HistoryUnavailableError
 from jmsclient.contrib.django import DjangoHistory, DjangoWorker, connections
-from tests.history.firewall import Firewall
-from tests.history.redis_program import until
+from tests.support.servers.firewall import Firewall
+from tests.support.servers.redis import until
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

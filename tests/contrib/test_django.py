@@ -14,10 +14,10 @@ import psycopg
 import pytest
 
 from jmsclient import connect
-from tests.brokers.fixtures import started
-from tests.brokers.launching import free_port, mortal
-from tests.brokers.rabbitmq42 import RabbitMQ42
-from tests.history.postgresql_program import PostgresqlProgram, postgresql_programs
+from tests.support.brokers.fixtures import started
+from tests.support.brokers.launching import free_port, mortal
+from tests.support.brokers.rabbitmq42 import RabbitMQ42
+from tests.support.servers.postgresql import PostgresqlProgram, postgresql_programs
 from tests.support.waiting import wait_until
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / "django"

@@ -11,7 +11,7 @@ from itertools import pairwise
 
 import pytest
 
-from tests.docs.conftest import ROOT
+from tests.support.docs import ROOT
 
 PACKAGES = ["jmsclient", "jmsclient.aio", "jmsclient.history", "jmsclient.outbox", "jmsclient.testing"]
 DIRECTIVE = re.compile(r"^\.\. ([\w:]+):: ([\w.]+)(\(\))?\n(?:   :members:(.*\n(?:      .*\n)*))?", re.MULTILINE)

@@ -9,7 +9,7 @@ from functools import cache
 
 import pytest
 
-from tests.docs.conftest import ROOT
+from tests.support.docs import ROOT
 
 PAGE = (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")
 ALL_PAGES = PAGE + "".join((ROOT / "docs" / name).read_text(encoding="utf-8") for name in ("internals.md", "writing-a-backend.md"))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from tests.docs.conftest import ROOT
+from tests.support.docs import ROOT
 
 PAGE = (ROOT / "docs" / "reference" / "brokers.md").read_text(encoding="utf-8")
 BACKED_BY = {

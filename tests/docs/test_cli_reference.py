@@ -11,7 +11,7 @@ import pytest
 from jmsclient.cli.main import COMMANDS
 from jmsclient.cli.setting_options import SettingOption
 from jmsclient.settings import SETTINGS, VARIABLES
-from tests.docs.conftest import ROOT
+from tests.support.docs import ROOT
 
 PAGE = (ROOT / "docs" / "reference" / "cli.md").read_text(encoding="utf-8")
 

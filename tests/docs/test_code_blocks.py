@@ -15,8 +15,8 @@ import click
 import pytest
 
 from jmsclient.cli.main import COMMANDS
-from tests.docs.conftest import ROOT, Block, blocks, documents
-from tests.forking import run_python
+from tests.support.docs import ROOT, Block, blocks, documents
+from tests.support.fork_server import run_python
 
 WITH_PYTHON = [path for path in documents() if any(block.language == "python" for block in blocks(path))]
 SHELL_LINES = [

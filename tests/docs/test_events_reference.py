@@ -6,7 +6,7 @@ import ast
 import re
 from functools import cache
 
-from tests.docs.conftest import ROOT
+from tests.support.docs import ROOT
 
 PAGE = (ROOT / "docs" / "reference" / "events.md").read_text(encoding="utf-8")
 DOCUMENTED = {name for row in re.findall(r"^\| (`[^|]+) \|", PAGE, re.MULTILINE) for name in re.findall(r"`([a-z_]+)`", row)}

@@ -10,7 +10,7 @@ import pytest
 
 from jmsclient_embedded.pauses import PAUSE_TABLE
 from jmsclient_embedded.states import CURRENT, PENDING, SETTLEMENT, TRANSITIONS, MessageState
-from tests.docs.conftest import ROOT
+from tests.support.docs import ROOT
 
 RULES = (ROOT / "docs" / "reference" / "in-flight.md").read_text(encoding="utf-8")
 

@@ -5,7 +5,7 @@ from pkgutil import resolve_name
 
 import pytest
 
-from tests.docs.conftest import ROOT
+from tests.support.docs import ROOT
 
 CONSTANTS = {
     "Id in the history": "jmsclient.history.contract:LONGEST_ID",

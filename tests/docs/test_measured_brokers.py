@@ -11,7 +11,7 @@ import pytest
 from jmsclient.transport.contract import Peer
 from jmsclient.transport.probe import Finding
 from jmsclient_amqp.products.profiles import capabilities_of, product_of
-from tests.docs.conftest import ROOT
+from tests.support.docs import ROOT
 
 OFFERS = {
     "artemis": ("DELAYED_DELIVERY", "SHARED-SUBS"),

@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 
 import jmsclient
-from tests.docs.conftest import ROOT
+from tests.support.docs import ROOT
 
 TREES = {
     path.relative_to(ROOT).as_posix(): ast.parse(path.read_text(encoding="utf-8"))

@@ -6,7 +6,7 @@ import re
 import runpy
 
 from jmsclient import TriggerSettings
-from tests.docs.conftest import ROOT, documents
+from tests.support.docs import ROOT, documents
 
 DOCS = ROOT / "docs"
 SEARCHED_FOR = (

@@ -6,7 +6,7 @@ import re
 from collections import Counter
 from pathlib import Path
 
-from tests.docs.conftest import ROOT
+from tests.support.docs import ROOT
 
 NUMBER = r"(?:RA|TR|IF|DO|OP)-\d+"
 RULES = "\n".join(page.read_text(encoding="utf-8") for page in sorted((ROOT / "docs" / "rules").glob("*.md")))

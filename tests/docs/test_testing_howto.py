@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.docs.conftest import ROOT, blocks
-from tests.testing.test_pytest_plugin import run_pytest
+from tests.support.docs import ROOT, blocks
+from tests.support.pytest_runner import run_pytest
 
 PAGE = ROOT / "docs" / "howto" / "testing.md"
 

@@ -9,9 +9,12 @@ import sys
 
 import pytest
 
-from tests.acceptance.conftest import CommandLine, jmsclient  # noqa: F401  a fixture; tests are no package that has a name
-from tests.docs.conftest import ROOT, blocks
-from tests.testing.test_pytest_plugin import run_pytest
+from tests.support.cli import (
+    CommandLine,
+    jmsclient,  # noqa: F401
+)
+from tests.support.docs import ROOT, blocks
+from tests.support.pytest_runner import run_pytest
 
 pytestmark = pytest.mark.slow
 

@@ -15,9 +15,12 @@ import yaml
 
 from jmsclient.settings import VARIABLES
 from jmsclient.transport.registry import parse_url
-from tests.acceptance.conftest import CommandLine, jmsclient  # noqa: F401  a fixture; tests are no package that has a name
-from tests.acceptance.test_cli_run_http import TOKEN, get, until
-from tests.docs.conftest import ROOT
+from tests.support.cli import (
+    CommandLine,
+    jmsclient,  # noqa: F401
+)
+from tests.support.docs import ROOT
+from tests.support.endpoints import TOKEN, get, until
 from tests.support.waiting import wait_until
 
 FOLDER = ROOT / "examples" / "containers"

@@ -3,28 +3,21 @@
 from __future__ import annotations
 
 import os
-import re
 import runpy
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from jmsclient.transport.registry import parse_url
-from tests.brokers.launching import compiled
-from tests.history.conftest import postgresql, postgresql_url  # noqa: F401  fixtures
+from tests.support.brokers.launching import compiled
+from tests.support.example_projects import EXAMPLES, assert_tests_pass
+from tests.support.history import (
+    postgresql,  # noqa: F401
+    postgresql_url,  # noqa: F401
+)
 
-ROOT = Path(__file__).resolve().parents[2]
-EXAMPLES = ROOT / "examples"
 pytestmark = pytest.mark.timeout(300)  # the first test of a broker may have to fetch it
-
-
-def assert_tests_pass(names: list[str], *options: str) -> None:
-    """Runs the command that the documentation gives, from the root of the repository."""
-    command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", *options, *(f"examples/{name}" for name in names)]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=200, check=False)
-    assert re.search(r"= \d+ passed in ", done.stdout), done.stdout + done.stderr
 
 
 def test_examples_that_need_no_server() -> None:

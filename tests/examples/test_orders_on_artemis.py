@@ -11,7 +11,7 @@ import pytest
 
 from jmsclient import connect
 from jmsclient.history import open_history
-from tests.brokers.proxy import Proxy
+from tests.support.brokers.proxy import Proxy
 
 FOLDER = Path(__file__).resolve().parents[2] / "examples" / "orders"
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.brokers.proxy import Proxy
-from tests.docs.conftest import ROOT, blocks
-from tests.examples.test_examples import EXAMPLES, assert_tests_pass
+from tests.support.brokers.proxy import Proxy
+from tests.support.docs import ROOT, blocks
+from tests.support.example_projects import EXAMPLES, assert_tests_pass
+from tests.support.pytest_runner import run_pytest
 from tests.support.waiting import wait_until
-from tests.testing.test_pytest_plugin import run_pytest
 
 pytestmark = pytest.mark.timeout(300)  # the first test of a broker may have to fetch it
 

@@ -17,7 +17,7 @@ from jmsclient.exporters.scraping import scraped
 from jmsclient.history.registry import open_history
 from jmsclient.instrumentation import instruments
 from jmsclient.testing import Jms, TestBroker
-from tests.history.redis_program import until
+from tests.support.servers.redis import until
 
 RULES = Path(__file__).parents[2] / "examples/containers/alerts.yml"
 

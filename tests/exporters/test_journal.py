@@ -21,7 +21,7 @@ from jmsclient.exporters.journal import Journal, SharedJournal
 from jmsclient.exporters.journal_check import INCOMPLETE, JournalCheck
 from jmsclient.options import WorkerOptions
 from jmsclient.testing import ScriptedBackend
-from tests.forking import run_python
+from tests.support.fork_server import run_python
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"

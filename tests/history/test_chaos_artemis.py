@@ -21,10 +21,10 @@ import pytest
 
 from jmsclient import Session, connect
 from jmsclient.history import open_history
-from tests.brokers.artemis import Artemis
-from tests.history.chaos_fleet import Fleet, checked, quiet, send
-from tests.history.conftest import trust
-from tests.history.redis_program import until
+from tests.support.brokers.artemis import Artemis
+from tests.support.fleet import Fleet, checked, quiet, send
+from tests.support.history import trust
+from tests.support.servers.redis import until
 
 MESSAGES, SECONDS = (20_000, 120.0) if os.environ.get("JMSCLIENT_TEST_CHAOS") == "full" else (4_000, 12.0)
 WORKERS, HANDLERS = 4, 4

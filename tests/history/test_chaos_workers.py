@@ -16,9 +16,9 @@ import pytest
 from jmsclient import connect
 from jmsclient.history import open_history
 from jmsclient.history.sql.drivers import run
-from tests.history.chaos_fleet import Fleet, checked, quiet, send
-from tests.history.conftest import trust
-from tests.history.redis_program import until
+from tests.support.fleet import Fleet, checked, quiet, send
+from tests.support.history import trust
+from tests.support.servers.redis import until
 
 QUEUE = "queue:///orders"
 WORKERS, MESSAGES, REPEATED, KILLS = 3, 900, 200, 6

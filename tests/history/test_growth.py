@@ -10,7 +10,7 @@ import pytest
 from jmsclient.history import Claim, Complete, open_history
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock
-from tests.history.redis_program import RedisProgram, until
+from tests.support.servers.redis import RedisProgram, until
 
 T = "orders"
 

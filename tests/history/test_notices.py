@@ -15,8 +15,8 @@ from jmsclient.events import Event
 from jmsclient.history import DocumentHistory, open_history
 from jmsclient.history.sql.store import SqlHistory
 from jmsclient.history.sql.tables import schema
-from tests.history.conftest import KINDS
-from tests.history.redis_program import until
+from tests.support.history import KINDS
+from tests.support.servers.redis import until
 
 
 @pytest.mark.rule("OP-10")

@@ -5,7 +5,7 @@ import pytest
 from jmsclient.history.redis.store import RedisHistory
 from jmsclient.history.sql.drivers import run
 from jmsclient.history.sql.outbox import SqlOutbox
-from tests.history.test_outbox_store import QUEUE, complete, drain
+from tests.support.outbox_store import QUEUE, complete, drain
 
 
 def remove_index(history):

@@ -6,20 +6,8 @@ import pytest
 
 from jmsclient.history import open_history
 from jmsclient.history.commands import Alike, Complete, Outgoing
-from jmsclient.history.outbox import BATCH_BYTES, OutboxQueue
-
-QUEUE = OutboxQueue("orders {é}%", "queue:///invoices ü?x")
-
-
-def complete(history, name, *keys, token="mine", padding=0, **settings):
-    outgoing = [Outgoing(QUEUE.destination, key, f"{name}{n}".encode() + b"\xff" * padding) for n, key in enumerate(keys)]
-    return history.exchange([Complete(trigger=QUEUE.trigger, id=name, token=token, outgoing=outgoing, **settings)])[0]
-
-
-def drain(store):
-    rows = store.take(QUEUE, "relay", 60)
-    store.settle(QUEUE, "relay", [row[0] for row in rows], {})
-    return [row[2] for row in rows]
+from jmsclient.history.outbox import BATCH_BYTES
+from tests.support.outbox_store import QUEUE, complete, drain
 
 
 def test_only_the_owners_first_completion_stores_messages(history):

@@ -13,7 +13,7 @@ import pytest
 
 from jmsclient.history import owner
 from jmsclient.history.owner import is_dead, this_process
-from tests.history.redis_program import until
+from tests.support.servers.redis import until
 
 PROGRAM = "from jmsclient.history.owner import this_process; print(this_process(), flush=True); input()"
 

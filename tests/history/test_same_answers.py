@@ -38,8 +38,8 @@ from jmsclient.history import (
 from jmsclient.history.entries import Command, Stored, apply
 from jmsclient.history.redis.store import RedisHistory
 from jmsclient.history.sql.store import SqlHistory
-from tests.history.conftest import REAL, trust
-from tests.random_tries import tries
+from tests.support.history import REAL, trust
+from tests.support.random_cases import tries
 
 IDS = st.sampled_from(["1", "1", "1", "2"])
 TOKENS = st.sampled_from(["a", "b", "c"])

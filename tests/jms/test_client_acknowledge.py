@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from jmsclient import AcknowledgeMode, Connection, IllegalStateError, Message, MessageConsumer, connect
-from tests.jms.conftest import fill
+from tests.support.jms import fill
 
 Put = Callable[..., list[str]]
 Rest = Callable[..., list[tuple[str | None, int]]]

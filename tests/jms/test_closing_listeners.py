@@ -13,11 +13,10 @@ from jmsclient import CloseTimeout, Connection, ConnectionLostError, Message, Me
 from jmsclient.events import Event, subscribe
 from jmsclient.jms.core import connection_core
 from jmsclient.testing import ManualClock
-from tests.jms.conftest import fill, when
+from tests.support.jms import fill, when
 from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
-Until = Callable[..., None]
 ALL = "queue:///Q?readAheadAllowed=YES&readAheadClosePolicy=DELIVER_ALL"
 TEXTS = ["a", "b", "c", "d", "e"]
 

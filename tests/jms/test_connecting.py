@@ -24,10 +24,8 @@ from jmsclient import (
     connect,
 )
 from jmsclient.testing.scripted.backend import ScriptedBackend
-from tests.random_tries import tries
+from tests.support.random_cases import tries
 from tests.support.waiting import wait_until
-
-Until = Callable[..., None]
 
 
 def test_without_a_url_it_is_embedded_with_one_warning(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:

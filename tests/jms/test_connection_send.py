@@ -11,7 +11,7 @@ import pytest
 
 import jmsclient
 from jmsclient import Delivery, Retry, Worker, aio, connect
-from tests.brokers.proxy import Proxy
+from tests.support.brokers.proxy import Proxy
 
 pytestmark = pytest.mark.timeout(300)  # the first test of a broker may have to fetch it
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -13,10 +12,8 @@ from jmsclient import Connection, connect
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.testing.scripted.links import ScriptedReceiver
 from jmsclient.transport.contract import EXPIRE, RELEASE, Arrival, Outcome
-from tests.jms.conftest import fill
+from tests.support.jms import fill
 from tests.support.waiting import TIMEOUT, wait_until
-
-Until = Callable[..., None]
 
 
 @pytest.mark.rule("IF-19")

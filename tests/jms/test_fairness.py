@@ -9,11 +9,10 @@ from typing import Any
 import pytest
 
 from jmsclient import Connection, ConsumerOptions, Message
-from tests.jms.conftest import fill
+from tests.support.jms import fill
 from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
-Until = Callable[..., None]
 
 
 class Slow:

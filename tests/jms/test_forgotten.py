@@ -15,15 +15,14 @@ import pytest
 
 from jmsclient import AcknowledgeMode, Connection, Message, MessageConsumer, connect
 from jmsclient.prefetch.intake import Intake
-from tests.jms.conftest import fill
+from tests.support.jms import fill
 from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
 Rest = Callable[..., list[tuple[str | None, int]]]
-Until = Callable[..., None]
 
 
-def filled(consumer: MessageConsumer, count: int, wait_until: Until) -> Intake:
+def filled(consumer: MessageConsumer, count: int) -> Intake:
     fill(consumer, count)
     return consumer._core.intake
 
@@ -39,7 +38,7 @@ def test_a_forgotten_consumer_gives_its_buffer_back(connection: Connection, put:
     put("a", "b", "c")
     session = connection.create_session()
     consumer = session.create_consumer("Q")
-    intake = filled(consumer, 3, wait_until)
+    intake = filled(consumer, 3)
     gone = weakref.ref(consumer)
     del consumer
     wait_until(lambda: intake.ended and gone() is None)
@@ -53,7 +52,7 @@ def test_a_forgotten_consumer_in_a_cycle(connection: Connection, put: Put, rest:
     put("a", "b")
     session = connection.create_session()
     consumer = session.create_consumer("Q")
-    intake = filled(consumer, 2, wait_until)
+    intake = filled(consumer, 2)
     cycle: list[object] = [consumer]
     cycle.append(cycle)
     del consumer, cycle
@@ -93,7 +92,7 @@ def test_a_forgotten_session_gives_back_what_was_delivered(connection: Connectio
     put("a", "b")
     session = connection.create_session(AcknowledgeMode.CLIENT)
     consumer = session.create_consumer("Q")
-    intake = filled(consumer, 2, wait_until)
+    intake = filled(consumer, 2)
     assert consumer.receive(5) is not None
     gone = weakref.ref(session)
     del session, consumer
@@ -107,7 +106,7 @@ def test_a_forgotten_connection_ends_its_keeper(url: str, connection: Connection
     put("a", "b")
     own = connect(url)
     consumer = own.create_session().create_consumer("Q")
-    intake = filled(consumer, 2, wait_until)
+    intake = filled(consumer, 2)
     thread = own._core.background._thread
     del own, consumer
     gc.collect()

@@ -12,12 +12,10 @@ import pytest
 from jmsclient import AcknowledgeMode, Connection, IllegalStateError, MessageConsumer
 from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import Arrival
-from tests.jms.conftest import fill
-from tests.support.waiting import wait_until
+from tests.support.jms import fill
 
 Put = Callable[..., list[str]]
 Rest = Callable[..., list[tuple[str | None, int]]]
-Until = Callable[..., None]
 
 
 @pytest.fixture
@@ -25,7 +23,7 @@ def consumer(connection: Connection) -> MessageConsumer:
     return connection.create_session().create_consumer("Q")
 
 
-def filled(consumer: MessageConsumer, count: int, wait_until: Until) -> None:
+def filled(consumer: MessageConsumer, count: int) -> None:
     fill(consumer, count)
 
 
@@ -63,7 +61,7 @@ def test_all_but_the_message_in_hand_are_counted_as_buffered(
     consumer: MessageConsumer, put: Put, balanced: Callable[[MessageConsumer], bool]
 ) -> None:
     put("a", "b", "c")
-    filled(consumer, 3, wait_until)
+    filled(consumer, 3)
     loop = iter(consumer)
     for left in (2, 1, 0):
         next(loop)
@@ -75,7 +73,7 @@ def test_all_but_the_message_in_hand_are_counted_as_buffered(
 @pytest.mark.rule("RA-25")
 def test_what_a_suspended_loop_had_not_asked_for_goes_back_at_close(consumer: MessageConsumer, put: Put, rest: Rest) -> None:
     put("a", "b", "c")
-    filled(consumer, 3, wait_until)
+    filled(consumer, 3)
     loop = iter(consumer)
     assert next(loop).text == "a"
     consumer.close()
@@ -91,7 +89,7 @@ def test_an_expired_message_is_passed_over(timed: Connection, clock: ManualClock
     producer.send("long")
     producer.send("lasting", time_to_live=1000)
     consumer = session.create_consumer("Q")
-    filled(consumer, 3, wait_until)
+    filled(consumer, 3)
     clock.advance(60)
     loop = iter(consumer)
     assert [next(loop).text, next(loop).text] == ["long", "lasting"]
@@ -125,7 +123,7 @@ def test_what_went_back_while_the_loop_acknowledged_is_not_handed_over(
 ) -> None:
     """Between the look whether one is there and the pop, a close takes them all."""
     put("a", "b", "c")
-    filled(consumer, 3, wait_until)
+    filled(consumer, 3)
     loop = iter(consumer)
     assert next(loop).text == "a"
     meanwhile(consumer, monkeypatch, lambda: begin_to_close(consumer))
@@ -141,7 +139,7 @@ def test_a_first_loop_finds_nothing_where_a_close_was_quicker(
     """The same in the first step of a loop, which looks at the head for the first time."""
     put("a", "b")
     assert next(consumer).text == "a"
-    filled(consumer, 1, wait_until)
+    filled(consumer, 1)
     meanwhile(consumer, monkeypatch, lambda: begin_to_close(consumer))
     assert list(consumer) == []
     monkeypatch.undo()
@@ -151,7 +149,7 @@ def test_a_first_loop_finds_nothing_where_a_close_was_quicker(
 
 def test_a_loop_on_a_session_that_is_in_use_is_refused_and_harms_nothing(consumer: MessageConsumer, put: Put) -> None:
     put("a", "b")
-    filled(consumer, 2, wait_until)
+    filled(consumer, 2)
     loop = iter(consumer)
     assert next(loop).text == "a"
     session = consumer._core.owner

@@ -9,13 +9,12 @@ import pytest
 
 from jmsclient import AcknowledgeMode, Connection, IllegalStateError, Message, MessageConsumer
 from jmsclient.testing import ManualClock
-from tests.jms.conftest import fill
+from tests.support.jms import fill
 from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
 Rest = Callable[..., list[tuple[str | None, int]]]
 Balanced = Callable[[MessageConsumer], bool]
-Until = Callable[..., None]
 DUPS_OK, INDIVIDUAL = AcknowledgeMode.DUPS_OK, AcknowledgeMode.INDIVIDUAL
 
 

@@ -19,12 +19,11 @@ from jmsclient import (
     Message,
     connect,
 )
-from tests.jms.conftest import fill
-from tests.random_tries import tries
+from tests.support.jms import fill
+from tests.support.random_cases import tries
 from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
-Until = Callable[..., None]
 ALL = "queue:///Q?readAheadAllowed=YES&readAheadClosePolicy=DELIVER_ALL"
 
 

@@ -19,12 +19,11 @@ from jmsclient import (
     MessageConsumer,
 )
 from jmsclient.events import Event, subscribe
-from tests.jms.conftest import fill, when
+from tests.support.jms import fill, when
 from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
 Rest = Callable[..., list[tuple[str | None, int]]]
-Until = Callable[..., None]
 CURRENT = "queue:///Q?readAheadAllowed=YES&readAheadClosePolicy=DELIVER_CURRENT"
 ALL = "queue:///Q?readAheadAllowed=YES&readAheadClosePolicy=DELIVER_ALL"
 

@@ -24,7 +24,7 @@ from jmsclient import (
 from jmsclient.clock import SystemBell
 from jmsclient.testing.scripted.backend import ScriptedBackend
 from jmsclient.testing.scripted.links import ScriptedReceiver
-from tests.jms.conftest import fill, when
+from tests.support.jms import fill, when
 from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]

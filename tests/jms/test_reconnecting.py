@@ -27,10 +27,9 @@ from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES, ScriptedBac
 from jmsclient.testing.scripted.links import ScriptedReceiver
 from jmsclient.transport.contract import Arrival
 from jmsclient.transport.registry import parse_places
-from tests.jms.conftest import fill
+from tests.support.jms import fill
 from tests.support.waiting import wait_until
 
-Until = Callable[..., None]
 FAST = "initial_reconnect_delay=0.001&max_reconnect_delay=0.01"
 
 

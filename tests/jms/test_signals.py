@@ -15,7 +15,7 @@ import pytest
 from jmsclient import AcknowledgeMode, Connection, IllegalStateError, Session, connect
 from jmsclient.events import subscribe
 from jmsclient.testing.scripted.backend import ScriptedBackend
-from tests.lightning import ENOUGH, GUARDED, SWALLOWED, Lightning, Season, Struck, lightning
+from tests.support.signals import ENOUGH, GUARDED, SWALLOWED, Lightning, Season, Struck, lightning
 from tests.support.waiting import wait_until
 
 pytestmark = GUARDED

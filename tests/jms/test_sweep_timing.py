@@ -6,7 +6,7 @@ import pytest
 
 from jmsclient import ConsumerOptions
 from jmsclient.jms.receiving.buffer_sweeper import BufferSweeper
-from tests.jms.conftest import fill
+from tests.support.jms import fill
 
 
 @pytest.mark.parametrize("start", [0, 0.25, 7.75, 44.5])

@@ -16,12 +16,11 @@ from jmsclient.options import ConnectionOptions, ConsumerOptions
 from jmsclient.testing import ManualClock
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES, ScriptedBackend
 from jmsclient.transport.registry import parse_url
-from tests.jms.conftest import fill
+from tests.support.jms import fill
 
 Put = Callable[..., list[str]]
 Rest = Callable[..., list[tuple[str | None, int]]]
 Balanced = Callable[[MessageConsumer], bool]
-Until = Callable[..., None]
 TAKES = "queue:///Q?readAheadAllowed=YES"
 
 

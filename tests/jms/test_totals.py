@@ -8,11 +8,10 @@ import pytest
 
 from jmsclient import BufferCounters, Connection
 from jmsclient.jms.receiving.totals import NOTHING, added
-from tests.jms.conftest import fill
+from tests.support.jms import fill
 from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
-Until = Callable[..., None]
 
 
 @pytest.mark.rule("RA-27")

@@ -7,7 +7,7 @@ import time
 import uuid
 from pathlib import Path
 
-from tests.brokers.launching import mortal
+from tests.support.brokers.launching import mortal
 
 PROGRAMS = Path(__file__).with_name("programs")
 PRELUDE = """

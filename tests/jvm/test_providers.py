@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.brokers.fixtures import started
-from tests.brokers.jms_providers import ArtemisCore, ClassicOpenWire, ElasticMq, OpenMq
 from tests.jvm.deployment import PRELUDE, Deployment
+from tests.support.brokers.fixtures import started
+from tests.support.brokers.jms_providers import ArtemisCore, ClassicOpenWire, ElasticMq, OpenMq
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(900)]
 IS_LONG = os.environ.get("JMSCLIENT_TEST_JVM_LONG") == "1"

@@ -5,10 +5,10 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.brokers.fixtures import started
-from tests.brokers.jms_providers import QpidJms
-from tests.brokers.wildfly import WildFly
 from tests.jvm.deployment import Deployment
+from tests.support.brokers.fixtures import started
+from tests.support.brokers.jms_providers import QpidJms
+from tests.support.brokers.wildfly import WildFly
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(900)]
 

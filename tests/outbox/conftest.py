@@ -6,7 +6,13 @@ import pytest
 
 from jmsclient import connect
 from jmsclient.outbox import Outbox
-from tests.history.conftest import events, history, postgresql, postgresql_url, valkey_url  # noqa: F401
+from tests.support.history import (
+    events,  # noqa: F401
+    history,  # noqa: F401
+    postgresql,  # noqa: F401
+    postgresql_url,  # noqa: F401
+    valkey_url,  # noqa: F401
+)
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from jmsclient.outbox import relay
 from jmsclient.outbox.records import new_content, to_record
 from jmsclient.worker import health
 from jmsclient_embedded.local.sender import EmbeddedSender
-from tests.seen import named
+from tests.support.recorded import named
 from tests.support.waiting import wait_until
 
 

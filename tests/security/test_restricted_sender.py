@@ -13,10 +13,10 @@ from jmsclient import Delivery, JmsClientError, Queue, Worker, connect
 from jmsclient.cli.dead_letters import retry
 from jmsclient.transport.contract import Outcome, ReceiverSpec, Verb
 from jmsclient.transport.origin import FAILED_AT, ORIGINAL_DESTINATION
-from tests.brokers.artemis import INBOX, SENDER
-from tests.brokers.fixtures import started
-from tests.brokers.wildfly import WildFly
 from tests.jvm.deployment import Deployment
+from tests.support.brokers.artemis import INBOX, SENDER
+from tests.support.brokers.fixtures import started
+from tests.support.brokers.wildfly import WildFly
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]

@@ -1,4 +1,4 @@
-"""What the parent of `--workers` decides; tests/acceptance/test_cli_run_workers.py has it at work."""
+"""What the parent of `--workers` decides; tests/cli/test_run_workers.py has it at work."""
 
 from __future__ import annotations
 

@@ -19,8 +19,8 @@ from jmsclient.system.files import open_for_append
 from jmsclient.system.sockets import reserve_port
 from jmsclient_embedded.store import delivery_journal
 from jmsclient_jvm.settings import expand_classpath
-from tests.acceptance.conftest import jmsclient as cli  # noqa: F401  a fixture
-from tests.conftest import free_port
+from tests.support.cli import jmsclient as cli  # noqa: F401
+from tests.support.environment import free_port
 
 SETTINGS = 'url = "embedded:?store=shop.db"\nhistory = "sqlite:history.db"\ncontrol = "worker.sock"\n'
 APP = """

@@ -2,18 +2,11 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from pathlib import Path
 
+from tests.support.pytest_runner import run_pytest
+
 ROOT = Path(__file__).resolve().parents[2]
-
-
-def run_pytest(folder: Path, *arguments: str) -> str:
-    """What pytest prints, with nothing of this project's own settings."""
-    command = [sys.executable, "-m", "pytest", "-p", "jmsclient_pytest", "-p", "no:cacheprovider", "-c", "/dev/null", *arguments]
-    done = subprocess.run([*command, str(folder)], cwd=folder, capture_output=True, text=True, check=False, timeout=100)
-    return done.stdout + done.stderr
 
 
 def test_the_fixture_is_there(tmp_path: Path) -> None:

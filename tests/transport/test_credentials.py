@@ -10,7 +10,7 @@ import jmsclient
 from jmsclient.errors import ConfigurationError, ConnectionLostError, RequestTimeoutError
 from jmsclient.transport.reconnect import failures
 from jmsclient.web.vitals import WorkerVitals
-from tests.brokers.proxy import Proxy
+from tests.support.brokers.proxy import Proxy
 
 
 def wait_for_readiness(worker, text):

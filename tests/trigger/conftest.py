@@ -64,9 +64,9 @@ def by_hand(clock: ManualClock) -> Callable[[Worker], Worker]:
 class Leased(MemoryHistory):
     """Its leases end by hand, and it counts how often they were renewed."""
 
-    def __init__(self, clock: ManualClock, wait_until: Callable[..., None]) -> None:
+    def __init__(self, clock: ManualClock) -> None:
         super().__init__(clock=clock)
-        self._by_hand, self._until = clock, wait_until
+        self._by_hand = clock
         self._renewals = 0
 
     def exchange(self, commands: Sequence[Command]) -> list[Reply]:
@@ -81,12 +81,12 @@ class Leased(MemoryHistory):
             before = self._renewals
             for _ in range(3):
                 self._by_hand.advance(lease * 0.2)
-            self._until(lambda: self._renewals > before)  # noqa: B023  it is called at once
+            wait_until(lambda: self._renewals > before)  # noqa: B023  it is called at once
 
 
 @pytest.fixture
 def leased(clock: ManualClock) -> Leased:
-    return Leased(clock, wait_until)
+    return Leased(clock)
 
 
 class Switchable(DocumentHistory):

@@ -25,7 +25,7 @@ from jmsclient.history.entries import Command, Entry
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
-from tests.random_tries import tries
+from tests.support.random_cases import tries
 
 Q, OUT, ERRORS = "queue:///orders", "queue:///invoices", "queue:///errors"
 T = "book"

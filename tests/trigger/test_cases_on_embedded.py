@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Callable
 
 import pytest
 
@@ -14,7 +13,6 @@ from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 DLQ = "queue:///DLQ"
-Until = Callable[..., None]
 
 
 def test_a_message_at_its_redelivery_limit_says_why_it_is_on_the_error_destination() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -17,7 +16,6 @@ from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 OUT = "queue:///invoices"
-Until = Callable[..., None]
 
 
 @pytest.mark.rule("TR-61")

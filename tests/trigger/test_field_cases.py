@@ -10,7 +10,6 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable
 from pathlib import Path
 from uuid import uuid4
 
@@ -24,7 +23,6 @@ from tests.support.waiting import wait_until
 
 PROGRAM = Path(__file__).with_name("kill_program.py")
 Q = "queue:///orders"
-Until = Callable[..., None]
 
 
 @pytest.mark.real

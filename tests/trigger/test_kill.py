@@ -17,7 +17,7 @@ from jmsclient.exporters.journal_check import JournalCheck
 from jmsclient.history import State, open_history
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import encode
-from tests.forking import run_python
+from tests.support.fork_server import run_python
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow

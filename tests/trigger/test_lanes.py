@@ -18,7 +18,6 @@ from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 LANES = 3
-Until = Callable[..., None]
 ByHand = Callable[[Worker], Worker]
 
 

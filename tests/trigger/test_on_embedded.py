@@ -17,7 +17,6 @@ from jmsclient.worker.worker import config_of
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-Until = Callable[..., None]
 When = Callable[[Callable[[], Any], Callable[[], Any]], None]
 
 

@@ -11,7 +11,7 @@ from jmsclient import Worker
 from jmsclient.events import Event
 from jmsclient.options import DefaultReadAhead, WorkerOptions
 from jmsclient.testing import ScriptedBackend
-from tests.seen import named
+from tests.support.recorded import named
 
 Q = "queue:///orders"
 ASKED = f"{Q}?readAheadAllowed=YES"

@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 import threading
 from collections import Counter
-from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
@@ -19,7 +18,6 @@ from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.worker.worker import current_run
 from tests.support.waiting import wait_until
 
-Until = Callable[..., None]
 SETTINGS = "initial_reconnect_delay=0.001&max_reconnect_delay=0.005"
 
 
@@ -31,7 +29,7 @@ def link_of(worker: Worker) -> Any:
     return current_run(worker).transport
 
 
-def lose(backend: ScriptedBackend, worker: Worker, wait_until: Until) -> None:
+def lose(backend: ScriptedBackend, worker: Worker) -> None:
     dead = link_of(worker).present
     backend.lose_link()
     wait_until(lambda: link_of(worker).present not in (None, dead))
@@ -52,7 +50,7 @@ def test_a_message_in_hand_completes_and_its_copy_is_a_duplicate(backend: Script
     backend.deliver("Q", [f"m{number}" for number in range(30)])
     with worker:
         assert running.wait(30)
-        lose(backend, worker, wait_until)
+        lose(backend, worker)
         go_on.set()
         wait_until(lambda: len(ran) == 30)
         (trigger,) = worker.triggers.values()
@@ -85,7 +83,7 @@ def test_each_message_runs_once_through_many_losses(concurrency: int, backend: S
             enough = len(ran) + chance.randrange(len(fresh))  # first, or it may count handled messages twice and never be reached
             backend.deliver("Q", list(fresh))
             wait_until(lambda enough=enough: len(ran) >= enough)
-            lose(backend, worker, wait_until)
+            lose(backend, worker)
         wait_until(lambda: len(ran) >= len(sent))
         wait_until(lambda: not backend.waiting("Q") and not backend.unsettled("Q"))
     assert Counter(ran) == Counter(sent), seed
@@ -115,7 +113,7 @@ def test_a_transacted_trigger_sends_once_through_many_losses(backend: ScriptedBa
             enough = len(ran) + chance.randrange(len(fresh))  # first, or it may count handled messages twice and never be reached
             backend.deliver("Q", list(fresh))
             wait_until(lambda enough=enough: len(ran) >= enough)
-            lose(backend, worker, wait_until)
+            lose(backend, worker)
         wait_until(lambda: len(backend.waiting("R")) >= len(sent))
         wait_until(lambda: not backend.waiting("Q") and not backend.unsettled("Q"))
     assert Counter(one.body() for one in backend.waiting("R")) == Counter(sent), seed
@@ -130,7 +128,7 @@ def test_a_loss_between_receiving_and_sending_rolls_back(backend: ScriptedBacken
     def handle(text: str, delivery: Delivery) -> None:
         ran.append(delivery.delivery_count)
         if len(ran) == 1:
-            lose(backend, worker, wait_until)
+            lose(backend, worker)
         delivery.send("R", text)
 
     backend.deliver("Q", "m")
@@ -153,7 +151,7 @@ def test_a_commit_in_doubt_stays_so(backend: ScriptedBackend, events: list[Event
     with worker:
         wait_until(lambda: any(event.name == "commit_in_doubt" for event in events))
         backend.refuse_commits(None)
-        lose(backend, worker, wait_until)
+        lose(backend, worker)
         assert len(backend.waiting("R")) == 1
 
 

@@ -18,7 +18,6 @@ from jmsclient.transport.contract import Verb
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-Until = Callable[..., None]
 When = Callable[[Callable[[], Any], Callable[[], Any]], None]
 
 

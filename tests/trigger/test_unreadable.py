@@ -3,7 +3,6 @@ TR-34, TR-45, TR-63)."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -16,13 +15,12 @@ from jmsclient.message import MessageKind, PlainContent, envelope
 from jmsclient.message.unreadable import UNREADABLE
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
-from tests.seen import verbs
+from tests.support.recorded import verbs
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 ERRORS = "queue:///errors"
 RAW = b"\xff as it came"
-Until = Callable[..., None]
 
 
 class Garbled(PlainContent):

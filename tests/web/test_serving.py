@@ -12,7 +12,7 @@ import pytest
 
 from jmsclient.errors import ConfigurationError
 from jmsclient.web.server import HttpServer
-from tests.forking import run_python
+from tests.support.fork_server import run_python
 
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n"
 

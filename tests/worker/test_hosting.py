@@ -17,10 +17,10 @@ from jmsclient.errors import ConfigurationError, ConnectionLostError, IllegalSta
 from jmsclient.events import Event
 from jmsclient.testing import Jms, ScriptedBackend
 from jmsclient.transport.contract import Verb
-from tests.seen import named, verbs
+from tests.support.recorded import named, verbs
 from tests.support.waiting import async_wait_until
+from tests.support.worker import Silent, open_of, worker_of
 from tests.worker import test_starting
-from tests.worker.test_starting import Silent, open_of, worker_of
 
 Q, OUT = "queue:///orders", "queue:///invoices"
 AGAIN = "?reconnect=yes&initial_reconnect_delay=0.01&max_reconnect_delay=0.05&max_reconnect_attempts=100000"

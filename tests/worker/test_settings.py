@@ -18,7 +18,7 @@ from jmsclient.cli.setting_options import given_flags
 from jmsclient.testing import Jms
 from jmsclient.transport.registry import parse_places
 from jmsclient.worker.worker import config_of
-from tests.docs.conftest import ROOT, blocks
+from tests.support.docs import ROOT, blocks
 
 
 @pytest.fixture(autouse=True)

@@ -23,8 +23,7 @@ from jmsclient.trigger.running import RunningTrigger
 from jmsclient.worker.run import WorkerRun
 from jmsclient.worker.worker import current_run
 from tests.support.waiting import wait_until
-
-Q = "queue:///orders"
+from tests.support.worker import Q, Silent, open_of, worker_of
 
 
 @pytest.fixture
@@ -33,39 +32,6 @@ def events() -> Iterator[list[Event]]:
     unsubscribe = subscribe(heard.append)
     yield heard
     unsubscribe()
-
-
-def worker_of(url: str | None, history: Any = None) -> Worker:
-    worker = Worker(url, history=history)
-    worker.trigger(Q, in_doubt="acknowledge", on_error="acknowledge")(lambda: None)
-    return worker
-
-
-class Silent:
-    """A peer that says nothing until it is told to go on."""
-
-    def __init__(self, backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch, error: Exception | None = None) -> None:
-        self.reached = threading.Event()
-        self.go_on = threading.Event()
-        self.closed: list[bool] = []
-        connect = backend.connect
-
-        def reach(endpoint: Any, listener: Any, *, deadline: float | None) -> Any:
-            self.reached.set()
-            self.go_on.wait(60.0)
-            if error is not None:
-                raise error
-            transport = connect(endpoint, listener, deadline=deadline)
-            close = transport.close
-
-            def closing(deadline: float | None) -> None:
-                close(deadline)
-                self.closed.append(True)
-
-            monkeypatch.setattr(transport, "close", closing)
-            return transport
-
-        monkeypatch.setattr(backend, "connect", reach)
 
 
 @pytest.mark.parametrize("reconnect", ["", "?reconnect=no"])
@@ -250,11 +216,6 @@ def begins_badly(worker: Worker) -> Iterator[None]:
     if worker.triggers == {}:
         raise ValueError("at its beginning")
     yield
-
-
-def open_of(worker: Worker) -> list[object]:
-    run = current_run(worker)
-    return [one for one in (run.transport, run._journal, run._lifespan, *run._histories, *worker.triggers) if one is not None]
 
 
 def test_a_lifespan_that_raises_at_its_end_leaves_nothing_open_and_the_worker_can_start_again(tmp_path: Path) -> None:

@@ -27,7 +27,7 @@ from jmsclient.errors import (
 from jmsclient.transport.administration import Administration
 from jmsclient_amqp.administration.artemis.control import BROKER, ArtemisControl
 from tests.amqp.faults import cut
-from tests.brokers.artemis import CLERK, VISITOR
+from tests.support.brokers.artemis import CLERK, VISITOR
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to fetch the broker

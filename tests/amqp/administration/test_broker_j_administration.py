@@ -23,7 +23,7 @@ from jmsclient.errors import (
     UnsupportedFeatureError,
 )
 from jmsclient.transport.administration import Administration
-from tests.brokers.broker_j import CLERK
+from tests.support.brokers.broker_j import CLERK
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to fetch the broker

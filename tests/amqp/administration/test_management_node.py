@@ -14,7 +14,7 @@ from jmsclient.errors import ConfigurationError, ConnectionLostError, JmsClientE
 from jmsclient.transport.administration import Administration
 from jmsclient_amqp.codec.sections import APPLICATION, PROPERTIES, VALUE, scan
 from jmsclient_amqp.primitives import NULL, described, listed, mapped, read, text
-from tests.amqp.peer import ATTACH, DISPOSITION, TRANSFER, TRUE, Conversation, Frame, Peer, answer, attach, uint
+from tests.support.amqp.peer import ATTACH, DISPOSITION, TRANSFER, TRUE, Conversation, Frame, Peer, answer, attach, uint
 from tests.support.waiting import TIMEOUT
 
 REPLIES = "answers.1"

@@ -6,8 +6,8 @@ import jmsclient
 from jmsclient.transport.registry import parse_url
 from jmsclient_amqp.connection.backups import announced_backups
 from jmsclient_amqp.primitives import NULL, described, listed, mapped, symbol, text
-from tests.amqp.peer import ATTACH, CLOSE, OPEN, Peer, attach
-from tests.history.redis_program import until
+from tests.support.amqp.peer import ATTACH, CLOSE, OPEN, Peer, attach
+from tests.support.servers.redis import until
 
 
 def condition(name, description=""):

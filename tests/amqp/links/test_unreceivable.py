@@ -10,9 +10,9 @@ from jmsclient.destination import Topic
 from jmsclient.errors import InvalidSelectorError, MessageFormatError, RequestTimeoutError
 from jmsclient.web.vitals import WorkerVitals
 from jmsclient_amqp.primitives import NULL, binary, described, listed, text
-from tests.amqp.codec.test_amqp_content import content, properties
-from tests.amqp.conftest import wait_for
-from tests.amqp.peer import ATTACH, DETACH, DISPOSITION, attach
+from tests.support.amqp.peer import ATTACH, DETACH, DISPOSITION, attach
+from tests.support.amqp.sections import content, properties
+from tests.support.amqp.transport import wait_for
 from tests.support.waiting import TIMEOUT, wait_until
 
 LARGE = b"x" * 200_000

@@ -11,7 +11,7 @@ from jmsclient.transport.contract import Peer
 from jmsclient_amqp.engine.delivery_states import RELEASE, RELEASED
 from jmsclient_amqp.primitives import described, listed, mapped, symbol, text, timestamp, uint
 from jmsclient_amqp.products.profiles import product_of
-from tests.amqp.peer import ATTACH, CLOSE, DISPOSITION, FALSE, NULL, OPEN, TRUE, answer, attach
+from tests.support.amqp.peer import ATTACH, CLOSE, DISPOSITION, FALSE, NULL, OPEN, TRUE, answer, attach
 
 SERVICE_BUS = "?provider=service-bus"
 

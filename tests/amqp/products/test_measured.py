@@ -14,7 +14,7 @@ from jmsclient.events import Event
 from jmsclient.transport.contract import Peer
 from jmsclient_amqp.products.measured import document_of, read_measured
 from jmsclient_amqp.products.profiles import GENERIC
-from tests.amqp.peer import Peer as ScriptedPeer
+from tests.support.amqp.peer import Peer as ScriptedPeer
 
 OURS = Peer(product="ours", version="1")
 

@@ -1,4 +1,4 @@
-"""Run as a program by test_sql_chaos.py: a worker whose handler writes to the database that its history is in, until it is killed.
+"""Run as a program by test_chaos.py: a worker whose handler writes to the database that its history is in, until it is killed.
 
 Arguments: store, database (a path or a URL), trigger name, journal.
 """

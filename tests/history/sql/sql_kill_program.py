@@ -1,4 +1,4 @@
-"""Run as a program by test_sql_kill.py: one worker whose handler writes to the database that its history is in.
+"""Run as a program by test_kill.py: one worker whose handler writes to the database that its history is in.
 
 It kills itself with SIGKILL at a named step of a delivery, or runs to the end. Arguments: store, database (a path or a URL),
 trigger name, step. Prints the trigger's counters as JSON when it ends by itself.

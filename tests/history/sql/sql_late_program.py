@@ -1,4 +1,4 @@
-"""Run as a program by test_sql_late.py: a worker whose first run waits inside its transaction until it is told to go on.
+"""Run as a program by test_late.py: a worker whose first run waits inside its transaction until it is told to go on.
 
 Arguments: store, URL of the database, trigger name, a file that appears when it may go on. Prints `inside` in the handler, and the
 counters as JSON when it ends.

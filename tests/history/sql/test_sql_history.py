@@ -22,9 +22,9 @@ from jmsclient.history.sql.drivers import below, run
 from jmsclient.history.sql.tables import schema
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
-from tests.history.postgresql_program import PostgresqlProgram
-from tests.history.redis_program import until
-from tests.seen import verbs
+from tests.support.recorded import verbs
+from tests.support.servers.postgresql import PostgresqlProgram
+from tests.support.servers.redis import until
 
 Q = "queue:///orders"
 PLACES = [

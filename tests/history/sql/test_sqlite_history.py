@@ -18,7 +18,7 @@ from jmsclient.history.sql.sqlite import SqliteHistory
 from jmsclient.history.sql.sqlite_file import KIND
 from jmsclient.history.sql.store import SqlHistory
 from jmsclient.system.boot_clock import BootClock
-from tests.forking import run_python
+from tests.support.fork_server import run_python
 
 T = "orders"
 

@@ -4,7 +4,7 @@ import jpype
 import pytest
 
 from jmsclient import connect
-from tests.brokers.ibm_mq_double import URL
+from tests.support.brokers.ibm_mq_double import URL
 
 
 @pytest.fixture

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.brokers import ibm_mq_double
 from tests.jvm.deployment import Deployment
+from tests.support.brokers import ibm_mq_double
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(600)]
 

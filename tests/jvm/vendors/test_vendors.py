@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.brokers.certificates import STORE_PASSWORD, make_certificates
-from tests.brokers.jms_providers import build
-from tests.brokers.launching import compiled
+from tests.support.brokers.certificates import STORE_PASSWORD, make_certificates
+from tests.support.brokers.jms_providers import build
+from tests.support.brokers.launching import compiled
 
 HERE = Path(__file__).parent
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(600)]

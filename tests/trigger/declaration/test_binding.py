@@ -25,7 +25,6 @@ from jmsclient.trigger.declaration.binding import BatchCall, SetCall, bind
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-Until = Callable[..., None]
 SECRET = "4711-secret"
 
 

@@ -11,11 +11,13 @@ from jmsclient import Delivery, Session, Worker, aio, errors
 from jmsclient.history import HistoryTransaction, SqlHistory
 from jmsclient.trigger.pipeline import shutdown
 from jmsclient.trigger.state.parked_sends import outgoing_of
+from tests.support.trigger.publishing import (
+    FULL,
+    Q,
+    raising,
+    unconfirmed,
+)
 from tests.support.waiting import wait_until
-from tests.trigger.execution.test_handler_settings import release  # noqa: F401
-from tests.trigger.execution.test_publisher import FULL, Q, raising, shop, unconfirmed  # noqa: F401
-
-# ruff: noqa: F811  the imported fixtures
 
 pytestmark = pytest.mark.timeout(120)
 

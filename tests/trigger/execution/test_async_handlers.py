@@ -21,11 +21,10 @@ from jmsclient.transport.contract import Verb
 from jmsclient.trigger.execution.batch import WorkBatch
 from jmsclient.trigger.execution.tasks import HandlerLoop
 from jmsclient.trigger.state.call_record import CallRecord
-from tests.seen import verbs
+from tests.support.recorded import verbs
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-Until = Callable[..., None]
 
 
 @pytest.fixture

@@ -10,10 +10,11 @@ from jmsclient.errors import SendError
 from jmsclient.trigger.execution.publisher import Publisher
 from jmsclient.trigger.execution.send_queue import SendMode
 from jmsclient.trigger.pipeline import parked
+from tests.support.trigger.publishing import (
+    FULL,
+    unconfirmed,
+)
 from tests.support.waiting import wait_until
-from tests.trigger.execution.test_publisher import FULL, shop, unconfirmed  # noqa: F401
-
-# ruff: noqa: F811  the imported fixture
 
 pytestmark = pytest.mark.timeout(120)
 

@@ -15,7 +15,7 @@ from jmsclient import HandlerLogFilter, Message, MessageKind, ResolverRequest, R
 from jmsclient.instrumentation import instruments
 from jmsclient.message import PlainContent
 from jmsclient.testing import Jms, ScriptedBackend
-from tests.forking import run_python
+from tests.support.fork_server import run_python
 from tests.support.waiting import wait_until
 
 log = logging.getLogger("shop")

@@ -17,11 +17,19 @@ from jmsclient.testing import TestBroker
 from jmsclient.trigger.execution.dead_letters import ERROR_AT, REASON
 from jmsclient.trigger.execution.publisher import Publisher
 from jmsclient.trigger.execution.send_queue import SendMode
+from tests.support.trigger.handlers import (
+    Recorder,
+    Using,
+    bodies,
+    each_kind,
+    echo,
+    run,
+    worker_of,
+)
+from tests.support.trigger.publishing import (
+    unconfirmed,
+)
 from tests.support.waiting import wait_until
-from tests.trigger.execution.test_handler_settings import Recorder, Using, bodies, each_kind, echo, release, run, worker_of  # noqa: F401
-from tests.trigger.execution.test_publisher import shop, unconfirmed  # noqa: F401
-
-# ruff: noqa: F811  the imported fixtures
 
 pytestmark = pytest.mark.timeout(120)
 

@@ -21,12 +21,11 @@ from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock, ScriptedBackend, TestBroker
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.execution.dead_letters import WAIT_FOR_ROOM, DeadLetters
-from tests.seen import named, verbs
+from tests.support.recorded import named, verbs
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 ERRORS = "queue:///errors"
-Until = Callable[..., None]
 ByHand = Callable[[Worker], Worker]
 
 

@@ -17,7 +17,6 @@ from jmsclient import (
     Message,
     Middleware,
     Retry,
-    Router,
     Session,
     TransientError,
     TriggerOptions,
@@ -29,80 +28,20 @@ from jmsclient.operations.dead_letters import DeadLetterFilter, give_to_its_trig
 from jmsclient.testing import Jms
 from jmsclient.trigger.execution.dead_letters import ERROR_TYPE, KEY, REASON
 from jmsclient.worker.health import Health
+from tests.support.trigger.handlers import (
+    KINDS,
+    Recorder,
+    Using,
+    bodies,
+    each_kind,
+    echo,
+    run,
+    worker_of,
+)
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(60)
 slow = pytest.mark.slow
-KINDS = ["plain", "async", "batch", "async batch"]
-each_kind = pytest.mark.parametrize("kind", KINDS)
-
-
-def worker_of(kind, handle, *, url=None, history="sqlite:replaced-by-the-fixture.db", router=False, **settings):
-    """Return a worker whose handler of this kind calls `handle(delivery)`. Async kinds await a coroutine that it returns."""
-
-    def plain(delivery: Delivery):
-        handle(delivery)
-
-    async def awaiting(delivery: Delivery):
-        if asyncio.iscoroutine(result := handle(delivery)):
-            await result
-
-    def batch(deliveries: list[Delivery]):
-        for delivery in deliveries:
-            handle(delivery)
-
-    async def async_batch(deliveries: list[Delivery]):
-        for delivery in deliveries:
-            await awaiting(delivery)
-
-    worker = Worker(url, history=history)
-    handler = [plain, awaiting, batch, async_batch][KINDS.index(kind)]
-    owner = Router() if router else worker
-    owner.trigger("in", name="t", batch=3 if "batch" in kind else 1, **settings)(handler)
-    if router:
-        worker.include(owner)
-    return worker
-
-
-def echo(delivery):
-    delivery.send("out", delivery.message)
-
-
-def bodies(messages):
-    return [message.body for message in messages]
-
-
-def run(jms, worker, *messages):
-    for body in messages:
-        jms.send("in", body)
-    jms.run(worker)
-
-
-class Recorder(Middleware):
-    def __init__(self, name, log):
-        self.name, self.log = name, log
-
-    @contextmanager
-    def around_handler(self, call):
-        self.log.append((f"{self.name} {call.attempt}", threading.get_ident()))
-        try:
-            yield
-        except Exception as error:
-            self.log.append((f"{self.name} saw {error}", threading.get_ident()))
-            raise
-
-    @contextmanager
-    def around_send(self, outgoing):
-        outgoing.message.set_property(self.name, outgoing.destination.name)
-        yield
-
-
-class Using(Middleware):
-    def __init__(self, manager):
-        self.manager = manager
-
-    def around_handler(self, call):
-        return self.manager()
 
 
 class AsyncTranslator(Middleware):
@@ -113,13 +52,6 @@ class AsyncTranslator(Middleware):
         except ZeroDivisionError as error:
             await asyncio.sleep(0)
             raise TransientError("busy") from error
-
-
-@pytest.fixture
-def release():
-    event = threading.Event()
-    yield event
-    event.set()
 
 
 # -- each setting meets retries, order_by, a stop, a reconnect and a crash ----------------------------------------------
@@ -369,7 +301,7 @@ def test_an_async_handler_is_cancelled_and_retried(jms, kind, transacted):
     assert (cancelled, jms.messages("out")) == ([1, 2], [])
 
 
-def expire(jms, wait_until, worker, ran):
+def expire(jms, worker, ran):
     wait_until(lambda: ran)
     wait_until(lambda: worker.triggers["t"].counters["in_doubt"] or jms.clock.advance(100))
 
@@ -395,7 +327,7 @@ def test_a_hung_thread_is_abandoned_and_never_rerun(jms, events, release, kind, 
 
     worker = worker_of(kind, handle, timeout=100, id_from="body", options=TriggerOptions(max_abandoned_threads=0), **settings)
     run(jms, worker, "hangs")
-    expire(jms, wait_until, worker, ran)
+    expire(jms, worker, ran)
     jms.send("in", "hangs")
     jms.send("in", "next")
     assert [(one.body, one.reason) for one in jms.in_doubt] == [("hangs", "timeout")]

@@ -18,7 +18,6 @@ from jmsclient.trigger.execution.watchdog import InlineWatchdog
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-Until = Callable[..., None]
 
 
 def test_a_serial_handler_runs_on_the_pipeline_thread_and_a_resolver_gets_threads(backend: ScriptedBackend) -> None:

@@ -18,11 +18,10 @@ from jmsclient.history import open_history
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.declaration import binding
-from tests.seen import verbs
+from tests.support.recorded import verbs
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-Until = Callable[..., None]
 
 
 class SpeechlessError(Exception):

@@ -21,7 +21,6 @@ from jmsclient.trigger.execution.threads import IN_A_ROW, HandlerThreads, Inline
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-Until = Callable[..., None]
 LONG = 60.0
 
 

@@ -6,7 +6,7 @@ import pytest
 
 import jmsclient
 from jmsclient import Delivery, Worker
-from tests.history.redis_program import until
+from tests.support.servers.redis import until
 
 
 @pytest.mark.real

@@ -9,10 +9,11 @@ import pytest
 
 from jmsclient import aio
 from jmsclient.trigger.execution.thread_jobs import tracking_thread_jobs
+from tests.support.trigger.handlers import (
+    run,
+    worker_of,
+)
 from tests.support.waiting import wait_until
-from tests.trigger.execution.test_handler_settings import release, run, worker_of  # noqa: F401
-
-# ruff: noqa: F811  the imported fixture
 
 
 class Database:

@@ -5,7 +5,6 @@ TR-37, TR-46, TR-62."""
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -23,7 +22,6 @@ from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 OUT = "queue:///invoices"
-Until = Callable[..., None]
 
 
 def bodies(broker: TestBroker, queue: str) -> list[Any]:

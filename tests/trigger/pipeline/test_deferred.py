@@ -19,11 +19,10 @@ from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.transport.contract import Verb
-from tests.seen import named, verbs
+from tests.support.recorded import named, verbs
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-Until = Callable[..., None]
 ByHand = Callable[[Worker], Worker]
 
 

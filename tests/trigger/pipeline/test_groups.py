@@ -17,11 +17,10 @@ from jmsclient.history.entries import Alike, Claim, Command, Complete, Reply
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.transport.contract import Verb
-from tests.seen import named
+from tests.support.recorded import named
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-Until = Callable[..., None]
 NUMBER = 12
 
 

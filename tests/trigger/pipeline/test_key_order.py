@@ -25,11 +25,10 @@ from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.transport.contract import Verb
 from jmsclient.transport.registry import parse_url
-from tests.random_tries import tries
+from tests.support.random_cases import tries
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-Until = Callable[..., None]
 ByHand = Callable[[Worker], Worker]
 
 

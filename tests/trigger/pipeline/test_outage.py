@@ -18,11 +18,10 @@ from jmsclient.options import TriggerOptions
 from jmsclient.testing import ScriptedBackend, TestBroker
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.delivery import ResolverRequest
-from tests.seen import verbs
+from tests.support.recorded import verbs
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-Until = Callable[..., None]
 Switchable = Callable[..., Any]
 
 

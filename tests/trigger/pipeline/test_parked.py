@@ -22,7 +22,6 @@ from jmsclient.worker.worker import config_of
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-Until = Callable[..., None]
 
 
 @pytest.fixture(autouse=True)

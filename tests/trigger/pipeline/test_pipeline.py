@@ -20,11 +20,10 @@ from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.delivery import ResolverRequest
 from jmsclient.trigger.state.work_item import history_id
-from tests.seen import verbs
+from tests.support.recorded import verbs
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-Until = Callable[..., None]
 When = Callable[[Callable[[], Any], Callable[[], Any]], None]
 
 

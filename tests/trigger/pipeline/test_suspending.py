@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -21,7 +20,6 @@ from tests.support.waiting import wait_until
 Q = "queue:///orders"
 OTHER = "queue:///other"
 QUICK = TriggerOptions(monitor_interval=0.05)
-Until = Callable[..., None]
 
 
 @pytest.fixture

@@ -17,7 +17,6 @@ from tests.support.waiting import wait_until
 Q = "queue:///orders"
 AHEAD = f"{Q}?readAheadAllowed=YES"
 TEXTS = ["1", "2", "3", "4", "5"]
-Until = Callable[..., None]
 When = Callable[[Callable[[], Any], Callable[[], Any]], None]
 
 
@@ -29,7 +28,6 @@ class Busy:
         self,
         backend: ScriptedBackend,
         clock: ManualClock,
-        wait_until: Until,
         by_hand: Callable[[Worker], Worker],
         *,
         seconds: float = 0.0,
@@ -56,7 +54,7 @@ class Busy:
 
 @pytest.fixture
 def busy(backend: ScriptedBackend, clock: ManualClock, by_hand: Any) -> Callable[..., Busy]:
-    return lambda **settings: Busy(backend, clock, wait_until, by_hand, **settings)
+    return lambda **settings: Busy(backend, clock, by_hand, **settings)
 
 
 def named(events: list[Event], name: str) -> list[Event]:

@@ -22,7 +22,6 @@ from jmsclient.transport.registry import parse_url
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-Until = Callable[..., None]
 ByHand = Callable[[Worker], Worker]
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -18,12 +18,11 @@ from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.execution.dead_letters import ORIGINAL_DESTINATION
 from jmsclient.trigger.pipeline import parked
-from tests.seen import verbs
+from tests.support.recorded import verbs
 from tests.support.waiting import wait_until
 
 A, B = "queue:///orders", "queue:///payments"
 J = "booking"
-Until = Callable[..., None]
 
 
 @pytest.fixture(autouse=True)

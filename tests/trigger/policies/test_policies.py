@@ -25,12 +25,11 @@ from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.delivery import ResolverRequest
 from jmsclient.worker.worker import config_of
-from tests.seen import named, verbs
+from tests.support.recorded import named, verbs
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 ERRORS = "queue:///errors"
-Until = Callable[..., None]
 ByHand = Callable[[Worker], Worker]
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -17,12 +16,11 @@ from jmsclient.history import Claim, DocumentHistory, Release, State, open_histo
 from jmsclient.testing import ScriptedBackend, TestBroker
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.execution.dead_letters import ERROR_AT, FAILED_AT, FAILED_RUN
-from tests.seen import named
+from tests.support.recorded import named
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 DLQ = "queue:///DLQ"
-Until = Callable[..., None]
 
 
 @pytest.fixture(params=["memory:", "sqlite:"])

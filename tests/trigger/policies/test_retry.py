@@ -14,11 +14,10 @@ from jmsclient.events import Event
 from jmsclient.history import DocumentHistory, State, open_history
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.transport.contract import Verb
-from tests.seen import verbs
+from tests.support.recorded import verbs
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-Until = Callable[..., None]
 
 
 def message(text: str, uuid: str) -> Message:

@@ -32,7 +32,6 @@ from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 OUT = "queue:///invoices"
-Until = Callable[..., None]
 
 
 @pytest.mark.parametrize("settings", [{}, {"outbox": True}, {"transacted": True}], ids=str)

@@ -1,0 +1,282 @@
+"""IF-43: many tasks on one producer, the fate of each send, and whose a transaction is."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from contextlib import suppress
+from contextvars import ContextVar
+from typing import Any
+from unittest.mock import create_autospec
+
+import pytest
+from starlette.background import BackgroundTasks
+
+from jmsclient import (
+    AcknowledgeMode,
+    IllegalStateError,
+    MessageFormatError,
+    ResourceAllocationError,
+    SendError,
+    TransactionRolledBackError,
+    aio,
+)
+from jmsclient.aio import SendFate, shutdown
+from jmsclient.events import Event
+from jmsclient.testing import ScriptedBackend
+from tests.support.aio import cancel, everywhere, left_on, on_both_loops
+from tests.support.recorded import named
+from tests.support.waiting import TIMEOUT, async_wait_until
+
+
+@pytest.mark.rule("IF-43")
+@everywhere
+@on_both_loops
+async def test_sends_of_many_tasks_arrive_in_the_order_of_the_calls(
+    connection: aio.Connection, producer: aio.MessageProducer, queue: str
+) -> None:
+    async with asyncio.TaskGroup() as group:
+        tasks = [group.create_task(producer.send(str(number))) for number in range(20)]
+        ids = await producer.send_many(map(str, range(20, 25)))
+        ids += await asyncio.gather(*[producer.send(str(number)) for number in range(25, 40)])
+    assert len({*ids, *[task.result() for task in tasks]}) == 40
+    assert await left_on(connection, queue, 40) == [(str(number), 1) for number in range(40)]
+
+
+@pytest.mark.rule("IF-43")
+@everywhere
+async def test_a_cancelled_send_arrives_as_its_fate_says(
+    connection: aio.Connection, producer: aio.MessageProducer, queue: str
+) -> None:
+    sends: dict[str, aio.Sending] = {}
+    unsent_at_once: set[str] = set()
+    for number in range(100):
+        sending = sends[str(number)] = producer.send(str(number))
+        task = asyncio.create_task(sending)
+        for _ in range(random.randrange(4)):
+            await asyncio.sleep(random.choice((0, 0.001)))
+        task.cancel()
+        await asyncio.wait([task])
+        if sending.fate is SendFate.UNSENT:
+            unsent_at_once.add(str(number))
+    confirmed = [(body, 1) for body, sending in sends.items() if await sending.final_fate() is SendFate.CONFIRMED]
+    assert confirmed == [(body, 1) for body in sends if body not in unsent_at_once]
+    assert await left_on(connection, queue, len(confirmed)) == confirmed
+
+
+@pytest.mark.rule("IF-43")
+@pytest.mark.parametrize(("then", "fate"), [("release_confirmations", SendFate.CONFIRMED), ("lose_link", SendFate.IN_DOUBT)])
+async def test_a_send_on_its_way_is_in_doubt_and_one_behind_it_is_never_sent(
+    backend: ScriptedBackend, then: str, fate: SendFate
+) -> None:
+    async with aio.connect(f"{backend.url}?reconnect=yes") as connection:
+        producer = await (await connection.create_session()).create_producer("q")
+        backend.hold_confirmations()
+        cancelled, awaited = producer.send("a"), producer.send("b")
+        await async_wait_until(lambda: backend.sent == 2)
+        behind = producer.send("c")
+        cancelled.cancel()
+        behind.cancel()
+        assert (cancelled.fate, behind.fate) == (SendFate.IN_DOUBT, SendFate.UNSENT)
+        getattr(backend, then)()
+        assert [await one.final_fate() for one in (awaited, cancelled, behind)] == [fate, fate, SendFate.UNSENT]
+        if fate is SendFate.IN_DOUBT:
+            with pytest.raises(SendError) as raised:
+                await awaited
+            assert raised.value.in_doubt == (awaited.message_id,)
+    assert backend.sent == 2
+
+
+@pytest.mark.rule("IF-43")
+@pytest.mark.parametrize(("quota", "arrive"), [({"bytes_maximum": 100}, "acd"), ({"messages_maximum": 1}, "a")])
+async def test_a_message_without_room_fails_no_other(
+    connection: aio.Connection, producer: aio.MessageProducer, queue: str, quota: dict[str, int], arrive: str
+) -> None:
+    connection.administration.create_queue(queue, **quota)
+    sends = {body: producer.send(body) for body in ("a", "b" * 200, "c", "d")}
+    await asyncio.gather(*sends.values(), return_exceptions=True)
+    refused = {
+        (sending.fate, isinstance(sending.exception(), ResourceAllocationError))
+        for body, sending in sends.items()
+        if body not in arrive
+    }
+    assert refused == {(SendFate.UNSENT, True)}
+    assert await left_on(connection, queue) == [(body, 1) for body in arrive]
+
+
+@pytest.mark.rule("IF-43")
+@everywhere
+async def test_a_message_that_cannot_be_encoded_fails_no_other(producer: aio.MessageProducer) -> None:
+    async def send(body: object = "odd", **odd: Any) -> None:
+        with suppress(MessageFormatError):
+            await producer.send(body, **odd)
+
+    async def send_well() -> None:
+        await producer.send("well")
+
+    for odd in (
+        {"body": "\ud800"},
+        {"type": "\ud800"},
+        {"type": 5},
+        {"correlation_id": object()},
+        {"correlation_id": "\ud800"},
+        {"properties": {"name": "\ud800"}},
+        {"properties": {"JMSXGroupID": 5, "JMSXGroupSeq": -1}},
+        {"time_to_live": 1e300},
+    ):
+        ends = await asyncio.gather(send_well(), send(**odd), send_well(), return_exceptions=True)
+        assert ends == [None] * 3, odd
+
+
+@pytest.mark.rule("IF-44")
+@pytest.mark.parametrize("what", ["producer", "session", "connection"])
+async def test_a_close_waits_for_sends_that_were_begun(
+    connection: aio.Connection, session: aio.Session, producer: aio.MessageProducer, what: str
+) -> None:
+    sends = [producer.send("a"), producer.send("b")]
+    await {"producer": producer, "session": session, "connection": connection}[what].close()
+    assert [sending.fate for sending in sends] == [SendFate.CONFIRMED] * 2
+    with pytest.raises(IllegalStateError, match="closed"):
+        await producer.send("c")
+
+
+@pytest.mark.rule("IF-44")
+async def test_a_close_does_not_wait_long_for_a_cancelled_send(
+    connection: aio.Connection, session: aio.Session, queue: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(shutdown, "CLOSE_GRACE", 0.01)
+    connection.administration.create_queue(queue, messages_maximum=1)
+    producer = await session.create_producer(queue, send_timeout=3600)
+    await producer.send("a")
+    sending = producer.send("b")
+    await async_wait_until(lambda: connection.administration.statistics(queue).blocked_senders)
+    sending.cancel()
+    await asyncio.wait_for(session.close(timeout=None), TIMEOUT)
+    assert await sending.final_fate() is SendFate.UNSENT
+
+
+@pytest.mark.rule("IF-43")
+@everywhere
+async def test_a_transaction_belongs_to_the_task_that_began_it(connection: aio.Connection, queue: str) -> None:
+    session = await connection.create_session(AcknowledgeMode.TRANSACTED)
+    producer, consumer = await session.create_producer(queue), await session.create_consumer(queue)
+
+    async def second_task(call: Any, *arguments: object) -> None:
+        await call(*arguments)
+
+    await asyncio.gather(producer.send("a"), producer.send("b"))
+    for call in ([producer.send, "x"], [producer.send_many, "x"], [consumer.receive], [session.commit], [session.rollback]):
+        with pytest.raises(IllegalStateError, match="one TRANSACTED session per task"):
+            await asyncio.create_task(second_task(*call))
+    assert await left_on(connection, queue) == []
+    await asyncio.wait_for(session.commit(), TIMEOUT)  # which is a task of its own in Python 3.11
+    await asyncio.create_task(second_task(producer.send, "c"))
+    await session.commit()
+    assert await left_on(connection, queue, 3) == [("a", 1), ("b", 1), ("c", 1)]
+
+
+@pytest.mark.rule("IF-43")
+async def test_half_a_transaction_of_a_cancelled_task_can_only_be_rolled_back(connection: aio.Connection, queue: str) -> None:
+    session = await connection.create_session(AcknowledgeMode.TRANSACTED)
+    producer = await session.create_producer(queue)
+
+    async def half() -> None:
+        await producer.send("half")
+        await asyncio.Future()
+
+    task = asyncio.create_task(half())
+    await asyncio.sleep(0)
+    await cancel(task)
+    with pytest.raises(IllegalStateError, match="call rollback"):
+        await session.commit()
+    await session.rollback()
+    producer.send("whole")
+    await session.commit()
+    assert await left_on(connection, queue) == [("whole", 1)]
+
+
+@pytest.mark.rule("IF-43")
+@pytest.mark.parametrize("begin", [asyncio.ensure_future, asyncio.create_task])
+@pytest.mark.parametrize("failed_before", [False, True])
+async def test_a_send_that_fails_unheard_fails_the_commit(
+    connection: aio.Connection, queue: str, failed_before: bool, begin: Any
+) -> None:
+    connection.administration.create_queue(queue, bytes_maximum=100)
+    session = await connection.create_session(AcknowledgeMode.TRANSACTED)
+    producer = await session.create_producer(queue)
+    await producer.send("a")
+    too_large = begin(producer.send("b" * 200))
+    if failed_before:
+        await async_wait_until(too_large.done)
+    with pytest.raises(TransactionRolledBackError, match="can never fit"):
+        await session.commit()
+    assert isinstance(too_large.exception(), ResourceAllocationError)
+    await producer.send("c")
+    with suppress(ResourceAllocationError):  # the application knows, and commits without it
+        await begin(producer.send("d" * 200))
+    await session.commit()
+    assert await left_on(connection, queue) == [("c", 1)]
+
+
+@pytest.mark.rule("IF-44")
+@pytest.mark.parametrize("refused", [False, True])
+async def test_a_cancelled_commit_goes_on_and_its_failure_is_logged(
+    backend: ScriptedBackend, heard: list[Event], refused: bool
+) -> None:
+    async with aio.connect(backend.url) as connection, connection.create_session(AcknowledgeMode.TRANSACTED) as session:
+        await (await session.create_producer("q")).send("a")
+        backend.refuse_commits(TransactionRolledBackError("no") if refused else None)
+        task = asyncio.create_task(session.commit())
+        await asyncio.sleep(0)
+        await cancel(task)
+        await session.rollback()  # behind the commit
+    assert (len(backend.waiting("q")), len(named(heard, "cancelled_call_failed"))) == ((0, 1) if refused else (1, 0))
+
+
+async def test_the_callbacks_of_a_send_are_called_as_those_of_any_future(producer: aio.MessageProducer) -> None:
+    name, called, faults = ContextVar[str]("name"), [], []
+    asyncio.get_running_loop().set_exception_handler(lambda _, fault: faults.append(type(fault["exception"])))
+    raising, twice, removed, cancelled = map(producer.send, "abcd")
+
+    def note(_: object) -> None:
+        called.append(name.get())
+
+    raising.add_done_callback(lambda _: 1 / 0)
+    for label, sending in {"first": twice, "second": twice, "removed": removed, "cancelled": cancelled}.items():
+        name.set(label)
+        sending.add_done_callback(note)
+    assert removed.remove_done_callback(note) == 1
+    cancelled.cancel()
+    await async_wait_until(lambda: "second" in called)
+    name.set("late")
+    twice.add_done_callback(note)
+    await asyncio.sleep(0)
+    assert (called, faults) == (["cancelled", "first", "second", "late"], [ZeroDivisionError])
+
+
+@pytest.mark.rule("IF-44")
+@pytest.mark.parametrize("closed", ["connection", "session"])
+async def test_a_close_refuses_later_sends_rather_than_leave_them_in_doubt(
+    connection: aio.Connection, session: aio.Session, producer: aio.MessageProducer, closed: str
+) -> None:
+    before = producer.send("before")
+    shutdown = asyncio.create_task((session if closed == "session" else connection).close())
+    await asyncio.sleep(0)
+    with pytest.raises(IllegalStateError, match="closed"):
+        producer.send("after")
+    await shutdown
+    assert before.fate is aio.SendFate.CONFIRMED
+
+
+@pytest.mark.rule("IF-41")
+async def test_a_framework_knows_that_it_has_to_await_a_send(connection: aio.Connection, queue: str) -> None:
+    session = await connection.create_session(AcknowledgeMode.TRANSACTED)
+    producer, tasks = await session.create_producer(queue), BackgroundTasks()
+    tasks.add_task(producer.send, "undone")
+    tasks.add_task(session.rollback)
+    tasks.add_task(producer.send, "a")
+    tasks.add_task(producer.send_many, ["b"])
+    tasks.add_task(session.commit)
+    await tasks()
+    assert await left_on(connection, queue) == [("a", 1), ("b", 1)]
+    await create_autospec(aio.MessageConsumer, instance=True).receive()

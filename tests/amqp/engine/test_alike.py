@@ -1,0 +1,166 @@
+"""Runs of frames alike are compared, not decoded: whatever comes, and wherever it is cut, the result is that of decoding each."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+from typing import Any
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from jmsclient_amqp.engine.connection import Engine
+from jmsclient_amqp.engine.delivery_states import ACCEPT
+from jmsclient_amqp.engine.events import What
+from jmsclient_amqp.engine.performatives import Disposition, Source, Target, Transfer
+from jmsclient_amqp.engine.receiving import ReceivingLink
+from jmsclient_amqp.engine.sending import SendingLink
+from tests.support.amqp.engine_pair import Pair, raw, said
+
+SENT = 40
+TOLD = 100_000
+
+
+class Decodes(dict[bytes, Any]):
+    """Knows no frame again."""
+
+    def __setitem__(self, key: bytes, value: Any) -> None:
+        pass
+
+
+class Client:
+    """Has said all that it has to say: two links to receive on, one that it has sent on."""
+
+    def __init__(self, *, decodes: bool) -> None:
+        self.engine = Engine(container="client", max_frame=1024)
+        if decodes:
+            self.engine.known = Decodes()
+        self.engine.open()
+        session = self.engine.session()
+        self.receivers = [session.receiver(name, Source(name), Target(name)) for name in "ab"]
+        self.sender = session.sender("c", Source("c"), Target("c"))
+        for one in self.receivers:
+            one.grant(TOLD)
+        self.first = self.sender.send([b"x"] * SENT)
+
+    def result(self) -> object:
+        """All that it has made of what came."""
+        taken = [one.take() for one in self.receivers]
+        messages = [
+            [(run.first + place, body, run.settled) for run in one.runs for place, body in enumerate(run.messages)] for one in taken
+        ]
+        decided = [
+            (number, one.outcome) for one in self.sender.decided() for number in range(one.first, one.first + one.deliveries)
+        ]
+        session = self.sender.session
+        figures = [(one.count, one.credit, one.partial, one.remote_closed) for one in self.receivers]
+        return messages, [one.aborted for one in taken], decided, figures, session.next_incoming, session.next_number
+
+
+_BODIES = st.lists(
+    st.sampled_from([b"", b"a", b"b" * 30, b"c" * 30, b"\x00\x00\x00\x1e\x02", b"d" * 2500]), min_size=1, max_size=12
+)
+_MOVES = st.lists(
+    st.one_of(
+        st.tuples(st.just("send"), st.integers(0, 1), _BODIES, st.booleans()),
+        st.tuples(st.just("odd"), st.integers(0, 1), st.binary(max_size=5), st.sampled_from([None, True, False])),
+        st.tuples(st.just("cut"), st.integers(0, 1), st.integers(1, 3), st.booleans()),
+        st.tuples(st.just("accept"), st.integers(0, SENT), st.integers(1, 9), st.booleans()),
+        st.tuples(st.just("flow"), st.just(0), st.just(0), st.just(0)),
+        st.tuples(st.just("detach"), st.integers(0, 1), st.just(0), st.just(0)),
+    ),
+    max_size=15,
+)
+
+
+def stream(first_id: int, moves: list[tuple[Any, ...]]) -> bytes:
+    """What a server has to say to such a client."""
+    server = Engine(container="server", serves=True, first_id=first_id)
+    client = Client(decodes=False)
+    server.open()
+    greeting = said(client.engine)
+    server.receive(greeting)
+    data = said(server)
+    client.engine.receive(data)
+    server.receive(said(client.engine))
+    links: list[Any] = []
+    for event in server.events():
+        if event.what is What.OPENED and event.about is not server:
+            if isinstance(event.about, ReceivingLink | SendingLink):
+                event.about.attach(event.about.remote.source, event.about.remote.target)  # type: ignore[union-attr]
+                links.append(event.about)
+            else:
+                event.about.begin()  # type: ignore[attr-defined]
+    senders = [one for one in links if not one.receives]
+    (receiver,) = [one for one in links if one.receives]
+    data += said(server)
+    session = receiver.session
+    for what, which, first, second in moves:
+        if what == "accept":
+            for number in range(which, min(which + first, SENT)):
+                last = None if second else number
+                data += raw(
+                    Disposition(True, client.first + number, last, settled=True, state=ACCEPT.encoded), channel=session.channel
+                )
+        elif what == "flow":
+            session.flow()
+        elif what == "detach":
+            senders[which].close()
+        elif senders[which].remote_closed or senders[which].ours.name == "CLOSED":
+            continue
+        elif what == "send":
+            senders[which].send(first, settled=second)
+        else:
+            number = session.dispositions.number(1, None) & 0xFFFFFFFF
+            one = Transfer(senders[which].handle, number, first if what == "odd" else b"t", settled=second)
+            parts = 1 if what == "odd" else first
+            for part in range(parts):
+                aborted = part == parts - 1 and parts > 1 and second
+                data += said(server) + raw(one._replace(more=part < parts - 1, aborted=aborted), b"part", channel=session.channel)
+                one = one._replace(delivery_id=None, delivery_tag=None, settled=None)
+        data += said(server)
+    return data
+
+
+@settings(deadline=None, max_examples=150)
+@given(st.sampled_from([0, 250, (1 << 32) - 9, (1 << 31) - 4]), _MOVES, st.lists(st.integers(0, 1 << 14), max_size=12))
+def test_frames_alike_are_taken_as_if_each_was_decoded_wherever_they_are_cut(
+    first_id: int, moves: list[tuple[Any, ...]], cuts: list[int]
+) -> None:
+    data = stream(first_id, moves)
+    decoding, comparing, cut = Client(decodes=True), Client(decodes=False), Client(decodes=False)
+    decoding.engine.receive(data)
+    comparing.engine.receive(data)
+    places = [0, *sorted(place % (len(data) + 1) for place in cuts), len(data)]
+    for begin, end in pairwise(places):
+        cut.engine.receive(data[begin:end])
+    expected = decoding.result()
+    assert comparing.result() == expected
+    assert cut.result() == expected
+
+
+def test_a_run_of_messages_is_compared() -> None:
+    """That it is faster shows in the bench; here, that it happens at all."""
+    pair = Pair()
+    link, other = pair.receiver(credit=1000)
+    decoded: list[object] = []
+    link.transferred = lambda *given: decoded.append(given) or ReceivingLink.transferred(link, *given)  # type: ignore[func-returns-value,method-assign]
+    other.send([b"x" * 100] * 500 + [b"y" * size for size in range(300)])
+    pair.run()
+    assert len(decoded) == 1
+    assert sum(len(run.messages) for run in link.take().runs) == 800
+
+
+def test_one_disposition_a_message_is_compared() -> None:
+    pair = Pair()
+    link, other = pair.sender(credit=1000)
+    first = link.send([b"x"] * 600)
+    pair.run()
+    numbers = [run.first + place for run in other.take().runs for place in range(len(run.messages))]
+    for number in numbers:
+        other.settle([number], ACCEPT)
+    asked: list[object] = []
+    came = link.session.dispositions.came
+    link.session.dispositions.came = lambda *given: asked.append(given) or came(*given)  # type: ignore[func-returns-value,method-assign]
+    pair.run()
+    assert len(asked) == 1
+    assert [(one.first - first, one.deliveries) for one in link.decided()] == [(0, 600)]

@@ -1,0 +1,167 @@
+"""A connection between two engines: the header, what each side may say before it knows the other, heartbeats, and the end."""
+
+from __future__ import annotations
+
+import pytest
+
+from jmsclient_amqp.engine.connection import BUFFER, Engine
+from jmsclient_amqp.engine.errors import Condition, EngineError
+from jmsclient_amqp.engine.events import What
+from jmsclient_amqp.engine.frames import HEADER, LEAST_FRAME, SASL_HEADER
+from jmsclient_amqp.engine.performatives import Begin, Close, Open
+from jmsclient_amqp.engine.states import FRESH
+from tests.support.amqp.engine_pair import Pair, bodies, frames, raw, said
+
+
+def test_each_side_learns_what_the_other_says_of_itself() -> None:
+    pair = Pair(
+        client={"desired": ("SHARED-SUBS",), "properties": {"product": "ours"}},
+        server={"offered": ("SHARED-SUBS", "LINK_PAIR_V1_0"), "max_frame": 9000},
+    )
+    assert pair.server.remote is not None
+    assert pair.server.remote.container_id == "client"
+    assert pair.server.remote.hostname == "localhost"
+    assert pair.server.remote.properties == {"product": "ours"}
+    assert pair.client.offered == {"SHARED-SUBS", "LINK_PAIR_V1_0"}
+    assert pair.client.most_frame == 9000
+
+
+def test_frames_have_512_bytes_until_the_peer_has_opened() -> None:
+    """2.4.1: the peer may take no more yet; so all but the open waits until it has said how much it takes."""
+    engine = Engine(container="client", properties={"padding": "x" * 600})
+    engine.open()
+    engine.session()
+    first = said(engine)
+    assert len(first) <= LEAST_FRAME + len(HEADER)
+    assert [type(one) for _, one, _ in frames(first)] == [Open]
+    engine.receive(HEADER + raw(Open("server")))
+    assert [type(one) for _, one, _ in frames(said(engine))] == [Begin]
+
+
+@pytest.mark.parametrize(
+    ("data", "what"),
+    [
+        (SASL_HEADER, "asks for SASL"),
+        (b"AMQP\x02\x01\x00\x00", "asks for TLS"),
+        (b"AMQP\x00\x00\x09\x01", "begins with"),
+        (b"HTTP/1.1", "begins with b'HTTP/1.1'"),
+        (b"H", "begins with b'H'"),
+    ],
+)
+def test_a_peer_that_speaks_something_else_is_named(data: bytes, what: str) -> None:
+    engine = Engine(container="client")
+    engine.open()
+    with pytest.raises(EngineError, match=what):
+        engine.receive(data)
+
+
+def test_a_server_answers_the_header_before_it_has_decided_anything() -> None:
+    engine = Engine(container="server", serves=True)
+    engine.receive(HEADER)
+    assert said(engine) == HEADER
+
+
+def test_heartbeats_both_ways() -> None:
+    """2.4.5: each says half of its patience, and gets a frame within half of what the other said."""
+    pair = Pair(client={"idle_timeout": 10.0}, server={"idle_timeout": 4.0})
+    assert pair.server.remote is not None
+    assert pair.server.remote.idle_time_out == 5000
+    assert pair.client.tick(100.0) == 101.0
+    assert said(pair.client) == b""
+    assert pair.client.tick(101.0) == 102.0
+    beat = said(pair.client)
+    assert len(beat) == 8
+    assert pair.server.tick(100.0) == 102.5
+    with pytest.raises(EngineError, match="local-idle-timeout expired"):
+        pair.server.tick(104.0)
+    assert isinstance(pair.last(Open), Open)
+
+
+def test_a_heartbeat_counts_as_a_sign_of_life_and_as_nothing_else() -> None:
+    pair = Pair(client={"idle_timeout": 10.0})
+    pair.client.tick(0.0)
+    pair.server.beat()
+    assert pair.run() == []
+    pair.client.tick(9.0)
+    assert pair.client.tick(18.0) == 19.0
+
+
+def test_a_frame_as_large_as_was_offered_is_taken_and_a_larger_one_ends_the_connection() -> None:
+    most = BUFFER * 2
+    pair = Pair(client={"max_frame": most})
+    link, other = pair.receiver(credit=2)
+    other.send([b"x" * (most - 100)])
+    pair.run()
+    assert [len(body) for body in bodies(link)] == [most - 100]
+    with pytest.raises(EngineError, match="framing-error"):
+        pair.client.receive((most + 1).to_bytes(4, "big") + b"\x02\x00\x00\x00")
+    assert len(pair.client.incoming) > 0, "no memory is set aside for what will not be taken"
+
+
+def test_a_large_message_goes_out_in_frames_that_the_peer_takes() -> None:
+    pair = Pair(server={"max_frame": 600})
+    link, other = pair.sender(credit=9)
+    link.send([b"a" * 5000, (b"b" * 5, b"b" * 5000), b"c"])
+    data = said(pair.client)
+    assert max(len(payload) for _, _, payload in frames(data)) < 600
+    pair.server.receive(data)
+    assert bodies(other) == [b"a" * 5000, b"b" * 5005, b"c"]
+
+
+def test_close_is_answered_and_nothing_follows_it() -> None:
+    pair = Pair()
+    session, _ = pair.session()
+    session.flow()
+    pair.client.close(Condition("amqp:connection:forced", "enough"))
+    session.flow()
+    pair.run()
+    assert isinstance(pair.to_server[-1][1], Close)
+    assert pair.server.condition == Condition("amqp:connection:forced", "enough")
+    assert pair.client.over
+    assert pair.server.over
+
+
+def test_closes_that_cross() -> None:
+    pair = Pair()
+    pair.client.close()
+    pair.server.close()
+    assert [event.what for event in pair.run()] == [What.CLOSED]
+    assert pair.client.over
+    assert pair.server.over
+
+
+def test_a_peer_that_closes_without_opening_still_says_why() -> None:
+    engine = Engine(container="client")
+    engine.open()
+    engine.receive(HEADER + raw(Close(Condition("amqp:not-found", "no such host"))))
+    assert engine.remote_closed
+    assert engine.condition == Condition("amqp:not-found", "no such host")
+
+
+def test_the_peers_channel_max_is_kept_and_a_channel_is_not_used_again_at_once() -> None:
+    pair = Pair(server={"channel_max": 2})
+    assert pair.client.most_sessions == 3
+    first, _ = pair.session()
+    first.end()
+    pair.run()
+    sessions = [pair.session()[0] for _ in range(3)]
+    assert [one.channel for one in sessions] == [1, 2, 0]
+    assert pair.client.begun == 3
+    with pytest.raises(EngineError, match="the peer allows 3 sessions"):
+        pair.client.session()
+    sessions[1].end()
+    pair.run()
+    assert pair.session()[0].channel == 2
+
+
+def test_a_client_is_not_begun_upon() -> None:
+    """Nobody answers there, so a hostile peer could fill its memory with sessions and links."""
+    pair = Pair()
+    session, other = pair.session()
+    other.receiver("uninvited", None, None)
+    pair.run()
+    assert session.failed
+    pair.server.session()
+    with pytest.raises(EngineError, match="only the client may begin sessions"):
+        pair.run()
+    assert pair.client.ours is not FRESH

@@ -1,0 +1,204 @@
+"""Messages and what becomes of them, between two engines: credit, drains, many frames, outcomes (AMQP 1.0 sections 2.6.7, 2.7.5,
+3.4, 4)."""
+
+from __future__ import annotations
+
+import pytest
+
+from jmsclient_amqp.engine.delivery_states import (
+    ACCEPT,
+    ACCEPTED,
+    DECLARED,
+    MODIFIED,
+    REJECTED,
+    RELEASE,
+    RELEASED,
+    DeliveryState,
+    PeerOutcome,
+    modified,
+    rejected,
+    transactional,
+)  # fmt: skip
+from jmsclient_amqp.engine.errors import Condition
+from jmsclient_amqp.engine.events import What
+from jmsclient_amqp.engine.performatives import Disposition, Flow, Transfer
+from jmsclient_amqp.primitives import Described, described, listed, uint, ulong
+from tests.support.amqp.engine_pair import Pair, bodies, raw, settle_all
+
+
+def transfer(pair: Pair, link: object, payload: bytes, **fields: object) -> None:
+    """One frame of the server's, as it likes."""
+    other = link.session  # type: ignore[attr-defined]
+    one = Transfer(**({"handle": link.handle} | fields))  # type: ignore[arg-type, attr-defined]
+    pair.client.receive(raw(one, payload, channel=other.channel))
+
+
+def test_credit_and_deliveries_go_by_message_not_by_frame() -> None:
+    """2.6.7."""
+    pair = Pair(client={"max_frame": 600})
+    link, other = pair.receiver(credit=3)
+    other.send([b"x" * 5000, b"y" * 5000])
+    assert other.credit == 1
+    pair.run()
+    assert link.credit == 1
+    assert bodies(link) == [b"x" * 5000, b"y" * 5000]
+    link.grant(2)
+    pair.run()
+    assert pair.last(Flow).delivery_count == 2
+    assert other.credit == 3
+
+
+def test_a_drain_moves_the_count_and_what_is_granted_later_is_granted_in_full() -> None:
+    """2.6.7: the sender uses up the credit that it has nothing for."""
+    pair = Pair()
+    link, other = pair.receiver(credit=100)
+    other.send([b"a"])
+    link.drain()
+    pair.run()
+    assert other.drains
+    assert not link.drained
+    other.drained()
+    pair.run()
+    assert link.drained
+    assert link.count == other.count == 100
+    link.grant(5)
+    pair.run()
+    assert other.credit == 5
+    assert not other.drains
+
+
+def test_credit_that_is_taken_back_owes_nothing() -> None:
+    pair = Pair()
+    link, other = pair.receiver(credit=10)
+    other.send([b"on", b"its", b"way"])
+    assert link.withdraw() == 10
+    pair.run()
+    assert len(bodies(link)) == 3
+    assert other.credit == 0
+    link.grant(4)
+    pair.run()
+    assert other.credit == 4
+
+
+def test_the_peer_is_told_once_of_all_credit_and_after_all_outcomes() -> None:
+    """A broker that had the credit first would send what comes after the messages that are given back (IF-28)."""
+    pair = Pair()
+    link, other = pair.receiver(credit=5)
+    other.send([b"a", b"b"])
+    pair.run()
+    before = len(pair.to_server)
+    link.grant(1)
+    link.grant(2)
+    settle_all(link, RELEASE)
+    pair.run()
+    assert [type(one) for _, one, _ in pair.to_server[before:]] == [Disposition, Flow]
+    assert other.credit == 6
+
+
+def test_frames_that_go_on_may_leave_the_delivery_id_out_and_settled_is_not_taken_back() -> None:
+    """2.7.5."""
+    pair = Pair()
+    link, other = pair.receiver(credit=5)
+    transfer(pair, other, b"a", delivery_id=7, delivery_tag=b"t", message_format=0, settled=True, more=True)
+    transfer(pair, other, b"b", more=True)
+    transfer(pair, other, b"c", settled=False)
+    transfer(pair, other, b"d", delivery_id=8, delivery_tag=b"u", settled=False)
+    first, second = link.take().runs
+    assert (first.messages, first.settled) == ([b"abc"], True)
+    assert (second.messages, second.settled) == ([b"d"], False)
+
+
+def test_an_aborted_delivery_used_a_credit_and_is_none() -> None:
+    pair = Pair()
+    link, other = pair.receiver(credit=5)
+    transfer(pair, other, b"a" * 100, delivery_id=0, delivery_tag=b"t", more=True)
+    transfer(pair, other, b"", aborted=True)
+    transfer(pair, other, b"whole", delivery_id=1, delivery_tag=b"u")
+    taken = link.take()
+    assert taken.aborted == 1
+    assert [run.messages for run in taken.runs] == [[b"whole"]]
+    assert link.credit == 3
+
+
+OUTCOMES: list[tuple[DeliveryState, PeerOutcome]] = [
+    (ACCEPT, PeerOutcome(ACCEPTED)),
+    (RELEASE, PeerOutcome(RELEASED)),
+    (rejected(), PeerOutcome(REJECTED)),
+    (rejected(Condition("a:b", "no")), PeerOutcome(REJECTED, Condition("a:b", "no"))),
+    (modified(failed=True, undeliverable=False), PeerOutcome(MODIFIED)),
+    (transactional(b"tx", ACCEPT), PeerOutcome(ACCEPTED)),
+    (transactional(b"tx", rejected(Condition("a:b", "no"))), PeerOutcome(REJECTED, Condition("a:b", "no"))),
+    (DeliveryState(DECLARED, described(DECLARED, listed([b"\xa0\x02tx"]))), PeerOutcome(DECLARED, value=b"tx")),
+]
+
+
+@pytest.mark.parametrize(("state", "outcome"), OUTCOMES, ids=[f"{row[0].code:#x}-{place}" for place, row in enumerate(OUTCOMES)])
+def test_what_becomes_of_messages(state: DeliveryState, outcome: PeerOutcome) -> None:
+    pair = Pair()
+    link, other = pair.sender(credit=100)
+    first = link.send([b"x"] * 10)
+    pair.run()
+    settle_all(other, state)
+    assert [event.what for event in pair.run()] == [What.DECIDED]
+    assert link.decided() == [(first, 10, outcome)]
+    assert len(pair.to_client[-1:]) == 1, "neighbours are settled by one frame"
+
+
+def test_outcomes_in_any_order_each_once() -> None:
+    pair = Pair()
+    link, other = pair.sender(credit=100)
+    first = link.send([b"x"] * 6)
+    pair.run()
+    numbers = [run.first + place for run in other.take().runs for place in range(len(run.messages))]
+    for chosen in ([numbers[4], numbers[5], numbers[1]], [numbers[1]], [numbers[0]], numbers):
+        other.settle(chosen, ACCEPT)
+        pair.run()
+    decided = [number - first for one in link.decided() for number in range(one.first, one.first + one.deliveries)]
+    assert decided == [1, 4, 5, 0, 2, 3]
+
+
+def test_an_outcome_that_is_not_settled_is_settled_by_us_and_received_is_none() -> None:
+    """3.4: `received` says how far a delivery has come. 2.6.12: a receiver that settles second waits for the sender."""
+    pair = Pair()
+    link, other = pair.sender(credit=100)
+    link.send([b"x"] * 3)
+    pair.run()
+    channel = other.session.channel
+    received = described(0x23, listed([uint(0), ulong(0)]))
+    pair.client.receive(raw(Disposition(True, 0, 2, state=received), channel=channel))
+    assert link.decided() == []
+    pair.client.receive(raw(Disposition(True, 0, 2, state=ACCEPT.encoded), channel=channel))
+    assert [one.deliveries for one in link.decided()] == [3]
+    pair.run()
+    answer = pair.last(Disposition)
+    assert (answer.role, answer.first, answer.last, answer.settled) == (False, 0, 2, True)
+
+
+def test_settled_without_a_state_is_an_outcome_that_says_nothing() -> None:
+    pair = Pair()
+    link, other = pair.sender(credit=100)
+    link.send([b"x"])
+    pair.run()
+    pair.client.receive(raw(Disposition(True, 0, settled=True), channel=other.session.channel))
+    assert [one.outcome for one in link.decided()] == [PeerOutcome(0)]
+
+
+def test_messages_of_a_transaction_say_so_in_each_frame_that_begins_one() -> None:
+    pair = Pair(server={"max_frame": 600})
+    link, _ = pair.sender(credit=100)
+    link.send([b"small", b"x" * 2000], transactional(b"tx"))
+    pair.run()
+    states = [one.state for _, one, _ in pair.to_server if isinstance(one, Transfer)]
+    assert states == [Described(0x34, [b"tx"])] * len(states)
+    assert len(states) > 3
+
+
+def test_nobody_hears_what_became_of_messages_that_were_abandoned() -> None:
+    pair = Pair()
+    link, other = pair.sender(credit=100)
+    first = link.send([b"x"] * 5)
+    link.abandon(first + 1, 2)
+    pair.run()
+    settle_all(other)
+    pair.run()
+    assert [(one.first - first, one.deliveries) for one in link.decided()] == [(0, 1), (3, 2)]

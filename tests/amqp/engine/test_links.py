@@ -1,0 +1,158 @@
+"""Links: attached, refused, detached, all of it crossing, and names and handles used again (AMQP 1.0 sections 2.6.1 to 2.6.6)."""
+
+from __future__ import annotations
+
+from jmsclient_amqp.engine.errors import Condition
+from jmsclient_amqp.engine.events import What
+from jmsclient_amqp.engine.performatives import Attach, Coordinator, Detach, Flow, Source, Target
+from tests.support.amqp.engine_pair import Pair, bodies, frames, said
+
+
+def test_what_was_asked_for_and_what_the_peer_makes_of_it() -> None:
+    pair = Pair()
+    session, _ = pair.session()
+    pair.server.events()
+    link = session.receiver("l", Source("q", filter={"a": 1}), Target("me"), desired=("shared",), properties={"paired": True})
+    pair.run()
+    other = pair.served(What.OPENED)
+    assert other.remote.desired_capabilities == ("shared",)
+    assert other.remote.properties == {"paired": True}
+    assert other.remote_terminus == Target("me")
+    other.attach(Source("q", dynamic=True), Target("me"), offered=("shared",), properties={"more": 1})
+    pair.run()
+    assert link.remote is not None
+    assert link.remote.offered_capabilities == ("shared",)
+    assert link.remote.properties == {"more": 1}
+    assert link.remote_address == "q"
+    assert not link.refused
+
+
+def test_a_refusal_is_an_attach_to_nothing_and_a_detach_that_says_why() -> None:
+    pair = Pair()
+    session, _ = pair.session()
+    pair.server.events()
+    link = session.sender("l", Source("me"), Coordinator(("amqp:local-transactions",)))
+    pair.run()
+    other = pair.served(What.OPENED)
+    assert isinstance(other.remote.target, Coordinator)
+    why = Condition("amqp:not-implemented", "no transactions here")
+    other.refuse(why)
+    assert [event.what for event in pair.run()] == [What.OPENED, What.CLOSED]
+    assert link.refused
+    assert link.remote_closed
+    assert link.closed
+    assert link.condition == why
+    assert link.over, "the engine answers the detach"
+
+
+def test_credit_goes_out_only_after_the_peers_attach() -> None:
+    """And then what was asked for is asked for."""
+    pair = Pair()
+    session, _ = pair.session()
+    pair.server.events()
+    link = session.receiver("l", Source("q"), Target("me"))
+    link.grant(5)
+    assert [type(one) for _, one, _ in frames(said(pair.client))] == [Attach]
+    pair.server.receive(b"")
+    pair.client.receive(b"")
+    assert link.credit == 5
+
+
+def test_credit_asked_for_early_is_told_when_the_peer_attaches() -> None:
+    pair = Pair()
+    session, _ = pair.session()
+    pair.server.events()
+    link = session.receiver("l", Source("q"), Target("me"))
+    link.grant(5)
+    pair.run()
+    other = pair.served(What.OPENED)
+    assert other.credit == 0
+    other.attach(other.remote.source, other.remote.target)
+    pair.run()
+    assert other.credit == 5
+
+
+def test_detaches_that_cross() -> None:
+    pair = Pair()
+    link, other = pair.receiver(credit=3)
+    other.send([b"on its way"])
+    other.close()
+    link.close()
+    assert What.CLOSED in [event.what for event in pair.run()]
+    assert link.over
+    assert other.over
+    assert bodies(link) == []
+
+
+def test_a_detach_without_closed_leaves_what_the_link_stood_for() -> None:
+    pair = Pair()
+    link, other = pair.receiver()
+    link.detach()
+    assert [event.what for event in pair.run()] == [What.CLOSED]
+    assert pair.last(Detach, to_client=True).closed is False
+    assert not link.closed
+    again, _ = pair.receiver(link.session, link.name)
+    assert again.remote_open
+    assert other.over
+
+
+def test_a_link_given_up_before_the_peer_answered_does_not_take_the_answer_of_the_next() -> None:
+    """2.6.4: attach, detach and attach of one name are out before the first answer comes."""
+    pair = Pair()
+    session, _ = pair.session()
+    pair.server.events()
+    first = session.receiver("same", Source("a"), Target("me"))
+    first.close()
+    second = session.receiver("same", Source("b"), Target("me"))
+    pair.run()
+    for event in pair.server.events():
+        if event.what is What.OPENED and not event.about.remote_closed:
+            event.about.attach(event.about.remote.source, event.about.remote.target)  # type: ignore[attr-defined]
+    pair.run()
+    assert second.remote_address == "b"
+    assert second.remote_open
+    assert not second.remote_closed
+
+
+def test_a_peers_handle_may_be_used_again_after_its_detach() -> None:
+    pair = Pair(server={"handle_max": 0})
+    session, _ = pair.session()
+    for name in ("a", "b", "c"):
+        link, other = pair.receiver(session, name, credit=2)
+        other.send([name.encode()])
+        pair.run()
+        assert bodies(link) == [name.encode()]
+        other.close()
+        pair.run()
+
+
+def test_one_name_may_stand_for_a_link_in_each_direction() -> None:
+    """As the two of a link pair do."""
+    pair = Pair()
+    session, _ = pair.session()
+    link, theirs = pair.receiver(session, "pair", credit=1)
+    back, other = pair.sender(session, "pair", credit=1)
+    back.send([b"request"])
+    theirs.send([b"response"])
+    pair.run()
+    assert bodies(other) == [b"request"]
+    assert bodies(link) == [b"response"]
+
+
+def test_a_link_may_send_what_is_settled_already() -> None:
+    pair = Pair()
+    link, other = pair.receiver(credit=10)
+    other.send([b"a", b"b"], settled=True)
+    pair.run()
+    (run,) = link.take().runs
+    assert run.settled
+    assert not other.session.dispositions.sent
+
+
+def test_a_link_without_credit_says_so_when_it_is_drained() -> None:
+    pair = Pair()
+    link, _ = pair.receiver()
+    link.drain()
+    pair.run()
+    assert pair.last(Flow).drain
+    assert link.drained

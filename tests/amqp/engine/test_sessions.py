@@ -1,0 +1,154 @@
+"""Sessions: windows and transfer-ids by frame, deliveries by message, handles, and ends that cross (AMQP 1.0 sections 2.5,
+2.8.10)."""
+
+from __future__ import annotations
+
+import pytest
+
+from jmsclient_amqp.engine.errors import EngineError
+from jmsclient_amqp.engine.events import What
+from jmsclient_amqp.engine.performatives import Begin, Detach, End, Flow, Source, Target, Transfer
+from jmsclient_amqp.engine.session import FOREVER
+from tests.support.amqp.engine_pair import Pair, bodies, frames, raw, said, settle_all
+
+NEAR_THE_END = (1 << 32) - 3
+
+
+def test_a_window_is_counted_in_frames_and_what_is_beyond_it_waits() -> None:
+    """2.5.6: three messages of four frames each are twelve transfers, and the peer takes five."""
+    pair = Pair(server={"max_frame": 512})
+    session, other = pair.session()
+    link, theirs = pair.sender(session, credit=10)
+    other.flow = lambda **_: None  # type: ignore[method-assign]  # it does not renew its window by itself
+    pair.server.receive(b"")
+    pair.client.receive(raw(Flow(session.next_outgoing, 5, 1, FOREVER), channel=other.channel))
+    link.send([bytes((letter,)) * 1500 for letter in b"abc"])
+    sent = [one for _, one, _ in frames(said(pair.client)) if isinstance(one, Transfer)]
+    assert len(sent) == 5
+    assert session.next_outgoing == 5, "transfers are numbered when they go"
+    assert not session.quiet
+    link.close()
+    assert said(pair.client) == b"", "the detach waits behind the transfers of its link"
+    pair.client.receive(raw(Flow(5, 100, 1, FOREVER), channel=other.channel))
+    rest = [one for _, one, _ in frames(said(pair.client))]
+    assert [type(one) for one in rest] == [Transfer] * 7 + [Detach]
+    assert session.quiet
+    assert theirs.credit == 10
+
+
+def test_the_peers_window_is_renewed_before_it_is_used_up() -> None:
+    pair = Pair()
+    link, other = pair.receiver(credit=10_000)
+    session = link.session
+    other.send([b"x"] * 1500)
+    pair.run()
+    assert session._window > session._most // 2
+    assert pair.last(Flow).next_incoming_id == 1500
+
+
+def test_numbers_run_over_at_2_to_the_32() -> None:
+    """2.8.10: transfers, deliveries and credit go on, whatever the 32 bits say."""
+    pair = Pair(client={"first_id": NEAR_THE_END}, server={"first_id": NEAR_THE_END, "max_frame": 600})
+    session, _ = pair.session()
+    link, theirs = pair.sender(session, credit=1000)
+    first = link.send([b"%d" % number for number in range(10)] + [b"x" * 2000])
+    pair.run()
+    assert settle_all(theirs) == [b"%d" % number for number in range(10)] + [b"x" * 2000]
+    pair.run()
+    assert [(one.first - first, one.deliveries) for one in link.decided()] == [(0, 11)]
+    assert link.credit == 989
+    back, other = pair.receiver(session, credit=100)
+    for number in range(10):
+        other.send([b"%d" % number])
+        pair.run()
+    runs = back.take().runs
+    assert [one for run in runs for one in run.messages] == [b"%d" % number for number in range(10)]
+    numbers = [run.first + place for run in runs for place in range(len(run.messages))]
+    assert numbers == list(range(numbers[0], numbers[0] + 10))
+    for number in numbers:
+        back.settle([number], pytest.importorskip("jmsclient_amqp.engine.delivery_states").ACCEPT)
+    pair.run()
+    assert sum(one.deliveries for one in other.decided()) == 10
+
+
+def test_no_two_deliveries_of_a_connection_have_one_number() -> None:
+    """Each session of the peer's counts from its own beginning; what was settled too late must not hit another message."""
+    pair = Pair()
+    numbers: list[int] = []
+    for _ in range(3):
+        link, other = pair.receiver(credit=5)
+        other.send([b"a", b"b"])
+        pair.run()
+        numbers += [run.first for run in link.take().runs]
+    assert len(set(numbers)) == 3
+
+
+def test_ends_that_cross_and_what_was_on_its_way() -> None:
+    """2.5.5: after our end, all that comes is discarded until the peer's."""
+    pair = Pair()
+    link, other = pair.receiver(credit=5)
+    session = link.session
+    other.send([b"late"])
+    other.session.end()
+    session.end()
+    assert [(event.what, event.about) for event in pair.run()] == [(What.CLOSED, session)]
+    assert bodies(link) == []
+    assert session.over
+    assert other.session.over
+    assert link.over
+
+
+def test_a_peer_that_ends_a_session_hears_our_end() -> None:
+    pair = Pair()
+    session, other = pair.session()
+    other.end()
+    pair.run()
+    assert isinstance(pair.last(End), End)
+    assert session.over
+
+
+def test_a_peer_that_says_more_of_a_session_that_it_has_ended_is_not_heard() -> None:
+    """As one broker does."""
+    pair = Pair()
+    _, other = pair.session()
+    channel = other.channel
+    other.end()
+    pair.run()
+    pair.client.receive(raw(Flow(0, 1, 0, 1), channel=channel))
+    assert pair.client.condition is None
+
+
+def test_the_peers_handle_max_is_kept_and_a_handle_is_not_used_again_at_once() -> None:
+    pair = Pair(server={"handle_max": 1})
+    session, _ = pair.session()
+    first, _ = pair.receiver(session, "a")
+    first.close()
+    pair.run()
+    second, _ = pair.receiver(session, "b")
+    third, _ = pair.receiver(session, "c")
+    assert [first.handle, second.handle, third.handle] == [0, 1, 0]
+    with pytest.raises(EngineError, match="the peer allows 2 links"):
+        session.receiver("d", Source("q"), Target("d"))
+
+
+def test_a_flow_that_asks_for_an_answer_gets_one() -> None:
+    pair = Pair()
+    session, other = pair.session()
+    session.flow(echo=True)
+    pair.run()
+    assert isinstance(pair.last(Flow, to_client=True), Flow)
+    pair.client.events()
+    other.flow(echo=True)
+    pair.run()
+    link, theirs = pair.receiver(session, credit=7)
+    theirs.flow(echo=True)
+    pair.run()
+    answer = pair.last(Flow)
+    assert (answer.handle, answer.link_credit) == (link.handle, 7)
+
+
+def test_a_session_begins_with_the_channel_that_it_answers() -> None:
+    pair = Pair()
+    pair.session()
+    ours, theirs = pair.session()
+    assert pair.last(Begin, to_client=True).remote_channel == ours.channel == theirs.remote_channel

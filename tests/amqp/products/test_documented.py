@@ -1,0 +1,47 @@
+"""Brokers that cannot run in a test, played by a peer that behaves as their makers say (IF-11, IF-26)."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+import jmsclient
+from jmsclient_amqp.primitives import described, listed, text
+from tests.support.amqp.peer import ATTACH, TRUE, Conversation, Frame, Peer, answer, uint
+from tests.support.waiting import TIMEOUT
+
+ROWS: list[tuple[str, str, int]] = [
+    ("ibm-mq", "orders", -1),
+    ("universal-messaging", "orders", -1),
+    ("service-bus", "orders", 4),
+    ("solace", "queue://orders", 4),
+]
+"""The provider, the address that it wants, and what becomes of a count of 3 that it sends."""
+
+
+@pytest.mark.parametrize(("provider", "address", "count"), ROWS, ids=[row[0] for row in ROWS])
+def test_a_queue_is_named_as_the_broker_wants_it_and_its_count_believed_where_it_is_one(
+    peer: Peer, provider: str, address: str, count: int
+) -> None:
+    """Without the capability `queue`, IBM MQ takes the name for that of a topic."""
+    sources: list[Any] = []
+
+    def attach(conversation: Conversation, frame: Frame) -> None:
+        if frame[2]:
+            sources.append(frame[5].value)
+        answer(conversation, frame)
+
+    peer.on[ATTACH] = attach
+    peer.product = "says nothing of itself"
+    peer.parameters = f"?provider={provider}"
+    with jmsclient.connect(peer.url) as connection:
+        consumer = connection.create_session().create_consumer("queue:///orders")
+        header = described(0x70, listed([TRUE, b"\x40", b"\x40", b"\x40", uint(3)]))
+        consumer._core.intake.asked()  # as whoever receives does
+        peer.last.transfer(peer.last.receiving_link(), header + described(0x77, text("a")))
+        message = consumer.receive(TIMEOUT)
+    assert message is not None
+    assert (message.text, message.delivery_count) == ("a", count)
+    assert sources[0][0] == address
+    assert [str(one) for one in sources[0][10]] == ["queue"]

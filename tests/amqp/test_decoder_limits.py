@@ -1,0 +1,46 @@
+"""The cost of decoding stays proportional to the encoded size."""
+
+import struct
+import sys
+
+import pytest
+
+from jmsclient.errors import MessageFormatError
+from jmsclient_amqp.primitives import NULL, described, listed, long, mapped, read
+from tests.support.amqp.sections import content
+
+
+def array(count, elements):
+    return struct.pack(">BII", 0xF0, len(elements) + 4, count) + elements
+
+
+PAIRS = {
+    "array": lambda one: array(2, one + one[1:]),
+    "list": lambda one: listed([one, one]),
+    "map": lambda one: mapped([long(1), one, long(2), one]),
+    "descriptor": lambda one: b"\x00" + one + one,
+}
+
+
+@pytest.mark.parametrize("pair", PAIRS.values(), ids=PAIRS)
+@pytest.mark.parametrize("constructor", range(0x40, 0x46))
+def test_zero_width_elements_are_limited_for_the_whole_value(pair, constructor):
+    assert len(read(pair(array(2048, bytes([constructor]))))[0][1]) == 2048
+    with pytest.raises(MessageFormatError, match="more than 4096 zero-width"):
+        read(pair(array(2049, bytes([constructor]))))
+
+
+def test_a_large_map_is_refused_only_if_its_keys_collide():
+    def uuid_map(step):
+        return mapped([part for number in range(500) for part in (b"\x98" + (number * step).to_bytes(16, "big"), NULL)])
+
+    assert len(read(uuid_map(1))[0]) == 500
+    with pytest.raises(MessageFormatError, match="colliding keys"):
+        read(uuid_map(sys.hash_info.modulus))
+
+
+def test_sequence_sections_share_one_limit():
+    section = described(0x76, array(2048, NULL))
+    assert content(section * 2).body() == [None] * 4096
+    with pytest.raises(MessageFormatError, match="more than 4096 zero-width"):
+        content(section * 3).body()

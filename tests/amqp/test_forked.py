@@ -1,0 +1,31 @@
+"""IF-10: a worker that is killed is gone for the broker, also while a process that it forked lives, such as one of a pool's."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.amqp.peer import Peer
+
+PROGRAM = """
+import os, sys, jmsclient
+connection = jmsclient.connect(sys.argv[1])
+if not os.fork():
+    print("I live", flush=True)
+    sys.stdin.read()  # until the test has looked
+    os._exit(0)
+os.kill(os.getpid(), 9)
+"""
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork here")
+def test_if_10_a_forked_child_does_not_keep_its_parents_link() -> None:
+    with Peer() as peer:
+        arguments = [sys.executable, "-c", PROGRAM, peer.url]
+        with subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as program:
+            assert program.stdout is not None
+            assert program.stdout.readline() == "I live\n"
+            peer.last.wait_for(lambda: peer.last.ended, "the link still seems to live")

@@ -1,0 +1,98 @@
+"""What a broker allows a connection: one session for all, some sessions, some links, messages of some size (IF-19)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+import jmsclient
+from jmsclient import AcknowledgeMode
+from jmsclient.errors import ResourceAllocationError
+from jmsclient_amqp.primitives import described, text
+from tests.support.amqp.peer import ATTACH, BEGIN, DETACH, DISPOSITION, END, FLOW, Conversation, Frame, Peer, answer
+from tests.support.amqp.transport import QUEUE, Client, wait_for
+from tests.support.waiting import TIMEOUT
+
+Connect = Callable[..., Client]
+
+
+@pytest.fixture(params=["channel-max", "ibm-mq", "universal-messaging"])
+def single(peer: Peer, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Peer:
+    """As brokers that allow one session: a second one ends the connection. Some say so when they open; others the URL names."""
+
+    def begin(conversation: Conversation, frame: Frame) -> None:
+        assert len(conversation.heard(BEGIN)) == 1, "a second session"
+        answer(conversation, frame)
+
+    if request.param == "channel-max":
+        peer.channel_max = 0
+    else:
+        peer.product = "named by the URL"
+        peer.parameters = f"?provider={request.param}"
+    peer.on[BEGIN] = begin
+    monkeypatch.setattr(
+        "jmsclient_amqp.connection.engine_sessions.PATIENCE", 0.05
+    )  # this peer never tells the state of its session
+    return peer
+
+
+def test_where_a_broker_allows_one_session_all_share_it(single: Peer) -> None:
+    with jmsclient.connect(f"{single.url}{'&' if '?' in single.url else '?'}reconnect=no") as connection:
+        sessions = [connection.create_session(AcknowledgeMode.CLIENT) for _ in range(3)]
+        consumers = [session.create_consumer(f"queue:///q{number}") for number, session in enumerate(sessions)]
+        for session in sessions:
+            session.create_producer("queue:///out").send("a")
+        for number, consumer in enumerate(consumers):
+            consumer._core.intake.asked()  # as whoever receives does
+            link = single.last.wait_for(lambda name=f"q{number}": link_from(single.last, name), "no credit")
+            single.last.transfer(link, described(0x77, text(str(number))))
+            message = consumer.receive(TIMEOUT)
+            assert message is not None
+            assert message.text == str(number)
+        sessions[0].acknowledge()
+        sessions[1].close()
+        single.last.wait_for(lambda: len(single.last.heard(DETACH)) == 2, "its links are open still")
+        assert len(single.last.heard(END)) == 0, "the others go on"
+        said = [frame[4].descriptor for frame in single.last.heard(DISPOSITION) if frame[0]]
+        assert said == [0x24, 0x27], "acknowledged, and given back"
+        sessions[2].create_producer("queue:///out").send("b")
+        sessions[2].recover()
+    assert len(single.last.heard(BEGIN)) == 1
+
+
+def link_from(conversation: Conversation, name: str) -> Any:
+    """The link that the client receives on from there, once it has given credit."""
+    wanted = [(frame.channel, frame[1]) for frame in conversation.heard(ATTACH) if frame[2] and frame[5].value[0] == name]
+    return next((conversation.links[key] for key in wanted if conversation.links[key].credit > 0), None)
+
+
+def test_a_broker_that_does_not_tell_the_state_of_its_session_costs_a_moment(single: Peer, connect: Connect) -> None:
+    """It should, and need not (2.7.4)."""
+    client = connect(single.url)
+    single.on[FLOW] = lambda conversation, frame: None
+    client.session.flush(client.deadline())
+
+
+def test_more_sessions_than_a_broker_allows_are_refused_and_the_others_go_on(peer: Peer) -> None:
+    peer.channel_max = 3
+    with jmsclient.connect(f"{peer.url}?reconnect=no") as connection:
+        sessions = [connection.create_session() for _ in range(3)]
+        with pytest.raises(ResourceAllocationError, match="the broker allows 3 sessions per connection; close unused sessions"):
+            connection.create_session()
+        sessions[0].close()
+        connection.create_session().create_producer("queue:///q").send("a")
+
+
+def test_more_links_than_a_broker_allows_are_refused_and_the_others_go_on(peer: Peer, connect: Connect) -> None:
+    peer.handle_max = 1
+    client = connect(peer.url)
+    receiver, sink = client.receive()
+    client.session.open_sender(QUEUE, client.deadline())
+    for refused in (client.receive, lambda: client.session.open_sender(QUEUE, client.deadline())):
+        with pytest.raises(ResourceAllocationError, match="the peer allows 2 links per session"):
+            refused()
+    receiver.request(1)
+    peer.last.transfer(peer.last.receiving_link(), described(0x77, text("a")))
+    wait_for(sink, 1)

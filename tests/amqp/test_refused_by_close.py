@@ -1,0 +1,229 @@
+"""A broker that ends the whole connection rather than attach one link: that attach is not repeated, all else goes on.
+
+Artemis does so to a shared subscription that is in use with another selector (JM 4.11.2); before, the same attach ended one
+connection after the other. Rules IF-26, IF-27.
+"""
+
+from __future__ import annotations
+
+import logging
+import secrets
+import threading
+from collections import Counter
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+
+import jmsclient
+from jmsclient import Connection, events
+from jmsclient.errors import ConnectionLostError, IllegalStateError, InvalidDestinationError, JmsClientError
+from jmsclient.transport.openings import OpeningLostError, ended_link
+from jmsclient_amqp.primitives import described, listed, symbol, text
+from tests.support.amqp.peer import ATTACH, CLOSE, Conversation, Frame, Peer, answer, attach
+from tests.support.amqp.transport import Client
+from tests.support.waiting import TIMEOUT, wait_until
+
+Connect = Callable[..., Client]
+FAST = "initial_reconnect_delay=0.01&max_reconnect_delay=0.05"
+
+
+def error(name: str) -> bytes:
+    return described(0x1D, listed([symbol(name), text("no such thing here")]))
+
+
+def address(frame: Frame) -> str:
+    return str((frame[5] if frame[2] else frame[6]).value[0])
+
+
+def wanted(peer: Peer) -> Counter[str]:
+    """How often each address was to be attached, over all connections."""
+    return Counter(address(frame) for one in peer.conversations for frame in one.heard(ATTACH))
+
+
+def closing(name: str, *unwanted: str) -> Callable[[Conversation, Frame], None]:
+    """Ends the connection rather than attach one of these addresses."""
+
+    def answered(conversation: Conversation, frame: Frame) -> None:
+        if address(frame) in unwanted:
+            conversation.send(0, CLOSE, error(name))
+        else:
+            attach(conversation, frame)
+
+    return answered
+
+
+@pytest.fixture
+def connection(peer: Peer) -> Iterator[Connection]:
+    with jmsclient.connect(f"{peer.url}?{FAST}", request_timeout=TIMEOUT) as one:
+        yield one
+
+
+@pytest.fixture
+def heard() -> Iterator[list[str]]:
+    names: list[str] = []
+    end = events.subscribe(lambda event: names.append(event.name) if event.area == "connection" else None)
+    yield names
+    end()
+
+
+# -- what the backend says ----------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("name", "raised"),
+    [
+        ("amqp:internal-error", IllegalStateError),
+        ("amqp:illegal-state", IllegalStateError),
+        ("amqp:resource-locked", IllegalStateError),
+        ("amqp:not-found", InvalidDestinationError),
+        ("amqp:connection:forced", ConnectionLostError),
+    ],
+)
+@pytest.mark.parametrize("what", ["receiver", "sender"])
+def test_the_one_attach_that_was_unanswered_raises_what_the_end_stands_for(
+    peer: Peer, connect: Connect, name: str, raised: type[Exception], what: str
+) -> None:
+    client = connect(peer.url)
+    peer.on[ATTACH] = closing(name, "q")
+    with pytest.raises(raised) as found:
+        client.receive() if what == "receiver" else client.send("x")
+    assert ended_link(found.value) is (raised is not ConnectionLostError)
+    assert not isinstance(found.value, OpeningLostError)
+
+
+def test_one_that_ends_the_session_is_no_other(peer: Peer, connect: Connect) -> None:
+    client = connect(peer.url)
+    peer.on[ATTACH] = lambda conversation, frame: conversation.end(frame.channel, error("amqp:internal-error"))
+    with pytest.raises(IllegalStateError) as found:
+        client.receive()
+    assert ended_link(found.value)
+    assert client.listener.losses == []
+
+
+# -- what people see ----------------------------------------------------------------------------------------------------
+
+
+def test_the_attach_is_not_repeated_and_all_else_goes_on(peer: Peer, connection: Connection, heard: list[str]) -> None:
+    session = connection.create_session()
+    consumer = session.create_consumer("good")
+    peer.on[ATTACH] = closing("amqp:internal-error", "bad")
+    with pytest.raises(IllegalStateError, match="no such thing here"):
+        connection.create_session().create_consumer("bad")
+    session.create_producer("r").send("x")
+    assert consumer.receive(0) is None
+    assert wanted(peer) == {"good": 2, "bad": 1, "r": 1}
+    assert heard == ["link_lost", "link_back"]
+
+
+def test_of_several_that_were_unanswered_each_is_tried_alone(peer: Peer, connection: Connection) -> None:
+    names = ["a", "bad", "c"]
+    sessions = {name: connection.create_session() for name in names}
+    together = threading.Event()
+
+    def all_at_once(conversation: Conversation, frame: Frame) -> None:
+        if len(conversation.heard(ATTACH)) == len(names):
+            peer.on[ATTACH] = closing("amqp:internal-error", "bad")
+            together.set()
+            conversation.send(0, CLOSE, error("amqp:internal-error"))
+
+    peer.on[ATTACH] = all_at_once
+    found: dict[str, Any] = {}
+
+    def create(name: str) -> None:
+        try:
+            found[name] = sessions[name].create_consumer(name)
+        except JmsClientError as failure:
+            found[name] = failure
+
+    threads = [threading.Thread(target=create, args=(name,)) for name in names]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join(TIMEOUT)
+    assert together.is_set()
+    assert isinstance(found["bad"], IllegalStateError), found
+    assert not isinstance(found["a"], Exception), found
+    assert not isinstance(found["c"], Exception), found
+    assert [found[name].receive(0) for name in ("a", "c")] == [None, None]
+    connection.create_session()  # waits for the link
+    assert wanted(peer)["bad"] == 2  # together with the others, and alone
+    assert len(peer.conversations) == 3
+    assert {address(frame) for frame in peer.last.heard(ATTACH)} == {"a", "c"}
+
+
+@pytest.mark.parametrize("how", ["cut", "amqp:connection:forced"])
+def test_a_connection_that_merely_broke_repeats_all(peer: Peer, connection: Connection, how: str) -> None:
+    session = connection.create_session()
+
+    def breaks(conversation: Conversation, frame: Frame) -> None:
+        peer.on[ATTACH] = answer
+        if how == "cut":
+            conversation.socket.shutdown(2)
+        else:
+            conversation.send(0, CLOSE, error(how))
+
+    peer.on[ATTACH] = breaks
+    assert session.create_consumer("q").receive(0) is None
+    assert wanted(peer) == {"q": 2}
+
+
+def test_a_consumer_that_is_refused_so_when_it_is_opened_again_ends_alone(
+    peer: Peer, connection: Connection, heard: list[str]
+) -> None:
+    session = connection.create_session()
+    good, bad = session.create_consumer("good"), session.create_consumer("bad")
+    other = connection.create_session().create_consumer("other")
+    peer.on[ATTACH] = closing("amqp:internal-error", "bad")
+    peer.last.socket.shutdown(2)
+    with pytest.raises(IllegalStateError, match="no such thing here"):
+        bad.receive(TIMEOUT)
+    assert (good.receive(0), other.receive(0)) == (None, None)
+    assert wanted(peer)["bad"] == 2
+    assert heard.count("receiver_refused") == heard.count("link_lost") == 1
+
+
+def test_a_worker_ends_with_the_trigger_that_is_refused_so(peer: Peer, caplog: pytest.LogCaptureFixture) -> None:
+    """Rather than end one connection after the other beside its other triggers."""
+    caplog.set_level(logging.INFO, "jmsclient.worker")
+    worker = jmsclient.Worker(f"{peer.url}?{FAST}")
+    for name in ("good", "bad"):
+        worker.trigger(name)(print)
+    reports: list[Any] = []
+    running = threading.Thread(target=lambda: reports.append(worker.run()))
+    running.start()
+    wait_until(lambda: wanted(peer) == {"good": 1, "bad": 1} and "runs queue:///good" in caplog.text)  # else it never began
+    peer.on[ATTACH] = closing("amqp:internal-error", "bad")
+    peer.last.socket.shutdown(2)
+    running.join(TIMEOUT)
+    assert [type(one) for one in reports[0].errors] == [IllegalStateError]
+    assert wanted(peer)["bad"] == 2
+
+
+def test_a_session_that_cannot_begin_a_transaction_says_so(peer: Peer, connection: Connection) -> None:
+    peer.on[ATTACH] = lambda conversation, _: conversation.send(0, CLOSE, error("amqp:not-implemented"))
+    with pytest.raises(jmsclient.UnsupportedFeatureError):
+        connection.create_session(jmsclient.AcknowledgeMode.TRANSACTED)
+
+
+# -- a real one ---------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.real
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("broker", ["artemis", "broker_j"])
+def test_a_shared_subscription_in_use_with_another_selector(request: pytest.FixtureRequest, broker: str, heard: list[str]) -> None:
+    url, name, topic = request.getfixturevalue(f"{broker}_url"), f"s{secrets.token_hex(4)}", "topic:///topic.1"
+    with jmsclient.connect(url) as ours, jmsclient.connect(url) as theirs:
+        first = theirs.create_session().create_shared_consumer(topic, name, "x = 1")
+        session = ours.create_session()
+        consumer = session.create_consumer(f"queue:///live.{name}")
+        with pytest.raises(IllegalStateError):
+            ours.create_session().create_shared_consumer(topic, name, "x = 2")
+        sent = session.create_producer(f"queue:///live.{name}").send("x")
+        message = consumer.receive(TIMEOUT)
+        assert message is not None
+        assert message.message_id == sent
+        theirs.create_session().create_producer(topic).send("y", properties={"x": 1})
+        assert first.receive(TIMEOUT) is not None
+    assert heard.count("link_lost") == (1 if broker == "artemis" else 0)

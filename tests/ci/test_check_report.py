@@ -1,0 +1,42 @@
+"""CI fails on a crashed test process, a skipped or missing test, and more than three unsteady tests."""
+
+import runpy
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+check = runpy.run_path(str(Path(__file__).parents[2] / ".ci/check_report.py"))["main"]
+
+
+def junit(count, content=""):
+    cases = "".join(f'<testcase classname="t" name="test_{number}">{content}</testcase>' for number in range(count))
+    return f"<testsuites><testsuite>{cases}</testsuite></testsuites>"
+
+
+@pytest.mark.parametrize(
+    ("files", "problem"),
+    [
+        ({}, None),
+        ({"all.again": junit(2), "wine.again": junit(1)}, None),
+        ({"all.again": junit(2), "wine.again": junit(2)}, "4 tests were unsteady"),
+        ({"all.xml": junit(4)}, "4 of 5 tests ran"),
+        ({"all.xml": junit(5, '<skipped message="no server"/>')}, "skipped t::test_0: no server"),
+        ({"all.again": junit(1, '<skipped message="no server"/>')}, "skipped t::test_0: no server"),
+    ],
+)
+def test_reports_are_checked_together(tmp_path, capsys, files, problem):
+    for name, text in {"all.log": "", "all.xml": junit(5), "all.collected": "5/9 tests collected", **files}.items():
+        (tmp_path / name).write_text(text)
+    assert check(tmp_path) == (1 if problem else 0)
+    assert (problem or "") in capsys.readouterr().err
+
+
+@pytest.mark.slow
+def test_a_crashed_test_process_fails_ci(tmp_path, capsys):
+    (tmp_path / "test_crash.py").write_text("import os\ndef test_crash():\n    os._exit(1)\n")
+    with (tmp_path / "all.log").open("w") as log:
+        subprocess.run([sys.executable, "-m", "pytest", "-n1", "-pno:django"], cwd=tmp_path, stdout=log, timeout=100, check=False)
+    assert check(tmp_path) == 1
+    assert "a test process crashed" in capsys.readouterr().err

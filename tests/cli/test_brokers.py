@@ -1,0 +1,204 @@
+"""`jmsclient destinations` on real brokers, while consumers work and one hangs: what each can do of it, and why not the rest."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import signal
+import socket
+import time
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+import jmsclient as library
+from jmsclient import AcknowledgeMode
+from tests.support.cli import json_lines
+from tests.support.waiting import TIMEOUT
+
+if TYPE_CHECKING:
+    from subprocess import CompletedProcess
+
+    from tests.support.cli import CommandLine
+
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
+
+
+class Terminal:
+    """The second one: `jmsclient destinations …` at one broker."""
+
+    def __init__(self, command: CommandLine, url: str) -> None:
+        self._command = command
+        self.url = url
+
+    def __call__(self, *arguments: str) -> CompletedProcess[str]:
+        return self._command("destinations", *arguments, JMSCLIENT_URL=self.url)
+
+    def ask(self, *arguments: str) -> str:
+        done = self(*arguments)
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    def json(self, *arguments: str) -> Any:
+        return json_lines(self.ask(*arguments, "--format", "json"))
+
+
+@pytest.fixture
+def url(request: pytest.FixtureRequest) -> str:
+    """Of the broker that the test names."""
+    return str(request.getfixturevalue(f"{request.param}_url"))
+
+
+@pytest.fixture
+def terminal(jmsclient: CommandLine, url: str) -> Terminal:
+    return Terminal(jmsclient, url)
+
+
+@pytest.fixture
+def name() -> str:
+    return f"live.{secrets.token_hex(6)}"
+
+
+@pytest.fixture
+def sent(url: str, name: str) -> list[str]:
+    """Three messages on the queue; another queue beside it."""
+    with library.connect(url) as connection:
+        session = connection.create_session()
+        session.create_consumer(f"live.{name}").close()
+        producer = session.create_producer(name)
+        return [producer.send(body) for body in ("a", "b", "c")]
+
+
+@pytest.fixture
+def hung(url: str, name: str, sent: list[str]) -> Iterator[str]:
+    """A consumer that has the first message and does not settle it: its id."""
+    with library.connect(url) as connection:
+        session = connection.create_session(AcknowledgeMode.CLIENT)
+        message = session.create_consumer(name, prefetch=0).receive(TIMEOUT)
+        assert message is not None
+        yield str(message.message_id)
+
+
+WORKER = """
+from jmsclient import Worker
+
+worker = Worker({url!r}, history="sqlite:history.db")
+
+
+@worker.trigger("queue:///{name}")
+def book(order: str) -> None:
+    print("booked", order, flush=True)
+"""
+
+ON_ARTEMIS = pytest.mark.parametrize("url", ["artemis"], indirect=True)
+ON_BROKER_J = pytest.mark.parametrize("url", ["broker_j"], indirect=True)
+ON_RABBITMQ_4 = pytest.mark.parametrize("url", ["rabbitmq4"], indirect=True)
+
+
+@ON_ARTEMIS
+def test_look_pause_move_and_release(jmsclient: CommandLine, terminal: Terminal, name: str, sent: list[str], hung: str) -> None:
+    assert f"queue:///{name}" in terminal.ask("list").splitlines()
+    assert jmsclient("browse", f"none.{name}", "--url", terminal.url).returncode == 0
+    assert f"queue:///none.{name}" not in terminal.ask("list").splitlines(), "looking made it"
+    (numbers,) = terminal.json("stats", name)
+    assert (numbers["messages_current"], numbers["messages_pending"], numbers["messages_high"]) == (2, 1, None)
+    row = terminal.ask("stats", name).splitlines()[1].split()
+    assert row[:5] == [f"queue:///{name}", "2", "1", "?", "3"]
+    assert any(row.startswith(f"queue:///{name} ") for row in terminal.ask("stats").splitlines())
+    refused = terminal("move", name, f"live.{name}")
+    assert refused.returncode == 1
+    assert f"jmsclient destinations pause consumption queue:///{name}" in refused.stderr
+    assert "is paused\n" in terminal.ask("pause", "consumption", name)
+    assert "its consumption is paused" in jmsclient("receive", name, "--url", terminal.url).stderr
+    moved = terminal("move", name, f"live.{name}")
+    assert moved.returncode == 1
+    assert moved.stdout.splitlines() == [*(f"moved {one}" for one in sent if one != hung), f"not moved {hung}: receive"]
+    (holder,) = terminal.json("stuck", name)
+    assert (holder["messages"], holder["host"], holder["process"]) == (1, socket.gethostname(), os.getpid())
+    done = terminal("release", holder["owner"], "--yes")
+    assert done.stdout == f"{holder['owner']} no longer holds 1 message\n"
+    assert "uncounted, and that consumer is closed" in done.stderr
+    assert terminal.ask("move", name, f"live.{name}") == f"moved {hung}\n"
+    assert "is not paused\n" in terminal.ask("resume", "consumption", name)
+
+
+@ON_ARTEMIS
+def test_what_it_cannot_do_it_says(terminal: Terminal, name: str, sent: list[str]) -> None:
+    done = terminal("pause", "production", name)
+    assert (done.returncode, done.stdout) == (2, "")
+    assert "use pause_consumption" in done.stderr
+
+
+@ON_BROKER_J
+def test_look_move_and_release_where_nothing_can_be_paused(terminal: Terminal, name: str, sent: list[str], hung: str) -> None:
+    """T17: beside the consumer, which keeps what it holds."""
+    assert f"queue:///{name}" in terminal.ask("list").splitlines()
+    assert terminal.ask("stats", name).splitlines()[1].split()[:5] == [f"queue:///{name}", "2", "1", "3", "3"]
+    everything = terminal.ask("stats").splitlines()
+    assert [row.split()[:4] for row in everything if row.startswith("topic:///topic.1 ")] == [["topic:///topic.1", "?", "?", "?"]]
+    refused = terminal("pause", "consumption", name)
+    assert (refused.returncode, refused.stdout) == (2, "")
+    assert "with active consumers" in refused.stderr
+    moved = terminal("move", name, f"live.{name}")
+    assert moved.returncode == 1
+    assert moved.stdout.splitlines() == [*(f"moved {one}" for one in sent if one != hung), f"not moved {hung}: receive"]
+    (holder,) = terminal.json("stuck", name)
+    assert (holder["messages"], holder["host"], holder["process"]) == (1, socket.gethostname(), os.getpid())
+    done = terminal("release", holder["owner"], "--yes")
+    assert done.stdout == f"{holder['owner']} no longer holds 1 message\n"
+    assert "counted as failed, and its whole connection is closed" in done.stderr
+
+
+@ON_RABBITMQ_4
+def test_stats_and_move_where_nothing_else_can_be_seen(terminal: Terminal, name: str, sent: list[str], hung: str) -> None:
+    assert terminal.ask("stats", name).splitlines()[1].split()[:5] == [f"queue:///{name}", "2", "?", "?", "?"]
+    assert terminal.ask("move", name, f"live.{name}").splitlines() == [f"moved {one}" for one in sent if one != hung]
+    for command, said in (("list", "rabbitmqctl list_queues"), ("stuck", "management plugin")):
+        refused = terminal(command)
+        assert (refused.returncode, refused.stdout) == (2, "")
+        assert said in refused.stderr
+
+
+@pytest.mark.parametrize("url", ["artemis", "broker_j", "rabbitmq4"], indirect=True)
+def test_a_worker_gets_what_was_moved_to_its_queue(jmsclient: CommandLine, terminal: Terminal, url: str, name: str) -> None:
+    """Such as dead letters that are to be tried again. A broker that can pause wants that first, of the queue they leave."""
+    with library.connect(url) as connection:
+        producer = connection.create_session().create_producer(f"live.{name}")
+        for n in range(3):
+            producer.send(f"order {n}")
+    jmsclient.write("app.py", WORKER.format(url=url, name=name))
+    worker = jmsclient.start("run", "app:worker", "--log-level", "warning")
+    end = time.monotonic() + TIMEOUT * 2
+    while terminal("stats", name).returncode or terminal.json("stats", name)[0]["consumers_current"] == 0:
+        assert time.monotonic() < end, worker.text()
+    terminal("pause", "consumption", f"live.{name}")
+    assert terminal.ask("move", f"live.{name}", name).count("moved ID:") == 3
+    for n in range(3):
+        worker.wait_for(f"booked order {n}")
+    worker.signal(signal.SIGTERM)
+    assert worker.end() == 0, worker.text()
+    assert worker.text().count("booked") == 3
+
+
+@pytest.mark.parametrize(
+    ("broker", "user", "command", "said"),
+    [
+        ("artemis", "clerk", ("list",), "`manage` and `send` on activemq.management"),
+        ("artemis", "visitor", ("stuck",), "`manage` and `send` on activemq.management"),
+        ("broker_j", "clerk", ("move", "DLQ", "live.none"), "a user needs `CREATE`"),
+    ],
+)
+def test_without_the_rights(
+    jmsclient: CommandLine, broker: str, user: str, command: tuple[str, ...], said: str, request: pytest.FixtureRequest
+) -> None:
+    """What is missing is said in one line, and no password."""
+    running = request.getfixturevalue(broker)
+    with library.connect(running.url) as connection:
+        connection.create_session().create_producer("live.none").send("x")
+    url = running.url.replace(f"{running.user}:", f"{user}:", 1)
+    done = jmsclient("destinations", *command, "--url", url)
+    assert (done.returncode, done.stdout) == (2, "")
+    assert said in done.stderr
+    assert done.stderr.count("\n") == 1
+    assert "s3cret" not in done.stderr

@@ -1,0 +1,218 @@
+"""`jmsclient dead-letters`: what failed, why, and running it again when the bug is mended (TR-45, TR-70)."""
+
+from __future__ import annotations
+
+import json
+import re
+import signal
+import time
+from typing import TYPE_CHECKING
+
+import pytest
+
+from jmsclient import connect
+from tests.support.cli import STORE, json_lines
+
+if TYPE_CHECKING:
+    from tests.support.cli import CommandLine
+
+APP = """
+from jmsclient import Worker
+
+worker = Worker("{url}", history="sqlite:history.db")
+
+
+@worker.trigger("queue:///orders", concurrency=2)
+def book(order: str) -> None:
+    print(f"began {{order}}\\n", end="", flush=True)  # in one piece, beside others
+    if {bug} and order.startswith("bad"):
+        raise KeyError("no price")
+    print(f"booked {{order}}\\n", end="", flush=True)
+"""
+
+
+def work(jmsclient: CommandLine, *, bug: bool, until: str, times: int = 1) -> str:
+    """Run the worker until it has said that; returns all that it said."""
+    jmsclient.write("app.py", APP.format(url=STORE, bug=bug))
+    worker = jmsclient.start("run", "app:worker", "--log-level", "error")
+    worker.wait_for(until, times)
+    worker.signal(signal.SIGTERM)
+    assert worker.end() == 0, worker.text()
+    return worker.text()
+
+
+@pytest.fixture
+def failed(jmsclient: CommandLine) -> CommandLine:
+    """Three messages failed, and nobody holds the store."""
+    for body in ("bad 1", "good", "bad 2", "bad 3"):
+        assert jmsclient("send", "orders", body, "--url", STORE).returncode == 0
+    work(jmsclient, bug=True, until="began", times=4)
+    return jmsclient
+
+
+def listed(jmsclient: CommandLine, *arguments: str) -> list[dict[str, str]]:
+    done = jmsclient("dead-letters", "list", "--url", STORE, "--format", "json", *arguments)
+    assert done.returncode == 0, done.stderr
+    return json_lines(done.stdout)
+
+
+def test_from_leaves_the_dead_letters_of_other_applications(failed: CommandLine) -> None:
+    theirs = ["--property", "uuid=theirs", "--property", "JMS_jmsclient_original_destination=queue:///mails"]
+    assert failed("send", "DLQ", "hello", *theirs, "--url", STORE).returncode == 0
+    assert len(listed(failed, "--from", "orders")) == 3
+    assert failed("dead-letters", "drop", "--from", "orders", "--yes", "--url", STORE).returncode == 0
+    assert [one["uuid"] for one in listed(failed)] == ["theirs"]
+
+
+@pytest.mark.parametrize(("failed_at", "said"), [(86400.0, "1970-01-"), (1e300, "1e+300"), (float("nan"), "NaN")])
+def test_a_strangers_properties_break_no_list_and_hide_nothing(jmsclient: CommandLine, failed_at: float, said: str) -> None:
+    with connect(f"embedded:?store={jmsclient.folder / 'shop.db'}") as connection:
+        properties = {"JMS_jmsclient_failed_at": failed_at, "body": "coffee"}
+        sent = connection.create_session().create_producer("DLQ").send("tea", properties=properties)
+    assert [one["id"] for one in listed(jmsclient)] == [sent]
+    shown = jmsclient("dead-letters", "show", sent, "--url", STORE).stdout
+    for line in ("body +tea", "  body +coffee", r"timestamp +\d{4}-", f"  failed_at .*{re.escape(said)}"):
+        assert re.search(f"(?m)^{line}", shown), shown
+    json.loads(jmsclient("browse", "DLQ", "--url", STORE, "--format", "json").stdout, parse_constant=pytest.fail)
+
+
+def test_the_day_after(failed: CommandLine) -> None:
+    """Looked at, put back while the worker runs, and each is done once."""
+    letters = listed(failed)
+    assert [(one["from"], one["reason"], one["error"], one["says"]) for one in letters] == [
+        ("queue:///orders", "handler_failed", "KeyError", "'no price'")
+    ] * 3
+    table = failed("dead-letters", "list", "--url", STORE).stdout
+    assert table.count("KeyError") == 3
+    shown = failed("dead-letters", "show", letters[0]["id"], "--url", STORE)
+    assert shown.returncode == 0, shown.stderr
+    for text in ("bad 1", "KeyError", "queue:///orders", "failed_run"):
+        assert text in shown.stdout
+    whole = json.loads(failed("dead-letters", "show", letters[0]["id"], "--url", STORE, "--format", "json").stdout)
+    assert (whole["message_id"], whole["properties"]["JMS_jmsclient_error_type"]) == (letters[0]["id"], "KeyError")
+    failed.write("app.py", APP.format(url=STORE, bug=False))
+    worker = failed.start("run", "app:worker", "--log-level", "error")
+    done = failed("dead-letters", "retry", "--all", "--url", STORE)
+    assert (done.returncode, done.stdout.splitlines()) == (0, [f"{one['id']} was requeued on queue:///orders" for one in letters])
+    worker.wait_for("booked", 3)
+    worker.signal(signal.SIGTERM)
+    assert worker.end() == 0
+    assert sorted(line for line in worker.text().splitlines() if "began" in line) == ["began bad 1", "began bad 2", "began bad 3"]
+    assert listed(failed) == []
+
+
+def test_only_those_that_are_meant(failed: CommandLine) -> None:
+    one, two, three = listed(failed)
+    assert listed(failed, "--limit", "1", "--reason", "KeyError") == [one]
+    assert listed(failed, "--reason", "ValueError") == listed(failed, "--before", "1h") == []
+    assert listed(failed, "--since", "1h", "--reason", "handler_failed") == [one, two, three]
+    assert failed("dead-letters", "retry", two["id"], "--to", "aside", "--url", STORE).returncode == 0
+    assert failed("browse", "aside", "--url", STORE).stdout == "bad 2\n"
+    assert failed("dead-letters", "drop", "--since", "1h", "--limit", "1", "--yes", "--url", STORE).returncode == 0
+    assert listed(failed) == [three]
+    missing = failed("dead-letters", "retry", three["id"], two["id"], "--url", STORE)
+    assert (missing.returncode, missing.stdout) == (1, "")
+    assert f"so nothing was done: {two['id']}" in missing.stderr
+    assert listed(failed) == [three]
+
+
+def test_a_body_can_be_mended(failed: CommandLine) -> None:
+    one, two, three = listed(failed)
+    editor = failed.write("editor.sh", '#!/bin/sh\nsed -i "s/bad/mended/" "$1"\n')
+    editor.chmod(0o755)
+    done = failed("dead-letters", "retry", one["id"], "--edit", "--url", STORE, EDITOR=str(editor), VISUAL="")
+    assert done.returncode == 0, done.stderr
+    assert "booked mended 1" in work(failed, bug=True, until="booked")
+    idle = failed("dead-letters", "retry", two["id"], "--edit", "--url", STORE, EDITOR="true", VISUAL="")
+    assert (idle.returncode, idle.stdout) == (1, "")
+    assert "nothing was saved" in idle.stderr
+    assert listed(failed) == [two, three]
+
+
+def test_a_delay_and_a_question(failed: CommandLine) -> None:
+    asked = failed("dead-letters", "drop", "--all", "--url", STORE, stdin=b"n\n")
+    assert asked.returncode == 130
+    assert "Delete 3 messages permanently?" in asked.stderr
+    assert failed("dead-letters", "retry", "--all", "--delay", "3600", "--url", STORE).returncode == 0
+    assert failed("browse", "orders", "--url", STORE).stdout == ""
+    (numbers,) = json_lines(failed("destinations", "stats", "orders", "--format", "json", "--url", STORE).stdout)
+    assert numbers["pending_by_kind"]["unborn"] == 3
+
+
+def test_what_does_not_say_where_it_came_from_stays(jmsclient: CommandLine) -> None:
+    assert jmsclient("send", "DLQ", "by hand", "--url", STORE).returncode == 0
+    done = jmsclient("dead-letters", "retry", "--all", "--url", STORE)
+    assert (done.returncode, done.stdout) == (1, "")
+    assert "give --to" in done.stderr
+    assert [one["from"] for one in listed(jmsclient)] == [None]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "code", "said"),
+    [
+        (["retry"], 2, "select messages by"),
+        (["drop", "--all", "--reason", "KeyError"], 2, "select messages by"),
+        (["list", "--since", "yesterday"], 2, "'yesterday'"),
+        (["show", "ID:none"], 1, "no message 'ID:none'"),
+        (["retry", "ID:none"], 1, "there is no queue:///DLQ"),
+    ],
+)
+def test_bad_input(jmsclient: CommandLine, arguments: list[str], code: int, said: str) -> None:
+    assert jmsclient("send", "orders", "a", "--url", STORE).returncode == 0
+    done = jmsclient("dead-letters", *arguments, "--url", STORE)
+    assert (done.returncode, done.stdout) == (code, "")
+    assert said in done.stderr
+    assert "DLQ" not in jmsclient("destinations", "list", "--url", STORE).stdout
+
+
+def test_a_time_with_its_zone(failed: CommandLine) -> None:
+    now = time.strftime("%Y-%m-%dT%H:%M:%S+00:00", time.gmtime(time.time() + 60))
+    assert len(listed(failed, "--before", now)) == 3
+    assert listed(failed, "--since", now) == []
+
+
+TOPIC_APP = """
+from jmsclient import Worker
+
+worker = Worker("embedded:?store=shop.db", name="shop", history="sqlite:history.db")
+
+
+@worker.trigger("topic:///prices", name="draw")
+def draw(price: str) -> None:
+    if {bug}:
+        raise KeyError("no unit")
+    print("drew %s\\n" % price, end="", flush=True)
+
+
+@worker.trigger("topic:///prices", name="note")
+def note(price: str) -> None:
+    print("noted %s\\n" % price, end="", flush=True)
+"""
+
+
+@pytest.mark.rule("TR-70")
+def test_what_came_from_a_topic_goes_to_its_trigger_alone(jmsclient: CommandLine) -> None:
+    jmsclient.write("app.py", TOPIC_APP.format(bug=True))
+    worker = jmsclient.start("run", "app:worker")
+    worker.wait_for("runs")
+    assert jmsclient("send", "topic:///prices", "7", "--url", STORE).returncode == 0
+    worker.wait_for("noted 7")
+    worker.wait_for("failed: KeyError")
+    worker.signal(signal.SIGTERM)
+    assert worker.end() == 0, worker.text()
+    (letter,) = listed(jmsclient)
+    stays = jmsclient("dead-letters", "retry", "--all", "--url", STORE)
+    assert (stays.returncode, stays.stdout) == (1, "")
+    assert "give --history" in stays.stderr
+    wrong = jmsclient("dead-letters", "retry", "--all", "--url", STORE, "--history", "sqlite:history.db")
+    assert (wrong.returncode, wrong.stdout) == (1, "")
+    assert "--namespace" in wrong.stderr
+    done = jmsclient("dead-letters", "retry", "--all", "--url", STORE, "--history", "sqlite:history.db", "--namespace", "shop")
+    assert (done.returncode, done.stdout) == (0, f"{letter['id']} was requeued for its trigger\n"), done.stderr
+    jmsclient.write("app.py", TOPIC_APP.format(bug=False))
+    worker = jmsclient.start("run", "app:worker")
+    worker.wait_for("drew 7")
+    worker.signal(signal.SIGTERM)
+    assert worker.end() == 0
+    assert "noted" not in worker.text()
+    assert listed(jmsclient) == []

@@ -1,0 +1,212 @@
+"""`jmsclient history show|stats|purge`: what a history knows, told to people and programs."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from jmsclient import Delivery, HistoryUnavailableError, TriggerOptions, Worker, WorkerOptions
+from jmsclient.cli.main import main
+from jmsclient.history import Claim, DocumentHistory, State, open_history
+from jmsclient.history.contract import stored_id
+from jmsclient.testing import TestBroker
+from tests.support.cli import json_lines
+from tests.support.servers.redis import until
+
+
+@pytest.fixture
+def history(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
+    monkeypatch.delenv("JMSCLIENT_HISTORY", raising=False)
+    url = f"sqlite:{tmp_path / 'history.db'}"
+    with open_history(url, namespace="shop") as store:
+        store.claim("orders", "17", source="uuid", token="a")
+        store.complete("orders", "17", source="uuid", token="a")
+        store.park("orders", "18", token="b", envelope=b"x", reason="abandoned")
+        store.claim("orders", "\x1b[2J", token="c", history_ttl=0.01)
+    return url
+
+
+def test_show_says_what_is_known_of_an_id(history: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["history", "show", "17", "--trigger", "orders", "--history", history, "--namespace", "shop"]) == 0
+    said = dict(line.split(maxsplit=1) for line in capsys.readouterr().out.splitlines())
+    assert (said["state"], said["outcome"], said["id_source"], said["attempt"]) == ("completed", "done", "uuid", "1")
+    assert (
+        main(["history", "show", "18", "--trigger", "orders", "--history", history, "--namespace", "shop", "--format", "json"]) == 0
+    )
+    (entry,) = json_lines(capsys.readouterr().out)
+    assert (entry["state"], entry["reason"], entry["id_source"]) == ("in_doubt", "abandoned", "JMSMessageID")
+
+
+def test_show_of_what_is_not_known_says_new_and_exits_with_one(history: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["history", "show", "19\x1b", "--trigger", "orders", "--history", history, "--namespace", "shop"]) == 1
+    assert capsys.readouterr().out == "no record of 19\\x1b in trigger orders: it is New\n"
+
+
+def test_stats_count_by_state_and_purge_says_how_many_it_removed(history: str, capsys: pytest.CaptureFixture[str]) -> None:
+    time.sleep(0.05)
+    common = ["--history", history, "--namespace", "shop"]
+    assert main(["history", "stats", "--format", "json", *common]) == 0
+    assert json.loads(capsys.readouterr().out) == {"completed": 1, "in_doubt": 1}
+    assert main(["history", "purge", *common]) == 0
+    assert capsys.readouterr().out == "removed 1\n"
+    assert main(["history", "stats", *common]) == 0
+    assert [line.split() for line in capsys.readouterr().out.splitlines()] == [["completed", "1"], ["in_doubt", "1"]]
+    assert main(["history", "stats", "--history", history, "--namespace", "other"]) == 0
+    assert capsys.readouterr().out == "namespace other is empty\n"
+
+
+@pytest.mark.rule("TR-68")
+def test_what_was_completed_runs_again_when_it_is_sent_again(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """TR-68: a completed entry that is forgotten makes the next delivery New."""
+    url = f"sqlite:{tmp_path / 'history.db'}"
+    ran: list[str] = []
+    journal = tmp_path / "journal.jsonl"
+    worker = Worker(f"embedded:?store={tmp_path / 'shop.db'}", history=url, options=WorkerOptions(journal=journal))
+
+    @worker.trigger("queue:///orders", options=TriggerOptions(body_check=True))
+    def book(body: str, delivery: Delivery) -> None:
+        ran.append(f"{body} {delivery.attempt}")
+
+    common = ["history", "forget", "17", "--trigger", "queue:///orders", "--history", url]
+    with TestBroker(worker) as broker:
+        for _ in range(2):
+            broker.send("orders", "tea", properties={"uuid": "17"})
+        until(lambda: worker.triggers["queue:///orders"].counters["duplicate"] == 1)
+        assert main([*common, "--by", "ada"]) == 0
+        assert "send it again" in capsys.readouterr().out
+        broker.send("orders", "two teas", properties={"uuid": "17"})  # mended
+        until(lambda: worker.triggers["queue:///orders"].counters["completed"] == 2)
+    assert ran == ["tea 1", "two teas 1"]
+    assert main(["history", "check", str(journal)]) == 0  # it did not run twice by mistake
+    capsys.readouterr()
+    assert main(["history", "show", *common[2:]]) == 0
+    said = dict(line.split(maxsplit=1) for line in capsys.readouterr().out.splitlines())
+    assert (said["state"], said["decided_by"]) == ("completed", "ada")
+
+
+def _joined(store: DocumentHistory) -> None:
+    store.claim("orders", "1", token="a")
+    store.complete("orders", "1", token="a", outcome="joined")
+
+
+def _twice(store: DocumentHistory) -> None:
+    for source in ("uuid", "JMSMessageID"):
+        store.claim("orders", "1", token="a", source=source)
+        store.complete("orders", "1", token="a", source=source)
+
+
+def _released(to: State) -> Callable[[DocumentHistory], None]:
+    def make(store: DocumentHistory) -> None:
+        store.claim("orders", "1", token="a")
+        store.release("orders", "1", token="a", to=to)
+
+    return make
+
+
+@pytest.mark.rule("TR-68")
+@pytest.mark.parametrize(
+    ("make", "says"),
+    [
+        (lambda store: None, "it already counts as New"),
+        (lambda store: store.claim("orders", "1"), "its handler is running"),
+        (lambda store: store.claim("orders", "1", lease=0.0), "its worker died while handling it"),
+        (lambda store: store.park("orders", "1", token="a", envelope=b"", reason="failed"), "jmsclient in-doubt decide ID --new"),
+        (_joined, "it belongs to a join set"),
+        (_released(State.RETRYING), "a retry is already scheduled"),
+        (_released(State.FAILED), "about to be dead-lettered"),
+        (_twice, "2 id sources"),
+    ],
+    ids=["unknown", "running", "abandoned", "parked", "joined", "retrying", "failed", "twice"],
+)
+def test_what_is_not_completed_is_not_forgotten(
+    make: Callable[[DocumentHistory], object], says: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    url = f"sqlite:{tmp_path / 'history.db'}"
+    with open_history(url) as store:
+        make(store)
+        before = store.statistics()
+        assert main(["history", "forget", "1", "--trigger", "orders", "--history", url]) != 0
+        assert says in capsys.readouterr().err
+        assert store.statistics() == before
+
+
+@pytest.mark.rule("TR-53")
+def test_a_history_that_is_trusted_has_no_doubts(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    file = tmp_path / "history.db"
+    again = Claim(trigger="orders", id="1", token="a", delivery_count=2)
+    with open_history(f"sqlite:{file}") as store:
+        file.unlink()
+        with open_history(f"sqlite:{file}"):
+            for _ in range(2):  # the first call finds that the file was replaced
+                with suppress(HistoryUnavailableError):
+                    reply = store.exchange([again])[0]
+            assert (reply.done, reply.cautious) == (False, True)
+            assert main(["history", "trust", f"sqlite:{file}"]) == 0
+            assert "is now trusted" in capsys.readouterr().out
+            assert store.exchange([again])[0].done
+    assert main(["history", "trust", f"sqlite:{file}"]) == 0
+    assert "was already trusted" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("arguments", "says"),
+    [
+        (["stats"], "give --history"),
+        (["purge", "--history", "memory:"], "exists only in the worker's own process"),
+        (["stats", "--history", "sqlite:not-there.db"], "there is no file"),
+        (["stats", "--history", "redis://:s3cret@host:port/0"], "the URL is invalid"),
+        (["show", "17", "--history", "sqlite:not-there.db"], "Missing option '--trigger'"),
+        (["check"], "Missing argument 'JOURNAL...'"),
+    ],
+)
+def test_what_cannot_be_is_one_line_and_exit_code_two(
+    arguments: list[str], says: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("JMSCLIENT_HISTORY", raising=False)
+    assert main(["history", *arguments]) == 2
+    said = capsys.readouterr().err
+    assert said.count("\n") == 1
+    assert says in said
+    assert "s3cret" not in said
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_a_server_that_does_not_answer_is_a_failure(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["history", "stats", "--history", "redis://127.0.0.1:1/0"]) == 1
+    assert "HistoryUnavailableError" in capsys.readouterr().err
+
+
+def test_a_file_that_is_no_journal_is_refused_and_not_called_clean(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
+    """It would hide whatever the journal that was meant would show."""
+    journal, other, empty = tmp_path / "journal.jsonl", tmp_path / "history.db", tmp_path / "empty.jsonl"
+    journal.write_text('{"run": "a", "time": 1.0, "event": "journal_closed"}\n{"run": "a", "ti')
+    other.write_bytes(b"SQLite format 3\x00\xff\n{}\n")
+    empty.touch()
+    assert main(["history", "check", str(journal), str(other)]) == 2
+    assert "history.db' is not a journal" in capsys.readouterr().err
+    assert main(["history", "check", str(journal), str(empty)]) == 0
+    assert "1 lines cannot be read" in capsys.readouterr().out
+
+
+def test_show_of_a_long_id_is_by_either_form(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    long, url = "x" * 5000, f"sqlite:{tmp_path / 'history.db'}"
+    with open_history(url) as history:
+        history.claim("orders", long, source="uuid")
+    for form in (long, stored_id(long)):
+        assert main(["history", "show", form, "--trigger", "orders", "--history", url]) == 0
+        assert "processing" in capsys.readouterr().out
+
+
+def test_show_gives_programs_its_seconds_as_numbers(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    url = f"sqlite:{tmp_path / 'history.db'}"
+    with open_history(url) as history:
+        history.claim("orders", "17", source="uuid")
+    assert main(["history", "show", "17", "--trigger", "orders", "--history", url, "--format", "json"]) == 0
+    shown = json.loads(capsys.readouterr().out)
+    assert {type(shown[name]) for name in ("started", "updated", "lease_left")} == {float}

@@ -1,0 +1,70 @@
+"""`jmsclient destinations stuck|release`: who holds messages, from a second terminal, and getting them back without a restart."""
+
+from __future__ import annotations
+
+import json
+import socket
+from typing import TYPE_CHECKING
+
+import pytest
+
+from tests.support.cli import STORE, json_lines
+
+if TYPE_CHECKING:
+    from tests.support.cli import CommandLine
+
+HUNG = f"""
+import time
+from jmsclient import AcknowledgeMode, connect
+
+with connect("{STORE}&attach=yes") as connection:
+    session = connection.create_session(AcknowledgeMode.CLIENT)
+    message = session.create_consumer("orders", prefetch=0).receive(60)
+    print("hangs on", message.text, flush=True)
+    time.sleep(600)
+"""
+
+
+@pytest.fixture
+def hung(jmsclient: CommandLine) -> CommandLine:
+    """A process that took a message and will never settle it."""
+    jmsclient.hold()
+    for text in ("tea", "milk"):
+        assert jmsclient("send", "orders", text, "--url", STORE).returncode == 0
+    return jmsclient
+
+
+def held(jmsclient: CommandLine) -> list[dict[str, object]]:
+    done = jmsclient("destinations", "stuck", "--format", "json", "--url", STORE)
+    assert done.returncode == 0, done.stderr
+    found: list[dict[str, object]] = json_lines(done.stdout)
+    return found
+
+
+def test_release(hung: CommandLine) -> None:
+    """T14: another consumer gets it, counted."""
+    assert hung("destinations", "stuck", "--url", STORE).stderr == "no consumer holds a message\n"
+    running = hung.run_script("hung", HUNG)
+    running.wait_for("hangs on tea")
+    (holder,) = held(hung)
+    assert (holder["destination"], holder["messages"], holder["ends"]) == ("queue:///orders", 1, "nothing")
+    table = hung("destinations", "stuck", "orders", "--url", STORE).stdout.splitlines()
+    assert table[0].split() == ["owner", "destination", "holds", "since", "host", "process", "address", "client"]
+    assert table[1].split()[:4] == [holder["owner"], "queue:///orders", "1", "unknown"]
+    assert (holder["host"], holder["process"]) == (socket.gethostname(), running.process.pid)
+    owner = str(holder["owner"])
+    refused = hung("destinations", "release", owner, "--url", STORE, stdin=b"n\n")
+    assert refused.returncode == 130
+    assert "holds 1 message of queue:///orders: all of them are requeued, counted as failed" in refused.stderr
+    assert len(held(hung)) == 1
+    done = hung("destinations", "release", owner, "--yes", "--url", STORE)
+    assert (done.returncode, done.stdout) == (0, f"{owner} no longer holds 1 message\n")
+    (line,) = hung("receive", "orders", "--format", "json", "--url", STORE).stdout.splitlines()
+    assert (json.loads(line)["body"], json.loads(line)["delivery_count"]) == ("tea", 2)
+
+
+def test_nobody_of_that_name(hung: CommandLine) -> None:
+    done = hung("destinations", "release", "consumer-999", "--yes", "--url", STORE)
+    assert (done.returncode, done.stdout) == (1, "")
+    assert "'consumer-999'" in done.stderr
+    assert "jmsclient destinations stuck" in done.stderr

@@ -1,0 +1,103 @@
+"""The console of `jmsclient run --http --workers`, with real processes, and `jmsclient top` on a terminal (OP-9, OP-10)."""
+
+from __future__ import annotations
+
+import os
+import pty
+import re
+import signal
+import subprocess
+
+import pytest
+
+from tests.support.cli import COMMAND, CommandLine, environment
+from tests.support.endpoints import TOKENS, address
+from tests.support.shop import Visitor
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+APP = """
+from jmsclient import Worker
+
+worker = Worker("embedded:?store=shop.db")
+
+
+@worker.trigger("orders", ordered=False)
+def book(order: str) -> None:
+    print("tried", flush=True)
+    raise KeyError(order)
+"""
+
+
+@pytest.mark.rule("OP-10")
+@pytest.mark.parametrize("history", ["", "sqlite:history.db"])
+def test_the_parent_shows_and_steers_its_children_also_after_one_has_died(jmsclient: CommandLine, history: str) -> None:
+    jmsclient.write("app.py", APP)
+    running = jmsclient.start("run", "app:worker", "--workers=2", "--http=0", JMSCLIENT_HISTORY=history, **TOKENS)
+    console = Visitor(address(running) + "/")
+    now = console.once("now", lambda now: len(now["workers"]) == 2 and not now["problems"])
+    jmsclient("send", "orders", "tea", "--url", "embedded:?store=shop.db")
+    (group,) = console.reasons(1)
+    assert console.act("retry", reason=group["reason"], until=group["last"])["whole"]
+    running.wait_for("tried", 2)
+
+    assert console.act("suspend", "queue:///orders")["text"] == "orders: suspended."
+    os.kill(int(now["workers"][0]["name"].rpartition(":")[2]), signal.SIGKILL)
+    console.once("now", lambda now: [one["state"] for one in now["workers"]] == ["alive", "alive", "dead"])
+    now = console.once("now", lambda now: "orders is suspended" in [one["title"] for one in now["problems"]])
+    assert "1 worker died" in str(now["problems"])
+    assert "signal 9" in str(now["log"])
+    assert console.act("resume_trigger", "queue:///orders")["whole"]
+    console.once("now", lambda now: now["triggers"][0]["state"] == "enabled")
+    running.signal(signal.SIGTERM)
+    assert running.end() == 0
+
+
+@pytest.mark.rule("OP-9")
+def test_top_is_live_on_a_terminal_and_says_when_its_figures_are_old(jmsclient: CommandLine) -> None:
+    jmsclient.write("app.py", APP)
+    running = jmsclient.start("run", "app:worker", "--http=0", **TOKENS)
+    ours, theirs = pty.openpty()
+    settings = environment(JMSCLIENT_HTTP=address(running).removeprefix("http://"), TERM="xterm", **TOKENS)
+    with open(ours, errors="replace") as screen, subprocess.Popen([*COMMAND, "top"], stdout=theirs, env=settings) as top:
+        os.close(theirs)
+        try:
+            assert any("All is well" in line for line in screen)
+            running.signal(signal.SIGTERM)
+            assert any("This data is out of date." in line for line in screen)
+        finally:
+            top.kill()
+    assert running.end() == 0
+
+
+@pytest.mark.rule("OP-7")
+def test_a_parent_remembers_what_the_console_of_another_process_asked_of_its_children(jmsclient: CommandLine) -> None:
+    jmsclient.write("app.py", APP)
+    jmsclient.write("other.py", APP.replace("?store=shop.db", "").replace("orders", "bills"))
+    running = jmsclient.start("run", "app:worker", "--workers=2", JMSCLIENT_HISTORY="sqlite:history.db")
+    other = jmsclient.start("run", "other:worker", "--http=0", JMSCLIENT_HISTORY="sqlite:history.db", **TOKENS)
+    console = Visitor(address(other) + "/")
+
+    def orders_after(deaths: int) -> tuple[str, int]:
+        now = console.once("now", lambda now: [one["state"] for one in now["workers"]] == ["alive"] * 3 + ["dead"] * deaths)
+        return now["triggers"][1]["state"], now["triggers"][1]["processes_in_state"]
+
+    assert orders_after(0) == ("enabled", 2)
+    children = re.findall(r"\(pid (\d+)\) starts", running.text())
+    for deaths, (act, state) in enumerate([("suspend", "suspended"), ("resume_trigger", "enabled")], 1):
+        assert console.act(act, "queue:///orders")["whole"]
+        console.once(
+            "now", lambda now, state=state: {"state": state, "processes_in_state": 2}.items() <= now["triggers"][1].items()
+        )
+        os.kill(int(children.pop()), signal.SIGKILL)
+        assert orders_after(deaths) == (state, 2)
+    running.signal(signal.SIGTERM)
+    assert running.end() == 0
+
+
+@pytest.mark.rule("OP-3")
+def test_a_token_for_metrics_opens_nothing_else(jmsclient: CommandLine) -> None:
+    jmsclient.write("app.py", APP)
+    running = jmsclient.start("run", "app:worker", "--http=0", JMSCLIENT_METRICS_TOKENS=f"prometheus:{'p' * 16}", **TOKENS)
+    console, scraper = Visitor(address(running) + "/"), {"Authorization": f"Bearer {'p' * 16}"}
+    asked = {"metrics": None, "api/now": None, "api/session": "", "api/act": '{"act": "drop"}'}
+    assert [console.http(path, scraper, body).status for path, body in asked.items()] == [200, 401, 401, 401]

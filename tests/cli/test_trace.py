@@ -1,0 +1,143 @@
+"""`jmsclient trace ID`: what journals, the broker and the history know of a message, in the order of time."""
+
+from __future__ import annotations
+
+import json
+import secrets
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+import jmsclient as library
+from jmsclient import Worker, WorkerOptions
+from jmsclient.history import open_history
+from jmsclient.history.contract import new_token
+from jmsclient.message import MessageKind, PlainContent
+from jmsclient.message.envelope import encode
+
+if TYPE_CHECKING:
+    from tests.support.cli import CommandLine
+
+Q = "queue:///orders"
+URL = ("--url", "embedded:?store=shop.db")
+HISTORY = ("--history", "sqlite:history.db")
+JOURNAL = ("--journal", "journal.jsonl")
+
+
+def run_worker(folder: Path, *messages: tuple[str, str | None]) -> list[str]:
+    """Have a worker run these bodies, each with its uuid, until all are acknowledged. Returns their message ids."""
+    options = WorkerOptions(journal=folder / "journal.jsonl")
+    worker = Worker(f"embedded:?store={folder / 'shop.db'}", history=f"sqlite:{folder / 'history.db'}", options=options)
+
+    @worker.trigger("orders")
+    def book(body: str) -> None:
+        if body == "bad":
+            raise KeyError("no such seat")
+
+    with worker, library.connect(f"embedded:?store={folder / 'shop.db'}") as connection:
+        producer = connection.create_session().create_producer("orders")
+        ids = [producer.send(body, properties={"uuid": uuid} if uuid else None) for body, uuid in messages]
+        end = time.monotonic() + 30
+        while (folder / "journal.jsonl").read_text().count('"event": "acknowledged"') < len(messages):
+            assert time.monotonic() < end
+            time.sleep(0.005)
+    return [str(one) for one in ids]
+
+
+def traced(jmsclient: CommandLine, id_: str, *sources: str) -> list[dict[str, Any]]:
+    done = jmsclient("trace", id_, *sources, "--format", "json")
+    assert done.returncode == 0, done.stderr
+    return [json.loads(line) for line in done.stdout.splitlines()]
+
+
+def told(steps: list[dict[str, Any]], by: str) -> list[str]:
+    return [one["what"] for one in steps if one["told_by"] == by]
+
+
+def test_a_message_that_failed_is_followed_to_where_it_is_now(jmsclient: CommandLine) -> None:
+    (id_, _) = run_worker(jmsclient.folder, ("bad", None), ("tea", None))
+    steps = traced(jmsclient, id_, *JOURNAL, *HISTORY, *URL)
+    assert told(steps, "journal") == [
+        "sent", "buffered", "claimed", "new", "handler_failed", "released", "dead_lettered", "completed", "acknowledged",
+    ]  # fmt: skip
+    assert told(steps, "history") == ["last claimed", "is completed"]
+    assert told(steps, "broker") == ["is visible"]
+    assert [one["time"] for one in steps] == sorted(one["time"] for one in steps)
+    assert (steps[0]["what"], steps[-1]["what"]) == ("sent", "is visible")
+    assert (steps[-1]["where"], steps[-1]["reason"]) == ("queue:///DLQ", "handler_failed")
+    assert "no such seat" in steps[-1]["error_text"]
+
+    table = jmsclient("trace", id_, *JOURNAL, *HISTORY, *URL).stdout.splitlines()
+    assert table[0].split() == ["time", "told", "by", "where", "what", "who", "details"]
+    assert len(table) == 1 + len(steps)
+    # Without a journal, the dead letter itself says which trigger had it.
+    assert told(traced(jmsclient, id_, *HISTORY, *URL), "history") == ["last claimed", "is completed"]
+
+
+def test_a_message_id_leads_to_its_uuid_and_to_its_copies(jmsclient: CommandLine) -> None:
+    first, second, _ = run_worker(jmsclient.folder, ("tea", "order-17"), ("tea", "order-17"), ("tea", "order-18"))
+    found = [traced(jmsclient, id_, *JOURNAL, *HISTORY) for id_ in ("order-17", first, second)]
+    for steps in found:
+        assert {one["message_id"] for one in steps if one["what"] == "acknowledged"} == {first, second}
+        assert told(steps, "journal").count("duplicate") == 1
+        assert told(steps, "history") == ["last claimed", "is completed"]
+
+
+@pytest.mark.rule("TR-34")
+def test_a_parked_message_is_found_by_its_history_alone_with_who_decided(jmsclient: CommandLine) -> None:
+    content = PlainContent(kind=MessageKind.TEXT, body="tea", message_id="ID:1", destination=Q)
+    with open_history(f"sqlite:{jmsclient.folder / 'history.db'}") as history:
+        history.park("billing", "it's", source="uuid", token=new_token(), envelope=encode(content), reason="abandoned")
+    assert told(traced(jmsclient, "it's", *HISTORY), "history") == ["last claimed", "is in doubt"]
+    assert jmsclient("in-doubt", "decide", "it's", "--new", "--by", "ada", *HISTORY).returncode == 0
+    steps = traced(jmsclient, "it's", *HISTORY, "--trigger", "billing")
+    assert ("decided new", "ada") in [(one["what"], one["who"]) for one in steps]
+
+
+def test_what_cannot_be_asked_or_read_keeps_nobody_else_from_telling(jmsclient: CommandLine) -> None:
+    (id_,) = run_worker(jmsclient.folder, ("tea", None))
+    with (jmsclient.folder / "journal.jsonl").open("a") as journal:
+        for line in (f'{{"id": "{id_}", "ti', f'["{id_}"]', f'{{"id": "{id_}"}}', f'{{"message_ids": 5, "event": "{id_}"}}'):
+            journal.write(f"{line}\n")
+    done = jmsclient("trace", id_, *JOURNAL, "--url", "amqp://127.0.0.1:1?reconnect=no")
+    assert done.returncode == 0
+    assert "the broker gave incomplete results: " in done.stderr
+    assert [line.split()[4] for line in done.stdout.splitlines()[2:]] == ["buffered", "claimed", "new", "completed", "acknowledged"]
+
+
+@pytest.mark.parametrize(
+    ("sources", "code", "said"),
+    [
+        ((), 2, "give --journal, --history or --url"),
+        (("--journal", "none"), 2, "there is no such file"),
+        (JOURNAL, 1, "no record of order-18"),
+        (HISTORY, 1, "the history has no entry for"),
+    ],
+)
+def test_who_is_known_to_nobody(jmsclient: CommandLine, sources: tuple[str, ...], code: int, said: str) -> None:
+    jmsclient.write("journal.jsonl", "")
+    open_history(f"sqlite:{jmsclient.folder / 'history.db'}").close()
+    done = jmsclient("trace", "order-18", *sources)
+    assert (done.returncode, done.stdout) == (code, "")
+    assert said in done.stderr
+
+
+@pytest.fixture
+def queue(artemis_url: str) -> Iterator[str]:
+    name = f"live.{secrets.token_hex(6)}"
+    yield name
+    with library.connect(artemis_url) as connection:
+        connection.administration.delete_destination(name)
+
+
+@pytest.mark.real
+@pytest.mark.timeout(300)
+def test_on_a_broker_of_another_product(jmsclient: CommandLine, artemis_url: str, queue: str) -> None:
+    with library.connect(artemis_url) as connection:
+        id_ = connection.create_session().create_producer(queue).send("tea", properties={"uuid": queue})
+    for name in (str(id_), queue):
+        steps = traced(jmsclient, name, "--url", artemis_url)
+        assert [(one["what"], one["where"]) for one in steps] == [("sent", None), ("is visible", f"queue:///{queue}")]

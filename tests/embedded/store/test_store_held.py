@@ -1,0 +1,210 @@
+"""One process holds a store, whatever name it comes by and whatever becomes of the files: what is confirmed is there afterwards."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from jmsclient.errors import SendError, StoreError, StoreInUseError
+from jmsclient_embedded.store.database import Store
+from tests.support.embedded.client import Client, Connect, stored
+from tests.support.waiting import TIMEOUT
+
+pytestmark = pytest.mark.slow
+
+_COME = """
+import sys, jmsclient
+connection = jmsclient.connect(f"embedded:?store={sys.argv[1]}")
+with connection.create_session() as session:
+    session.create_producer("queue:///q").send("intruder")
+"""
+_SEND_AND_DIE = """
+import os, sys, jmsclient
+connection = jmsclient.connect(f"embedded:?store={sys.argv[1]}")
+producer = connection.create_session().create_producer("queue:///q")
+for number in range(3):
+    producer.send(str(number))
+os.kill(os.getpid(), 9)
+"""
+
+
+@pytest.fixture
+def file(tmp_path: Path) -> Path:
+    return tmp_path / "shop.db"
+
+
+def run(program: str, store: Path) -> subprocess.CompletedProcess[str]:
+    return subprocess.run([sys.executable, "-c", program, str(store)], capture_output=True, text=True, timeout=TIMEOUT, check=False)
+
+
+def bodies(file: Path) -> list[str]:
+    return [content for (content,) in stored(file, "SELECT content FROM messages ORDER BY sequence")]
+
+
+def by_a_hard_link(file: Path) -> Path:
+    other = file.with_name("link.db")
+    os.link(file, other)
+    return other
+
+
+def without_its_lock(file: Path) -> Path:
+    file.with_name("shop.db.lock").unlink()
+    return file
+
+
+@pytest.mark.parametrize("come", [by_a_hard_link, without_its_lock])
+def test_a_second_process_is_refused_by_whatever_name(connect: Connect, file: Path, come: object) -> None:
+    client = connect(f"embedded:?store={file}")
+    client.send("before")
+    assert callable(come)
+    done = run(_COME, come(file))
+    assert done.returncode == 1
+    assert "StoreInUseError" in done.stderr
+    client.send("after")
+    client.transport.close(None)
+    assert bodies(file) == ["before", "after"]
+    assert sorted(path.name for path in file.parent.glob("shop.db*")) == ["shop.db"]
+
+
+def test_who_attaches_comes_to_the_holder_without_the_lock_file_too(connect: Connect, file: Path) -> None:
+    client = connect(f"embedded:?store={file}")
+    without_its_lock(file)
+    done = run(_COME.replace("{sys.argv[1]}", "{sys.argv[1]}&attach=yes"), file)
+    assert done.returncode == 0, done.stderr
+    assert client.shown() == [("visible", 0)]
+
+
+def test_a_second_broker_of_this_process_is_refused_too(file: Path) -> None:
+    store = Store(file)
+    try:
+        with pytest.raises(StoreInUseError):
+            Store(by_a_hard_link(file))
+        assert run(_COME, file.with_name("link.db")).returncode == 1  # that took no lock away
+    finally:
+        store.close()
+
+
+def test_a_killed_holder_leaves_the_store_free_at_once(connect: Connect, file: Path) -> None:
+    for _ in range(2):
+        assert run(_SEND_AND_DIE, file).returncode == -signal.SIGKILL
+    assert connect(f"embedded:?store={file}").shown() == [("visible", 0)] * 6
+
+
+def removed(file: Path) -> None:
+    file.unlink()
+
+
+def replaced(file: Path) -> None:
+    file.rename(file.with_name("old.db"))
+    shutil.copyfile(file.with_name("old.db"), file)
+
+
+def without_its_log(file: Path) -> None:
+    file.with_name("shop.db-wal").unlink()
+
+
+@pytest.mark.parametrize("change", [removed, replaced, without_its_log])
+def test_a_send_to_a_store_that_is_not_there_any_more_raises(connect: Connect, file: Path, change: object) -> None:
+    client = connect(f"embedded:?store={file}")
+    client.send("before")
+    assert callable(change)
+    change(file)
+    for _ in range(2):
+        with pytest.raises(SendError, match="was removed or replaced while the store was open") as raised:
+            client.send("lost")
+        assert len(raised.value.unsent) == 1
+        assert raised.value.confirmed == ()
+
+
+def test_a_store_that_is_put_back_serves_on(connect: Connect, file: Path) -> None:
+    client = connect(f"embedded:?store={file}")
+    client.send("a")
+    file.rename(file.with_name("elsewhere.db"))
+    with pytest.raises(SendError):
+        client.send("b")
+    file.with_name("elsewhere.db").rename(file)
+    client.send("c")
+    client.transport.close(None)
+    assert bodies(file) == ["a", "c"]
+
+
+@pytest.mark.parametrize("renamed", [False, True])
+def test_what_a_killed_process_confirmed_is_not_lost_by_another_name(connect: Connect, file: Path, renamed: bool) -> None:
+    """SQLite finds the log of what was written last by the name of the file."""
+    assert run(_SEND_AND_DIE, file).returncode == -signal.SIGKILL
+    other = by_a_hard_link(file)
+    if renamed:
+        file.unlink()
+    with pytest.raises(StoreError, match=r"its latest writes are in '.*shop\.db-wal': open it by that name"):
+        connect(f"embedded:?store={other}")
+    if renamed:
+        file.with_name("shop.db-wal").rename(other.with_name("link.db-wal"))
+    else:
+        connect(f"embedded:?store={file}").transport.close(None)
+    assert connect(f"embedded:?store={other}").shown() == [("visible", 0)] * 3
+
+
+def test_a_copy_has_nothing_to_do_with_the_log_of_its_original(connect: Connect, file: Path) -> None:
+    connect(f"embedded:?store={file}").transport.close(None)
+    copy = file.with_name("copy.db")
+    shutil.copyfile(file, copy)
+    assert run(_SEND_AND_DIE, file).returncode == -signal.SIGKILL
+    client = connect(f"embedded:?store={copy}")
+    client.send("a")
+    assert client.shown() == [("visible", 0)]
+
+
+def test_a_forked_child_that_ends_leaves_the_store_to_its_parent(file: Path) -> None:
+    """SQLite's copy in the child takes itself for the holder: closed there, it would remove the log under the parent."""
+    program = """
+import os, sys, jmsclient
+connection = jmsclient.connect(f"embedded:?store={sys.argv[1]}")
+producer = connection.create_session().create_producer("queue:///q")
+producer.send("a")
+if not (child := os.fork()):
+    del producer, connection
+    sys.exit(0)  # as a program ends: everything is collected
+assert os.waitpid(child, 0)[1] == 0
+producer.send("b")
+os.kill(os.getpid(), 9)
+"""
+    assert run(program, file).returncode == -signal.SIGKILL
+    assert bodies(file) == ["a", "b"]
+
+
+def test_a_store_alone_is_left_to_the_parent_too(file: Path) -> None:
+    """Where no thread of the parent's was inside the store, which would keep it from being collected."""
+    program = """
+import os, pathlib, sys
+from jmsclient_embedded.store.changes import Changes
+from jmsclient_embedded.store.database import Store
+store = Store(pathlib.Path(sys.argv[1]))
+store.write(Changes(definitions={"q": {}}))
+if not (child := os.fork()):
+    store.disown()
+    sys.exit(0)
+assert os.waitpid(child, 0)[1] == 0
+store.write(Changes(definitions={"r": {}}))
+os.kill(os.getpid(), 9)
+"""
+    done = run(program, file)
+    assert done.returncode == -signal.SIGKILL, done.stderr
+    assert stored(file, "SELECT name FROM queues") == [("q",), ("r",)]
+
+
+def test_whoever_shares_a_store_hears_of_it_as_well(connect: Connect, file: Path) -> None:
+    """An attached process's send is the holder's."""
+    client: Client = connect(f"embedded:?store={file}")
+    client.send("a")
+    file.unlink()
+    program = _COME.replace("{sys.argv[1]}", "{sys.argv[1]}&attach=yes")
+    done = run(program, file)
+    assert done.returncode == 1
+    assert "SendError" in done.stderr
+    assert "was removed or replaced" in done.stderr

@@ -1,0 +1,118 @@
+"""How often a message comes again where nobody said so: ten times, but not from an error destination, nor in a store that was made
+before there was a limit (IF-13, T15)."""
+
+from __future__ import annotations
+
+import sqlite3
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from jmsclient.transport.contract import RETRY, Outcome, Verb
+from jmsclient_embedded.store.lock import APPLICATION_ID
+from tests.support.embedded.client import Client, Connect
+
+NONE = 25
+"""Attempts after which a message is taken to have no limit."""
+
+
+def attempts(client: Client, queue: str = "q") -> int:
+    """How often one message fails before it leaves; `NONE` where it does not."""
+    client.send("poison", queue=queue)
+    for attempt in range(1, NONE + 1):
+        receiver, arrivals = client.take(1, queue, hand_over=True)
+        assert arrivals[0].delivery_count == attempt
+        receiver.settle(arrivals, RETRY)
+        receiver.close(None)
+        client.session.flush(None)
+        if client.numbers(queue) == (0, 0):
+            return attempt
+    return NONE
+
+
+@pytest.mark.rule("IF-13")
+def test_ten_redeliveries_where_nobody_said_how_many(client: Client) -> None:
+    """In memory, and in a store that is made now."""
+    client.admin.create_queue("made", priority_override=5)
+    client.admin.create_queue("without", redelivery_limit=-1)
+    client.admin.create_queue("two", redelivery_limit=2)
+    found = {queue: attempts(client, queue) for queue in ("first used", "made", "without", "two")}
+    assert found == {"first used": 11, "made": 11, "without": NONE, "two": 3}
+    assert client.bodies("DLQ") == ["poison"] * 3
+
+
+@pytest.mark.rule("IF-13")
+def test_an_error_destination_has_no_limit_unless_it_is_given_one(client: Client) -> None:
+    client.admin.create_queue("q", redelivery_limit=0, error_destination="errors")
+    client.admin.create_topic("t", error_destination="errors of t")
+    client.admin.create_queue("r", redelivery_limit=0, error_destination="few")
+    client.admin.create_queue("few", redelivery_limit=1)
+    found = {queue: attempts(client, queue) for queue in ("DLQ", "errors", "errors of t", "few")}
+    assert found == {"DLQ": NONE, "errors": NONE, "errors of t": NONE, "few": 2}
+
+
+@pytest.mark.parametrize("outcome", [RETRY, Outcome(verb=Verb.DEAD_LETTER)], ids=["fails", "is rejected"])
+def test_where_a_queue_is_its_own_error_destination_the_message_stays(client: Client, outcome: Outcome) -> None:
+    """It fed itself for ever: each copy began to count anew."""
+    client.admin.create_queue("q", redelivery_limit=1, error_destination="q")
+    client.send("a", "b")
+    for attempt in range(1, 6):
+        receiver, arrivals = client.take(1, hand_over=True)
+        assert (arrivals[0].content.body(), arrivals[0].delivery_count) == ("a", attempt)
+        receiver.settle(arrivals, outcome)
+        receiver.close(None)
+        client.session.flush(None)
+    assert client.stats().messages_moved == 0
+    assert client.bodies() == ["a", "b"]
+
+
+def made_before(file: Path, **queues: str) -> None:
+    """A store of format 3, which knew no default limit."""
+    connection = sqlite3.connect(file)
+    connection.executescript(
+        f"""
+        BEGIN IMMEDIATE;
+        PRAGMA application_id = {APPLICATION_ID};
+        PRAGMA user_version = 3;
+        CREATE TABLE store (id BLOB NOT NULL);
+        INSERT INTO store VALUES (x'{"ab" * 16}');
+        CREATE TABLE queues (name TEXT PRIMARY KEY, settings TEXT NOT NULL);
+        CREATE TABLE messages (
+            sequence INTEGER PRIMARY KEY, queue TEXT NOT NULL, count INTEGER NOT NULL,
+            content BLOB NOT NULL, id TEXT, destination TEXT, priority INTEGER, timestamp REAL
+        );
+        COMMIT;
+        """
+    )
+    connection.executemany("INSERT INTO queues VALUES (?, ?)", queues.items())
+    connection.commit()
+    connection.close()
+
+
+@pytest.mark.rule("IF-13")
+def test_a_store_made_before_keeps_its_queues_without_a_limit(tmp_path: Path, connect: Connect) -> None:
+    """Those that are there, those that are made or first used later, and also when it is opened again."""
+    file = tmp_path / "old.db"
+    made_before(file, there="{}", two='{"redelivery_limit": 2}')
+    for later in ("a", "b"):
+        client: Any = connect(f"embedded:?store={file}")
+        client.admin.create_queue(f"made {later}", priority_override=5)
+        client.admin.create_queue(f"ten {later}", redelivery_limit=10)
+        names = ("there", "two", f"made {later}", f"ten {later}", f"first used {later}")
+        assert [attempts(client, queue) for queue in names] == [NONE, 3, NONE, 11, NONE]
+        client.admin.pause_consumption()
+        for queue in names:
+            client.admin.drain(queue)
+        client.transport.close(None)
+
+
+@pytest.mark.rule("IF-13")
+def test_a_store_notes_the_limit_that_it_was_made_with(tmp_path: Path, connect: Connect) -> None:
+    file = tmp_path / "new.db"
+    for queue in ("a", "b"):
+        client = connect(f"embedded:?store={file}")
+        assert attempts(client, queue) == 11
+        client.transport.close(None)
+    client = connect(f"embedded:?store={file}&redelivery_limit=1")  # what the URL says is for queues made on first use
+    assert [attempts(client, queue) for queue in ("c", "DLQ")] == [2, NONE]

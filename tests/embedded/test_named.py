@@ -1,0 +1,99 @@
+"""Whatever leaves the embedded broker unhandled is named: its id, its queue, and why (T15, T16, T17)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from jmsclient.events import Event
+from jmsclient.testing import ManualClock
+from jmsclient.transport.contract import RETRY, Outcome, Verb
+from tests.support.embedded.client import Client, Connect, content
+from tests.support.waiting import wait_until
+
+T = "topic:///t"
+
+
+def expire(client: Client, clock: ManualClock) -> None:
+    client.send(*(content(body, expiration=clock.wall() + 5) for body in ("a", "b")))
+    clock.advance(31)
+
+
+def fail_too_often(client: Client, clock: ManualClock) -> None:
+    client.admin.create_queue("q", redelivery_limit=0, error_destination=None)
+    client.send("a", "b")
+    receiver, sink = client.receiver(demand=2)
+    receiver.settle(sink.wait(2), Outcome(verb=Verb.RETRY, reason="no stock"))
+
+
+def dead_letter(client: Client, clock: ManualClock) -> None:
+    client.admin.create_queue("q", redelivery_limit=0)
+    client.send("a", "b")
+    receiver, sink = client.receiver(demand=2)
+    receiver.settle(sink.wait(2), RETRY)
+
+
+def drain(client: Client, clock: ManualClock) -> None:
+    client.send("a", "b")
+    client.admin.pause_consumption("q")
+    client.admin.drain("q")
+
+
+def delete_queue(client: Client, clock: ManualClock) -> None:
+    client.send("a", "b")
+    client.admin.delete_destination("q")
+
+
+def unsubscribe(client: Client, clock: ManualClock) -> None:
+    client.receiver(T, kind="durable", name="s")[0].close(None)
+    client.send("a", "b", queue=T)
+    client.session.unsubscribe("s", None)
+
+
+def subscribe_anew(client: Client, clock: ManualClock) -> None:
+    client.receiver(T, kind="durable", name="s")[0].close(None)
+    client.send("a", "b", queue=T)
+    client.receiver(T, kind="durable", name="s", selector="n = 1")
+
+
+@pytest.mark.parametrize(
+    ("lose", "name", "words"),
+    [
+        (expire, "messages_expired", "2 messages of queue:///q expired: "),
+        (fail_too_often, "messages_discarded", "discarded (redelivery limit reached: no stock; it has no error destination): "),
+        (dead_letter, "messages_dead_lettered", "moved to 'DLQ' (redelivery limit reached): "),
+        (drain, "messages_deleted", "of queue:///q deleted by management: "),
+        (delete_queue, "messages_deleted", "of queue:///q deleted with their queue or subscription: "),
+        (unsubscribe, "messages_deleted", "of topic:///t deleted with their queue or subscription: "),
+        (subscribe_anew, "messages_deleted", "of topic:///t deleted with their queue or subscription: "),
+    ],
+)
+def test_what_is_gone_is_named(
+    lose: Callable[[Client, ManualClock], None], name: str, words: str, connect: Connect, clock: ManualClock, events: list[Event]
+) -> None:
+    client = connect(clock=clock, client_id="c1")
+    lose(client, clock)
+    wait_until(lambda: any(event.name == name for event in events))
+    (told,) = [event for event in events if event.name == name]
+    ids = told.fields["message_ids"]
+    assert (len(set(ids)), told.fields["count"]) == (2, 2)
+    assert words in told.text
+    assert told.text.endswith(", ".join(ids))
+
+
+def test_a_hundred_thousand_are_not_as_many_lines(client: Client, events: list[Event]) -> None:
+    number = 100_000
+    client.send(*map(str, range(number)))
+    client.admin.pause_consumption("q")
+    client.admin.drain("q")
+    wait_until(lambda: sum(event.fields["count"] for event in events if event.name == "messages_deleted") == number)
+    assert sum(event.name == "messages_deleted" for event in events) == number / 50
+
+
+def test_what_ends_with_its_only_reader_is_not_told(client: Client, events: list[Event]) -> None:
+    receiver, _ = client.receiver(T, kind="topic")
+    client.send("a", queue=T)
+    receiver.close(None)
+    client.session.flush(None)
+    assert [event.name for event in events] == []

@@ -1,0 +1,3 @@
+"""Fixtures for the tests of the Redis history."""
+
+from tests.support.servers.redis_cluster import cluster  # noqa: F401

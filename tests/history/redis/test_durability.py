@@ -1,0 +1,48 @@
+"""Every service reports a Redis that has lost data, or will at its next restart."""
+
+import pytest
+
+from jmsclient.history import open_history
+from tests.support.recorded import named
+
+pytestmark = pytest.mark.real
+
+
+@pytest.fixture(autouse=True)
+def _check_at_each_poll(monkeypatch):
+    monkeypatch.setattr("jmsclient.history.redis.store.MARK_REFRESH_INTERVAL", 0)
+    monkeypatch.setattr("jmsclient.history.redis.durability.CHECK_INTERVAL", 0)
+
+
+@pytest.mark.parametrize(("options", "warnings"), [((), 1), (("--appendonly", "yes"), 0), (("--save", "3600 1"), 0)])
+def test_a_server_without_persistence_gets_one_warning(start_redis, events, options, warnings):
+    with open_history(start_redis(*options).url) as history:
+        history.check()
+        history.decided("orders")
+    assert len(named(events, "history_not_persistent")) == warnings
+
+
+def test_each_idle_service_reports_a_loss_once(start_redis, events):
+    server = start_redis()
+    with open_history(server.url, namespace="shop") as shop, open_history(server.url, namespace="billing") as billing:
+        for history in (shop, billing):
+            history.claim("orders", "1")
+        events.clear()
+        server.ask("FLUSHALL")
+        for history in (shop, billing, shop, billing):
+            history.decided("orders")
+    assert ["parked messages and unsent outbox" in one.text for one in named(events, "history_lost")] == [True, True]
+
+
+def test_continuing_evictions_are_reported_once(start_redis, events):
+    server = start_redis("--maxmemory-policy", "volatile-lru")
+    with open_history(server.url) as history:
+        history.check()
+        assert named(events, "history_evicted") == []
+        for name in "12":
+            history.claim("orders", name)
+            server.ask("CONFIG", "SET", "maxmemory", "1")
+            server.ask("CONFIG", "SET", "maxmemory", "0")
+            assert history.lookup("orders", name) is None
+            history.decided("orders")
+    assert len(named(events, "history_evicted")) == 1

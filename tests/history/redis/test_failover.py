@@ -1,0 +1,89 @@
+"""A Redis history follows a failover, and becomes cautious only if the failover can have lost a confirmed write."""
+
+import time
+
+import pytest
+
+from jmsclient.errors import HistoryUnavailableError
+from jmsclient.history import Claim, open_history
+from tests.support.servers.redis import until
+from tests.support.servers.redis_sentinel import SentinelGroup
+
+pytestmark = pytest.mark.real
+T = "orders"
+FAST_SYNC = ("--repl-diskless-sync-delay", "0")
+
+
+def replicate(replica, master):
+    replica.ask("REPLICAOF", "127.0.0.1", master.port)
+    marker = str(time.time()).encode()
+    master.ask("SET", "marker", marker)
+    until(lambda: replica.ask("GET", "marker") == marker)
+
+
+@pytest.mark.parametrize(
+    "case", ["covered", "idle", "extra replica", "unconfirmed writer", "replica restarted", "master restarted"]
+)
+def test_only_a_failover_that_confirm_covers_is_trusted(start_redis, monkeypatch, case):
+    master, replica = start_redis(*FAST_SYNC), start_redis()
+    replicate(replica, master)
+    if case == "extra replica":
+        replicate(start_redis(), master)
+    with open_history(f"{master.url}?confirm=replicas(1)", operation_timeout=20) as history:
+        history.trust()
+        until(lambda: b"uptime_in_seconds:0\r" not in replica.ask("INFO", "server"))
+        if case == "unconfirmed writer":
+            with open_history(master.url) as other:
+                other.claim(T, "unconfirmed")
+        if case == "idle":
+            monkeypatch.setattr("jmsclient.history.redis.store.MARK_REFRESH_INTERVAL", 0)
+            history.decided(T)
+        else:
+            history.claim(T, "1")
+        if case.endswith("restarted"):
+            server = replica if case == "replica restarted" else master
+            server.ask("SAVE")
+            history.claim(T, "missing from the snapshot")
+            server.restart()
+    if case != "replica restarted":
+        replicate(replica, master)
+    replica.ask("REPLICAOF", "NO", "ONE")
+    with open_history(replica.url) as history:
+        (reply,) = history.exchange([Claim(trigger=T, id="2", token="a", delivery_count=2)])
+    assert reply.cautious is (case not in ("covered", "idle"))
+
+
+def test_a_connection_to_a_demoted_master_is_replaced(start_redis):
+    old, new = start_redis(), start_redis()
+    with open_history(old.url) as history:
+        history.claim(T, "1")
+        with history._connections.on(history._servers.pool("")) as connection:
+            connection.port = new.port  # as if the host name now resolved to the new master
+        old.ask("REPLICAOF", "127.0.0.1", new.port)
+        assert history.claim(T, "2").claimed
+    assert new.ask("KEYS", "*entry*")
+
+
+@pytest.mark.parametrize("config", ["", "user default on nopass +@all -subscribe"])
+def test_writes_follow_a_planned_failover_and_outlive_the_sentinels(tmp_path, request, config):
+    group = SentinelGroup(tmp_path, sentinels=1, config=config)
+    request.addfinalizer(group.stop)
+    group.start()
+    old, new = group.servers
+    with open_history(group.url) as history:
+
+        def writes_to_new_master():
+            id_ = str(time.time())
+            try:
+                history.claim(T, id_)
+            except HistoryUnavailableError:
+                return False
+            return new.ask("KEYS", f"*{id_}") and not old.ask("KEYS", f"*{id_}")
+
+        history.claim(T, "1")
+        old.ask("ACL", "SETUSER", "default", "-slaveof", "-replicaof")  # so it never stops accepting writes
+        group.begin_failover()
+        until(writes_to_new_master)
+        group.sentinels[0].kill()
+        until(lambda: not history._servers._watcher()._valid_reports())
+        assert writes_to_new_master()

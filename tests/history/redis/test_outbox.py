@@ -1,0 +1,41 @@
+"""The outbox on a cluster, with the documented ACL, and on a full server."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from jmsclient.history import open_history
+from tests.history import test_outbox_store as contract
+from tests.support.servers.redis_cluster import (
+    cluster_url,
+)
+
+pytestmark = pytest.mark.real
+
+
+def check_contract(url):
+    with open_history(url, namespace="stores") as history:
+        contract.test_only_the_owners_first_completion_stores_messages(history)
+    with open_history(url, namespace="refuses") as history:
+        contract.test_a_refused_message_holds_only_its_key(history, True, [b"a0", b"a2", b"b0"])
+
+
+def test_on_a_cluster(request):
+    check_contract(cluster_url(request.getfixturevalue("cluster")))
+
+
+def test_with_the_documented_acl(start_redis):
+    page = (Path(__file__).parents[3] / "docs/howto/history.md").read_text(encoding="utf-8")
+    server = start_redis()
+    server.ask("ACL", "SETUSER", "worker", "on", ">secret", *re.search(r"~jmsclient:\*[^`]*", page)[0].split())
+    check_contract(f"redis://worker:secret@127.0.0.1:{server.port}/0")
+
+
+def test_a_full_server_can_be_drained(start_redis):
+    server = start_redis()
+    with open_history(server.url) as history:
+        contract.complete(history, "a", "")
+        server.ask("CONFIG", "SET", "maxmemory", "1")
+        assert contract.drain(history.outbox) == [b"a0"]
+    assert server.ask("KEYS", "jmsclient:outbox:*") == []

@@ -1,0 +1,350 @@
+"""Every wait for PostgreSQL ends, a dead worker's locks are freed, and a slow handler is left alone (TR-49).
+
+These tests mostly wait, so each runs on all routes to the database at once.
+"""
+
+import itertools
+import shutil
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from uuid import uuid4
+
+import psycopg
+import pytest
+import sqlalchemy
+
+from jmsclient.errors import HistoryUnavailableError
+from jmsclient.history import Complete, SqlHistory, State, open_history
+from jmsclient.history.sql.drivers import below, run
+from tests.support.environment import unavailable
+from tests.support.servers.firewall import Firewall
+from tests.support.servers.postgresql import PostgresqlProgram, postgresql_programs
+from tests.support.servers.redis import until
+
+pytestmark = pytest.mark.real
+
+TIMEOUT = LEASE = 1.0
+LONGER_THAN_ALL_LIMITS = 4.0
+SOURCES = ("url", "function", "engine", "pinging engine")
+
+
+def succeeds(call):
+    try:
+        call()
+    except HistoryUnavailableError:
+        return False
+    return True
+
+
+class Route:
+    """A history behind a firewall."""
+
+    def __init__(self, source, url, stack, **pool):
+        self.direct = url
+        self.firewall = stack.enter_context(Firewall(url))
+        url, options = self.firewall.url, {"namespace": uuid4().hex, "operation_timeout": TIMEOUT}
+        if source == "url":
+            history = open_history(url, **options)
+        elif source == "function":
+            history = SqlHistory(lambda: psycopg.connect(url, prepare_threshold=None), **options)
+        else:
+            engine = sqlalchemy.create_engine(
+                url.replace("postgresql:", "postgresql+psycopg:"),
+                pool_pre_ping=source == "pinging engine",
+                **pool,
+                connect_args={"prepare_threshold": None},
+            )
+            stack.callback(engine.dispose)
+            history = SqlHistory(engine, **options)
+        self.history = stack.enter_context(history)
+        self.lock = f"SELECT pg_try_advisory_xact_lock({uuid4().int >> 70})"
+
+    def claim(self, lease=LEASE):
+        until(self.responds)
+        reply = self.history.claim("orders", "1", lease=lease, take_over=True)
+        return Complete(trigger="orders", id="1", source="JMSMessageID", token=reply.token, outcome="done", history_ttl=600)
+
+    @contextmanager
+    def handling(self, lease=LEASE):
+        """Run the block as a handler that holds a lock, with the driver's connection."""
+        with self.history.transaction(self.claim(lease)) as transaction:
+            assert run(transaction.connection, self.lock).rows[0][0]
+            yield below(transaction.connection)
+
+    def responds(self):
+        return succeeds(self.history.statistics)
+
+    def is_unlocked(self):
+        with psycopg.connect(self.direct) as connection:
+            return connection.execute(self.lock).fetchone()[0]
+
+    def is_completed(self):
+        until(self.responds)
+        return self.history.lookup("orders", "1").state is State.COMPLETED
+
+
+@pytest.fixture(scope="module")
+def urls(postgresql):
+    program = shutil.which("pgbouncer") or shutil.which("/usr/sbin/pgbouncer")
+    if program is None:
+        unavailable("PgBouncer is not installed")
+    with postgresql.behind_pgbouncer(program) as pooled:
+        yield {"direct": postgresql.url, "PgBouncer": pooled}
+
+
+def on_every_route(scene):
+    def play(source, url, name):
+        try:
+            with ExitStack() as stack:
+                scene(Route(source, url, stack))
+        except BaseException as error:
+            error.add_note(f"route: {source}, {name}")
+            raise
+
+    def test(urls):
+        with ThreadPoolExecutor(len(SOURCES) * len(urls)) as pool:
+            for future in [pool.submit(play, source, url, name) for source in SOURCES for name, url in urls.items()]:
+                future.result()
+
+    return test
+
+
+@on_every_route
+def test_a_silent_connection_attempt_ends(route):
+    route.firewall.blocking = True
+    with pytest.raises(HistoryUnavailableError):
+        route.history.claim("orders", "1")
+    route.firewall.blocking = False
+    until(route.responds)
+
+
+def test_hung_connection_attempts_do_not_use_up_an_engines_pool(postgresql):
+    with ExitStack() as stack:
+        route = Route("engine", postgresql.url, stack, pool_size=1, max_overflow=0)
+        route.firewall.blocking = True
+        assert not route.responds()
+        route.firewall.blocking = False
+        until(route.responds)
+
+
+def test_commits_do_not_pile_up_behind_a_missing_standby():
+    server = PostgresqlProgram(postgresql_programs() or unavailable("PostgreSQL is not installed"))
+    with ExitStack() as stack:
+        stack.callback(server.stop)
+        admin = stack.enter_context(psycopg.connect(server.url, autocommit=True))
+        history = stack.enter_context(open_history(server.url, operation_timeout=TIMEOUT))
+        ids = map(str, itertools.count())
+
+        def claims():
+            return succeeds(lambda: history.claim("orders", next(ids)))
+
+        def require(standby):
+            admin.execute(f"ALTER SYSTEM SET synchronous_standby_names = '{standby}'")
+            admin.execute("SELECT pg_reload_conf()")
+
+        until(claims)
+        require("missing")
+        until(lambda: not claims())
+        for _ in range(3):
+            with pytest.raises(HistoryUnavailableError, match="synchronous standby"):
+                history.claim("orders", next(ids))
+        assert admin.execute("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'").fetchone() == (1,)
+        require("")
+        until(claims)
+
+
+@on_every_route
+def test_a_silent_commit_of_the_history_ends_and_frees_the_entry(route):
+    until(route.responds)
+    route.firewall.forget_at = b"COMMIT\0"
+    with pytest.raises(HistoryUnavailableError, match="did not respond"):
+        route.history.claim("orders", "1")
+    until(lambda: succeeds(route.claim))
+
+
+@on_every_route
+def test_a_silent_commit_of_a_handler_ends_and_frees_its_locks_before_the_lease(route):
+    with pytest.raises(HistoryUnavailableError, match="did not respond"), route.handling(lease=600):
+        route.firewall.forget_at = b"COMMIT\0"
+    until(route.is_unlocked)
+    assert not route.is_completed()
+
+
+@on_every_route
+def test_a_silent_rollback_ends(route):
+    def handle():
+        with route.handling():
+            route.firewall.forget()
+            raise KeyError
+
+    with pytest.raises((KeyError, HistoryUnavailableError)):
+        handle()
+
+
+@on_every_route
+def test_forgotten_connections_are_replaced_before_a_handler_gets_one(route):
+    completion = route.claim(lease=30)
+    with route.history.transaction(None), route.history.transaction(None), route.history.transaction(None):
+        pass
+    route.firewall.forget()
+    with route.history.transaction(completion) as transaction:
+        run(transaction.connection, "SELECT 1")
+    assert route.is_completed()
+
+
+@on_every_route
+def test_a_silent_statement_of_a_handler_ends_and_a_takeover_frees_its_locks(route):
+    def handle():
+        with route.handling(lease=600) as connection:
+            route.firewall.forget_at = b"SELECT 17"
+            connection.execute("SELECT 17")
+
+    with pytest.raises(HistoryUnavailableError):
+        handle()
+    assert not route.is_unlocked()
+    token = route.history.lookup("orders", "1").token
+    route.history.renew("orders", "1", token=token, lease=0.001)
+    route.claim()
+    until(route.is_unlocked)
+
+
+@on_every_route
+def test_a_dead_workers_locks_are_freed_without_another_worker(route):
+    def handle():
+        with route.handling() as connection:
+            list(connection.cursor().stream("SELECT 1"))
+            # A ping restores the timeout that the stream has lifted.
+            until(lambda: connection.execute("SHOW idle_in_transaction_session_timeout").fetchone() != ("0",))
+            route.firewall.blocking = True
+            route.firewall.forget()
+            until(route.is_unlocked)
+
+    with pytest.raises(HistoryUnavailableError):
+        handle()
+
+
+@on_every_route
+def test_a_blocked_handler_ends_a_frozen_copy_once_its_lease_has_expired(route):
+    def wait_for_the_lock():
+        with route.history.transaction(None) as transaction:
+            run(transaction.connection, route.lock.replace("_try", ""))
+
+    def freeze(pool):
+        with route.handling(lease=600) as connection:
+            connection.execute("CREATE TEMPORARY TABLE numbers (n INTEGER) ON COMMIT DROP")
+            with connection.cursor().copy("COPY numbers FROM STDIN"):
+                waiter = pool.submit(wait_for_the_lock)
+                pause()
+                assert not waiter.done()
+                route.history.renew("orders", "1", token=route.history.lookup("orders", "1").token, lease=0.001)
+                waiter.result(30)
+                outcomes.append("unblocked")
+
+    outcomes = []
+    with ThreadPoolExecutor(1) as pool, pytest.raises(HistoryUnavailableError):
+        freeze(pool)
+    assert outcomes == ["unblocked"]
+
+
+def pause():
+    time.sleep(LONGER_THAN_ALL_LIMITS)
+
+
+def sleep_between_statements(connection):
+    pause()
+
+
+def run_a_long_statement(connection):
+    connection.execute("SELECT pg_sleep(%s)", (LONGER_THAN_ALL_LIMITS,))
+
+
+def sleep_in_a_failed_savepoint(connection):
+    connection.execute("SAVEPOINT attempt")
+    with pytest.raises(psycopg.DataError):
+        connection.execute("SELECT 1 / 0")
+    pause()
+    connection.execute("ROLLBACK TO attempt")
+
+
+def stream_slowly(connection):
+    for (number,) in connection.cursor().stream("SELECT generate_series(1, 3)"):
+        if number == 1:
+            pause()
+    assert number == 3
+
+
+def copy_out_slowly(connection):
+    with connection.cursor().copy("COPY (SELECT generate_series(1, 3)) TO STDOUT") as copy:
+        pause()
+        assert len(list(copy.rows())) == 3
+
+
+def copy_in_slowly(connection):
+    connection.execute("CREATE TEMPORARY TABLE numbers (n INTEGER) ON COMMIT DROP")
+    with connection.cursor().copy("COPY numbers FROM STDIN") as copy:
+        pause()
+        copy.write_row([1])
+
+
+def produce_parameters_slowly(connection):
+    def parameters():
+        pause()
+        yield (1,)
+
+    connection.cursor().executemany("SELECT %s", parameters())
+
+
+def pause_between_parameters(connection):
+    def parameters():
+        yield (1,)
+        pause()
+        yield (2,)
+
+    connection.cursor().executemany("SELECT %s", parameters())
+
+
+def sleep_in_a_pipeline(connection):
+    with connection.pipeline() as pipeline:
+        connection.execute("SELECT 1")
+        pipeline.sync()
+        pause()
+
+
+SLOW_HANDLERS = [
+    sleep_between_statements,
+    run_a_long_statement,
+    sleep_in_a_failed_savepoint,
+    stream_slowly,
+    copy_out_slowly,
+    copy_in_slowly,
+    produce_parameters_slowly,
+    pause_between_parameters,
+    sleep_in_a_pipeline,
+]
+
+
+@pytest.mark.parametrize(("source", "server"), [("url", "direct"), ("engine", "PgBouncer")])
+def test_a_slow_handler_commits(urls, source, server):
+    def handle(handler):
+        with ExitStack() as stack:
+            route = Route(source, urls[server], stack)
+            with route.handling() as connection:
+                handler(connection)
+                assert not route.is_unlocked()
+            return route.is_completed()
+
+    with ThreadPoolExecutor(len(SLOW_HANDLERS)) as pool:
+        assert all(pool.map(handle, SLOW_HANDLERS))
+
+
+@on_every_route
+def test_an_unfinished_stream_does_not_block_the_rollback(route):
+    def handle():
+        with route.handling() as connection:
+            rows = connection.cursor().stream("SELECT generate_series(1, 3)")
+            raise KeyError(next(rows))
+
+    with pytest.raises(KeyError):
+        handle()
+    until(route.is_unlocked)

@@ -1,0 +1,125 @@
+"""In Doubt, dead letters and what became of a message, through the console's API (OP-9, OP-11)."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from tests.support.shop import BEARER, Shop
+from tests.support.waiting import wait_until
+
+
+def events(message: Any) -> list[str]:
+    return [step["event"] for step in message["steps"]]
+
+
+@pytest.mark.rule("OP-11")
+def test_a_decision_is_recorded_under_the_name_of_the_token_and_carried_out(shop: Shop) -> None:
+    shop.doubt("order-1", "order-2")
+    assert shop.problem("2 messages are In Doubt")["go"] == ["in-doubt"]
+    first, second = sorted(one["key"] for one in shop.get("in-doubt")["items"])
+    assert shop.get("message", key=first)["content"]["body"] == [["item", "tea"]]
+    assert shop.get("find", q="item=TEA")["total"] == 2
+
+    assert shop.act("new", first)["text"] == "order-1: will run again."
+    assert shop.act("duplicate", second)["whole"]
+    shop.worker.triggers["book"].pipeline.look()
+    for key in (first, second):
+        done = shop.once("message", lambda one: one["state"] == "completed", key=key)
+    assert shop.booked == ["order-1"]
+    assert "ada decided: mark as done." in [step["text"] for step in done["steps"]]
+    assert shop.act("new", second)["text"].startswith("Nothing was done. 1 refused: it was already handled")
+
+
+def test_send_again_sends_the_stored_messages_without_running_the_handler(shop: Shop) -> None:
+    onward = shop.doubt_send("order-1")
+    shop.doubt("order-2")
+    first, second = sorted(one["key"] for one in shop.get("in-doubt")["items"])
+    assert len(shop.get("message", key=first)["outgoing"]) == 1
+    assert "without outgoing messages" in shop.act("send", second)["text"]
+    assert shop.act("send", first)["whole"]
+    shop.worker.triggers["book"].pipeline.look()
+    shop.once("message", lambda one: one["state"] == "completed", key=first)
+    wait_until(lambda: shop.booked == [onward])
+
+
+@pytest.mark.rule("OP-9")
+@pytest.mark.parametrize("journal", [True, False])
+def test_a_dead_letter_is_followed_from_its_send_to_its_second_run(open_shop: Callable[..., Shop], journal: bool) -> None:
+    shop = open_shop(journal=journal)
+    shop.send("order-1", fails="key")
+    (group,) = shop.reasons(1)
+    wait_until(lambda: shop.worker.triggers["book"].counters["completed"])
+    assert (group["error"], group["trigger"], group["destination"]) == ("KeyError", "book", "orders")
+    assert group["traceback"].endswith(" book")
+    (row,) = shop.get("find", q="order-1")["items"]
+    shop.mended = True
+    assert shop.act("retry", row["key"])["whole"]
+    story = ["sent", "buffered", "claimed", "new", "handler_failed", "dead_lettered", "put_back", "new", "completed"]
+
+    def whole_story(message: Any) -> bool:
+        told = iter(events(message))
+        return message["state"] == "completed" and all(one in told for one in (story if journal else ["put_back", "is completed"]))
+
+    done = shop.once("message", whole_story, key=row["key"])
+    assert [step["text"] for step in done["steps"]].count("ada requeued it.") == 1
+    assert bool(done["gaps"]) != journal
+    assert not shop.act("retry", row["key"])["done"]
+    assert shop.booked == ["order-1"]
+
+
+@pytest.mark.rule("OP-11")
+def test_an_act_on_a_reason_touches_neither_other_reasons_nor_what_failed_since(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("jmsclient.operations.console.dead_letter_index.KEPT_BYTES", 0)
+    shop.send("seen-1", "seen-2", fails="key")
+    shop.send("other", fails="value")
+    seen, _ = shop.reasons(3)
+    shop.send("later", fails="key")
+    shop.reasons(4)  # somebody else looks
+    assert shop.act("drop", reason=seen["reason"], until=seen["last"])["text"] == "2 messages: dropped."
+    assert [one.properties["uuid"] for one in shop.session.create_browser("DLQ")] == ["other", "later"]
+    (row,) = shop.get("dead-letters", reason=seen["reason"])["items"]
+    assert ["fails", "key"] in shop.get("message", key=row["key"])["content"]["body"]
+
+
+@pytest.mark.rule("TR-70")
+def test_a_dead_letter_from_a_topic_goes_to_its_trigger_alone(open_shop: Callable[..., Shop]) -> None:
+    shop = open_shop(queue="topic://news")
+    shop.send("news-1", fails="key")
+    (group,) = shop.reasons(1)
+    wait_until(lambda: shop.worker.triggers["book"].counters["completed"])
+    other = shop.session.create_consumer("topic://news")
+    shop.mended = True
+    assert shop.act("retry", reason=group["reason"], until=group["last"])["whole"]
+    shop.worker.triggers["book"].pipeline.look()
+    wait_until(lambda: shop.booked == ["news-1"])
+    assert other.receive(0) is None
+
+
+@pytest.mark.rule("OP-9")
+def test_a_message_that_waits_is_found_on_the_broker(shop: Shop) -> None:
+    shop.act("pause_consumption", "queue:///orders")
+    shop.send("it's")
+    (row,) = shop.once("find", lambda found: found["total"], q="it's")["items"]
+    assert (row["state"], row["hint"], events(row)) == ("waiting", "item tea", ["sent", "is visible"])
+    assert shop.get("find", q="nobody")["total"] == 0
+    paused = shop.problem("orders: consumption is paused")
+    shop.act(paused["act"]["act"], *paused["act"]["on"])
+    wait_until(lambda: shop.booked)
+    shop.connection.administration.pause_consumption()
+    assert "the whole broker is paused" in shop.act("resume_consumption", "orders")["text"]
+
+
+@pytest.mark.rule("OP-11")
+def test_a_dead_letter_is_not_called_gone_because_the_broker_cannot_be_read(shop: Shop) -> None:
+    shop.send("order-1", fails="key")
+    (group,) = shop.reasons(1)
+    (row,) = shop.get("dead-letters", reason=group["reason"])["items"]
+    shop.worker.stop()
+    assert shop.http("api/reasons", BEARER).status == 503
+    assert shop.http("api/act", BEARER, json.dumps({"act": "retry", "on": [row["key"]]})).status == 503

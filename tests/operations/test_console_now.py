@@ -1,0 +1,232 @@
+"""The first view on good days and bad ones, all workers of a history on it, and `jmsclient top` (OP-9 to OP-11)."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import threading
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from jmsclient import DestinationStatistics, HistoryUnavailableError, Retry, Worker, connect
+from jmsclient.cli.main import main
+from jmsclient.events import wanted
+from jmsclient.operations.console.deployment import Deployment
+from jmsclient.operations.console.destinations import IN_TURN, STEP, Chart, DestinationFigures
+from jmsclient.operations.console.problems import problems_of
+from jmsclient.operations.console.service import service_of
+from jmsclient.worker.heartbeat import HEARTBEATS
+from jmsclient.worker.status import status_of
+from jmsclient.worker.worker import current_run
+from tests.support.shop import TOKEN, Shop
+from tests.support.waiting import wait_until
+
+
+@pytest.mark.rule("OP-10")
+def test_all_workers_of_a_history_are_shown_and_steered_and_one_that_stops_leaves(shop: Shop) -> None:
+    other = shop.another_worker(concurrency=3)
+    shop.send("order-1")
+    now = shop.once("now", lambda now: len(now["workers"]) == 2 and now["triggers"][0]["median"] and not now["problems"])
+    assert (now["headline"], now["triggers"][0]["concurrency"]) == ("All is well", 4)
+    assert shop.act("suspend", "book")["whole"]
+    wait_until(lambda: {one.triggers["book"].state for one in (shop.worker, other)} == {"suspended"})
+    later = shop.another_worker()
+    assert shop.problem("book is suspended in 2 of 3 workers")["label"] == "Resume"
+    assert shop.act("resume_trigger", "book")["whole"]
+    wait_until(lambda: other.triggers["book"].running)
+    later.stop()
+    shop.once("now", lambda now: len(now["workers"]) == 2 and "book: resumed. (ada)" in [one["text"] for one in now["log"]])
+    assert shop.act("suspend", "fly")["refused"] == [["fly", "no worker runs this trigger"]]
+
+
+@pytest.mark.rule("OP-10")
+def test_a_silent_worker_is_named_and_so_is_an_act_that_has_not_reached_it(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("jmsclient.operations.console.seen_process.LEAST_SILENCE", 0.0)
+    status = status_of(current_run(shop.worker)) | {"run": "far", "owner": "far:7"}
+    shop.history.notices.post(HEARTBEATS, "far", json.dumps({"status": status, "interval": 0.0, "answers": {}}), 600)
+    shop.history.notices.post(HEARTBEATS, "rubbish", "[", 600)
+    assert shop.problem("Worker far:7 is not responding")["level"] == "wrong"
+    assert shop.act("suspend", "book")["text"] == "book: suspended. Not applied everywhere: far:7: no response."
+
+
+@pytest.mark.rule("OP-11")
+@pytest.mark.usefixtures("every_run_is_long")
+def test_a_freed_message_is_in_doubt_and_those_behind_it_go_on(open_shop: Callable[..., Shop]) -> None:
+    shop = open_shop(lease=1.0)
+    shop.send("hanging", hangs=True)
+    shop.send("behind")
+    now = shop.once("now", lambda now: any("is still in charge() at shop.py:" in one["text"] for one in now["problems"]))
+    assert "book: processing is stuck" in [one["title"] for one in now["problems"]]
+    assert shop.act("free", "book", tokens=[now["triggers"][0]["long_runs"][0]["token"]])["whole"]
+    shop.problem("1 message is In Doubt")
+    wait_until(lambda: shop.booked == ["behind"])
+    (parked,) = shop.get("in-doubt")["items"]
+    shop.once("message", lambda one: "no outcome was recorded" in str(one["steps"]), key=parked["key"])
+    shop.go_on.set()  # the handler ends after all, which settles the doubt
+    shop.once("now", lambda now: not now["problems"])
+    assert shop.booked == ["behind", "hanging"]
+
+
+@pytest.mark.rule("OP-11")
+@pytest.mark.usefixtures("every_run_is_long")
+def test_freeing_a_run_leaves_a_trigger_suspended_whose_retries_are_used_up(open_shop: Callable[..., Shop]) -> None:
+    shop = open_shop(concurrency=2, retry=Retry(0, on=(KeyError,)), on_retry_failure="suspend")
+    trigger = shop.worker.triggers["book"]
+    shop.send("hanging", hangs=True)
+    (run,) = shop.once("now", lambda now: now["triggers"][0]["long_runs"])["triggers"][0]["long_runs"]
+    shop.send("failing", fails="key")
+    wait_until(lambda: trigger.reason == "retry_failure")
+    shop.mended = True
+    assert shop.act("free", "book", tokens=[run["token"]])["whole"]
+    wait_until(lambda: trigger.reason or shop.booked)
+    assert (trigger.reason, shop.booked) == ("retry_failure", [])
+    shop.act("resume_trigger", "book")
+    wait_until(lambda: shop.booked == ["failing"])
+
+
+@pytest.mark.rule("OP-11")
+def test_an_act_that_meets_a_stop_does_not_undo_it(shop: Shop) -> None:
+    trigger = shop.worker.triggers["book"]
+    trigger.disable()
+    shop.worker.request_stop()
+    shop.act("resume_trigger", "book")
+    wait_until(lambda: not trigger.pipelines)
+
+
+@pytest.mark.rule("OP-9")
+@pytest.mark.usefixtures("every_run_is_long")
+@pytest.mark.parametrize("kind", ["async", "batch"])
+def test_the_place_of_any_kind_of_handler_is_found(shop: Shop, kind: str) -> None:
+    waits = threading.Event()
+
+    async def charge() -> None:
+        asyncio.get_running_loop().call_soon(waits.set)
+        while not shop.go_on.is_set():
+            await asyncio.sleep(0.1)
+
+    async def awaits(body: str) -> None:
+        await charge()
+
+    def takes_many(bodies: list[str]) -> None:
+        waits.set()
+        shop.charge()
+
+    worker = Worker(shop.url)
+    worker.trigger("slow", batch=1 if kind == "async" else 2, concurrency=2)(awaits if kind == "async" else takes_many)
+    with worker:
+        shop.session.create_producer("slow").send("x")
+        wait_until(waits.is_set)
+        wait_until(lambda: [run["where"][:8] for run in status_of(current_run(worker))["triggers"][0]["long_runs"]] == ["charge()"])
+        shop.go_on.set()
+
+
+@pytest.mark.rule("OP-9")
+def test_a_silent_history_is_named_and_hides_nothing_else(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    asked = []
+
+    def silent(*_: object) -> None:
+        asked.append(1)
+        shop.go_on.wait()
+        raise HistoryUnavailableError("connection refused")
+
+    monkeypatch.setattr("jmsclient.operations.console.polled.SILENCE", 0.1)
+    monkeypatch.setattr(shop.worker.triggers["book"].declaration.history, "in_doubt", silent)
+    assert shop.problem("The history is not responding")["text"].startswith("No response for")
+    now = shop.once("now", lambda now: asked and now["destinations"]["items"] and now["triggers"])
+    assert (now["counts"]["in_doubt"], asked) == (None, [1])
+    shop.go_on.set()
+    shop.once("now", lambda now: "connection refused" in now["history"]["error"])
+
+
+@pytest.mark.rule("OP-9")
+def test_a_console_listens_to_no_events_and_lets_go_of_the_store_when_its_worker_stops(tmp_path: Path) -> None:
+    worker = Worker(f"embedded:?store={tmp_path / 'shop.db'}")
+
+    @worker.trigger("orders")
+    def book(order: str) -> None: ...
+
+    before = wanted("trigger", logging.DEBUG)
+    with closing(service_of(worker)) as service:
+        assert service.now()["destinations"]["error"]
+        assert not list(tmp_path.iterdir())
+        with worker:
+            wait_until(lambda: service.now()["destinations"]["items"] or threading.Event().wait(0.1))
+            assert wanted("trigger", logging.DEBUG) == before  # else each message would pay for its events
+        wait_until(lambda: not (tmp_path / "shop.db.sock").exists())
+
+
+@pytest.mark.rule("OP-9")
+def test_charts_are_kept_while_nobody_looks(open_shop: Callable[..., Shop], monkeypatch: pytest.MonkeyPatch) -> None:
+    added = []
+    monkeypatch.setattr("jmsclient.operations.console.service.TICK", 0.02)
+    monkeypatch.setattr("jmsclient.operations.console.service.STEP", 0.02)
+    monkeypatch.setattr(Chart, "add", lambda *sample: added.append(sample) or {})
+    open_shop()
+    wait_until(lambda: len(added) > 4)
+
+
+@pytest.mark.rule("OP-9")
+def test_a_chart_has_gaps_for_what_is_unknown_and_tells_that_a_queue_grows(shop: Shop) -> None:
+    now, chart = shop.once("now", lambda now: len(now["destinations"]["items"]) == 2 and not now["problems"]), Chart()
+
+    def titles(point: int, waiting: int, received: int) -> list[str]:
+        row.update(chart.add(DestinationStatistics(messages_current=waiting, messages_received=received), point * STEP))
+        return [one.title for one in problems_of(now, [row])]
+
+    row = now["destinations"]["items"][1]
+    assert [titles(point, 100 * point, 300 * point) for point in range(5)] == [[], [], [], [], ["orders is growing"]]
+    assert (row["rate_in"], row["rate_out"]) == (15.0, 10.0)
+    assert titles(6, 0, 0) == []  # the broker was away, and counts anew
+    assert (row["chart"]["waiting"][-3:], row["rate_in"]) == ((400, None, 0), None)
+    row["blocked_senders"] = 1
+    assert titles(7, 0, 0) == ["orders is full"]
+
+
+@pytest.mark.rule("OP-9")
+def test_top_says_the_sentences_of_the_page(
+    shop: Shop, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shop.doubt("order-1")
+    shop.connection.administration.create_queue("[red]x")
+    problem = shop.problem("In Doubt")
+    monkeypatch.setenv("JMSCLIENT_HTTP_TOKENS", f"ada:{TOKEN}")
+
+    def shown() -> bool:
+        assert main(["top", shop.address]) == 0
+        text = capsys.readouterr().out
+        return all(words in text for words in ("1 error", problem["title"], problem["text"], "[red]x", "0 of 1"))
+
+    wait_until(shown)
+    assert main(["top", shop.address, "--format", "json"]) == 0
+    assert json.loads(capsys.readouterr().out)["name"] == shop.name
+    monkeypatch.setenv("JMSCLIENT_HTTP_TOKENS", f"eve:{TOKEN}x")
+    for arguments, code, said in (([shop.address], 2, "rejected this token"), (["1"], 1, "--http?"), ([], 2, "ADDRESS")):
+        assert main(["top", *arguments]) == code
+        assert said in capsys.readouterr().err
+
+
+@pytest.mark.rule("OP-9")
+@pytest.mark.parametrize(
+    ("meanwhile", "turns"), [("nothing", [1, 2, 3]), ("an act", [3, 3, 3]), ("a long time", [3, 3, 3])], ids=str
+)
+def test_the_queues_of_others_are_asked_about_in_turns_and_ours_each_time(
+    monkeypatch: pytest.MonkeyPatch, meanwhile: str, turns: list[int]
+) -> None:
+    monkeypatch.setattr("jmsclient.operations.console.destinations.LISTED_FOR", 0.0 if meanwhile == "a long time" else 600.0)
+    with closing(Deployment("shop", lambda: connect("embedded:turns?private=yes"), {})) as deployment:
+        figures, session = DestinationFigures(deployment), deployment.connection().create_session()
+        figures.consumed = frozenset({"queue:///ours"})
+        names = ["ours", *(f"other-{number}" for number in range(3 * IN_TURN))]
+        for name in names:
+            deployment.connection().administration.create_queue(name)
+        assert {row["name"] for row in figures.sample().values()} >= set(names)
+        for name in names:
+            session.create_producer(name).send("x")
+        if meanwhile == "an act":
+            figures.expire()
+        seen = [sum(row["messages_current"] for row in figures.sample().values()) for _ in turns]
+    assert seen == [1 + turn * IN_TURN for turn in turns]

@@ -1,0 +1,82 @@
+"""`jmsclient demo --console` in a real browser, which also makes the pictures of the documentation (OP-9, OP-10).
+
+`JMSCLIENT_TEST_SCREENSHOTS=docs/images pytest tests/operations/test_demo_console.py` renews them.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+from pathlib import Path
+
+import pytest
+
+from jmsclient import connect
+from jmsclient.cli.demo import departure_id, example_folder, read_departures
+from jmsclient.history import open_history
+from tests.support.browser import Visit, go, sees, updates
+from tests.support.cli import (
+    CommandLine,
+    jmsclient,  # noqa: F401
+)
+from tests.support.shop import TOKEN, Visitor
+
+pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
+IMAGES = Path(__file__).parents[2] / "docs" / "images"
+
+
+def leave_one_in_doubt(folder: Path, namespace: str) -> None:
+    """The kills do that in nearly every run, and a test needs it in all."""
+    row = next(one for one in read_departures(example_folder() / "departures.csv") if one["origin"] == "LGA") | {"flight": "0"}
+    with open_history(f"sqlite:{folder}/history.db", namespace=namespace) as history:
+        history.claim("departures", departure_id(row), source="uuid", lease=0.0)
+    with connect(f"embedded:?store={folder}/shop.db&attach=yes") as connection:
+        connection.create_session().create_producer("departures").send(row, properties={"uuid": departure_id(row)})
+
+
+@pytest.mark.rule("OP-10")
+def test_the_page_stays_while_workers_are_killed_and_each_view_has_its_picture(
+    jmsclient: CommandLine,  # noqa: F811
+    visit: Visit,
+    request: pytest.FixtureRequest,
+) -> None:
+    folder = Path(os.environ.get("JMSCLIENT_TEST_SCREENSHOTS") or jmsclient.folder)
+    demo = jmsclient.start("demo", "--console", "--seed=7", "--keep=demo", JMSCLIENT_HTTP_TOKENS=f"ada:{TOKEN}")
+    request.addfinalizer(lambda: (demo.signal(signal.SIGINT), demo.end()))  # a kill would leave its worker behind
+    demo.wait_for("the console is at")
+    console = Visitor(re.findall(r"the console is at (\S+)", demo.text())[0])
+    page = visit(console.address, reduced_motion="reduce")
+
+    def picture(name: str, text: str) -> None:
+        sees(page.get_by_role("main"), text)
+        page.mouse.move(0, 0)
+        page.screenshot(path=folder / f"console-{name}.png")
+
+    page.get_by_text(re.compile("[23] workers died")).wait_for(timeout=300_000)
+    updates(page, 8)
+    page.reload()
+    picture("now", "from departures")
+    demo.wait_for("the console stays", timeout=330)
+    assert "the books balance" in demo.text()
+    console.reasons(12)
+    if not console.get("in-doubt")["total"]:
+        leave_one_in_doubt(jmsclient.folder / "demo", console.get("now")["name"])
+    console.problem("In Doubt")
+    page.reload()
+    go(page, "In Doubt")
+    picture("in-doubt", "Timeline")
+    go(page, "Dead letters")
+    picture("dead-letters", "2013-01-01")
+    page.get_by_role("searchbox").fill("UA1545-2013-01-01-EWR")
+    page.keyboard.press("Enter")
+    sees(page.get_by_role("main"), "Timeline")
+    picture("message", "Completed")
+    page.set_viewport_size({"width": 390, "height": 800})
+    page.emulate_media(color_scheme="dark")
+    page.goto(console.address)
+    picture("telephone", "Decide")
+    assert {one.name for one in folder.glob("console-*.png")} == {one.name for one in IMAGES.glob("console-*.png")}
+    demo.signal(signal.SIGINT)
+    assert demo.end() == 0
+    assert TOKEN not in demo.text()

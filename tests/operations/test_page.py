@@ -1,0 +1,297 @@
+"""The console's page in a real browser, in front of a real worker (OP-9 to OP-12). How fast it is, `make bench` says."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+from starlette.responses import HTMLResponse
+
+from jmsclient import AcknowledgeMode, Message
+from jmsclient.operations.console.dead_letter_index import DeadLetterIndex
+from jmsclient.trigger.execution import dead_letters as names
+from jmsclient.web.server import HttpServer
+from tests.support.browser import Visit, go, sees, updates
+from tests.support.shop import HOSTILE, TOKEN, Shop
+from tests.support.waiting import wait_until
+
+pytestmark = [pytest.mark.real, pytest.mark.timeout(400)]
+AUDIT = Path(__file__).with_name("audit.js").read_text(encoding="utf-8")
+
+
+def press(within: Any, name: str) -> None:
+    within.get_by_role("button", name=name).first.click()
+
+
+def confirm(page: Any, name: str) -> None:
+    press(page.get_by_role("dialog"), name)
+
+
+def row(page: Any, text: str) -> Any:
+    return page.locator(".rows li", has_text=text)
+
+
+@pytest.mark.rule("OP-11")
+def test_each_act_on_messages_from_its_button_to_the_row_that_says_so(shop: Shop, visit: Visit) -> None:
+    shop.doubt("doubt-1", "doubt-2", "doubt-3")
+    shop.send("dead-1", "dead-2", "dead-3", "dead-4", fails="key")
+    shop.send("bad-1", fails="value")
+    shop.reasons(5)
+    shop.mended = True
+    shop.doubt_send("unsent-1")
+    page = visit(shop.address)
+    go(page, "Decide")
+    go(page, "unsent-1")
+    press(page, "Send again")
+    confirm(page, "Send again")
+    sees(row(page, "unsent-1"), "sends again")
+    go(page, "doubt-1")
+    press(page, "Run it again")
+    confirm(page, "Run again")
+    sees(row(page, "doubt-1"), "runs again")
+    sees(page.locator(".state"), "Completed")
+    for one in ("doubt-2", "doubt-3"):
+        page.get_by_label(f"Select {one}").check()
+    press(page.get_by_role("group"), "Mark as done")
+    confirm(page, "Mark as done")
+    sees(row(page, "doubt-3"), "marked done")
+
+    go(page, "Dead letters")
+    go(page, "dead-1")
+    sees(page, "Timeline")
+    press(page, "Retry")
+    sees(page, "ada requeued it.")
+    page.keyboard.press("Escape")
+    sees(row(page, "dead-1"), "requeued")
+    page.get_by_label("Select dead-2").check()
+    shop.act("drop", shop.get("find", q="dead-2")["items"][0]["key"])
+    press(page, "Drop 1 selected")
+    confirm(page, "Drop")
+    sees(page.get_by_role("status"), "Nothing was done. 1 refused: it was already handled")
+    for reason, act, word in (("KeyError", "Retry", "requeued"), ("ValueError", "Drop", "dropped")):
+        go(page, reason)
+        page.get_by_role("heading", name=reason).wait_for()
+        press(page, f"{act} all")
+        confirm(page, act)
+        sees(row(page, reason), word)
+    wait_until(lambda: sorted(shop.booked) == ["dead-1", "dead-3", "dead-4", "doubt-1", "unsent-1-onward"])
+    press(page, "Refresh")
+    sees(page, "No dead letters")
+
+
+@pytest.mark.rule("OP-11")
+@pytest.mark.usefixtures("every_run_is_long")
+def test_each_act_on_destinations_and_triggers(open_shop: Callable[..., Shop], visit: Visit) -> None:
+    shop = open_shop(lease=1.0)
+    shop.send("hanging", hangs=True)
+    shop.session.create_producer("held").send("x")
+    forgetful = shop.connection.create_session(AcknowledgeMode.CLIENT).create_consumer("held")
+    assert forgetful.receive(30) is not None
+    page = visit(shop.address)
+    go(page, "Show handlers")
+    press(page, "Free hanging")
+    confirm(page, "Free")
+    sees(page.locator(".problems"), "1 message is In Doubt")
+    press(page, "Suspend")
+    sees(page.locator("table.triggers"), "suspended")
+    press(page.locator(".problems"), "Resume")
+    sees(page.locator("table.triggers"), "from orders")
+    go(page, "held")
+    press(page, "Release")
+    confirm(page, "Release")
+    sees(page, "released")
+    assert forgetful.receive(30).delivery_count == 2
+    for kind in ("consumption", "production"):
+        press(page, f"Pause {kind}")
+        sees(page.locator("table.destinations"), f"{kind} paused")
+        press(page, f"Resume {kind}")
+        sees(page, f"Pause {kind}")
+
+
+@pytest.mark.rule("OP-12")
+def test_the_token_opens_the_page_a_second_tab_only_reads_and_other_sites_get_nothing(shop: Shop, visit: Visit) -> None:
+    page = visit(shop.address.rstrip("/"), signed_in=False)
+    for token, then in (("wrong", "This token is not valid for this console."), (TOKEN, "All is well")):
+        page.locator("#token").fill(token)
+        confirm(page, "Sign in")
+        sees(page, then)
+    assert [(one["httpOnly"], one["sameSite"], one["path"]) for one in page.context.cookies()] == [(True, "Strict", "/jms/api")]
+
+    other = page.context.new_page()
+    attack = """async ([address, token]) => {
+        const act = {method: "POST", credentials: "include", body: '{"act": "pause_consumption", "on": ["orders"]}'};
+        const headers = {Authorization: `Bearer ${token}`};
+        const tries = [["act", {...act, mode: "no-cors"}], ["act", {...act, headers}], ["now", {credentials: "include"}]];
+        return Promise.all(tries.map(([name, how]) => fetch(`${address}api/${name}`, how).then((one) => one.status, () => 0)));
+    }"""
+    with HttpServer("0", HTMLResponse("another site")) as site:
+        for origin in (site.url, site.url.replace("127.0.0.1", "evil.test")):
+            other.goto(origin)
+            assert other.evaluate(attack, [shop.address, TOKEN]) == [0, 0, 0]
+    rebound = shop.address.replace("127.0.0.1", "evil.test")
+    other.goto(rebound)
+    assert other.evaluate(attack, [rebound, ""]) == [401, 401, 401]
+    assert not shop.connection.administration.statistics("orders").consumption_paused
+
+    other.goto(shop.address)
+    go(other, "orders")
+    press(other, "Pause consumption")
+    other.locator("#token").fill(TOKEN)
+    confirm(other, "Sign in")
+    sees(other.locator(".log"), "orders: consumption paused. (ada)")
+
+
+@pytest.mark.rule("OP-12")
+def test_the_link_opens_a_locked_tab_and_a_lost_request_does_not_cost_the_token(shop: Shop, visit: Visit) -> None:
+    page = visit(shop.address, signed_in=False)
+    sees(page, "Token needed")
+    page.route("**/api/session", lambda route: route.abort(), times=1)
+    page.evaluate("(token) => { location.hash = `#token=${token}`; }", TOKEN)
+    sees(page.get_by_role("status"), "The worker is not responding.")
+    press(page, "Enter token")
+    sees(page, "All is well")
+
+
+@pytest.mark.rule("OP-9")
+def test_nothing_moves_through_thirty_updates_nor_when_a_problem_ends(shop: Shop, visit: Visit) -> None:
+    administration = shop.connection.administration
+    for name in ("first", "second"):
+        administration.create_queue(name)
+        administration.pause_consumption(name)
+    page = visit(shop.address, viewport={"width": 1280, "height": 500})
+    reached_for = page.locator(".problems li", has_text="second").get_by_role("button")
+    reached_for.focus()
+    page.evaluate("""() => {
+        getSelection().selectAllChildren(document.querySelector("#destinations"));
+        scrollTo(0, 60);
+        window.shift = 0;
+        new PerformanceObserver((seen) => seen.getEntries().forEach((one) => (shift += one.value))).observe({type: "layout-shift"});
+    }""")
+    place = reached_for.bounding_box()
+    for number in range(30):
+        shop.send(*(f"order-{number}-{one}" for one in range(number % 3 * 6)))
+        updates(page, 1)
+    administration.resume_consumption("first")
+    sees(page.locator(".problems .over"), "resolved")
+    assert reached_for.bounding_box() == place
+    assert reached_for.evaluate("(one) => [one === document.activeElement, `${getSelection()}`, scrollY]") == [
+        True,
+        "Destinations",
+        60,
+    ]
+    assert page.evaluate("shift") < 0.001
+
+
+@pytest.mark.rule("OP-9")
+def test_old_figures_are_shown_as_old_and_the_page_comes_back_without_a_reload(shop: Shop, visit: Visit) -> None:
+    page = visit(shop.address)
+    assert TOKEN not in page.url
+    page.evaluate("() => { window.same = true; sessionStorage.clear(); }")
+    shop.stop_serving()
+    shop.worker.stop()
+    sees(page.get_by_role("alert"), "This data is out of date.")
+    shop.worker.start()
+    shop.serve(shop.server.url.rpartition(":")[2])
+    updates(page, 1)
+    assert page.evaluate("same")
+
+
+@pytest.mark.rule("OP-12")
+def test_every_view_of_hostile_messages_is_text_legible_named_and_fits_any_screen(
+    open_shop: Callable[..., Shop], visit: Visit
+) -> None:
+    shop = open_shop(queue="<img src=x onerror=alert(3)>" + "w" * 60)
+    shop.doubt(HOSTILE, **{HOSTILE: HOSTILE * 9})
+    shop.send(f"{HOSTILE}/2%", fails=HOSTILE)
+    shop.reasons(1)
+    page = visit(shop.address)
+    tree = page.context.new_cdp_session(page)
+
+    def audit(text: str) -> None:
+        sees(page.get_by_role("main"), text)
+        for width, scheme in ((390, "dark"), (640, "light"), (1280, "dark")):  # a telephone, 1280 pixels at 200 %, a desk
+            page.set_viewport_size({"width": width, "height": 800})
+            page.emulate_media(color_scheme=scheme, reduced_motion="reduce")
+            assert page.evaluate(AUDIT) == [], (text, width)
+        nodes = [
+            (one["role"]["value"], one.get("name", {}).get("value")) for one in tree.send("Accessibility.getFullAXTree")["nodes"]
+        ]
+        assert {"main", "navigation", "search", "heading"} <= {role for role, _ in nodes}
+        assert [role for role, name in nodes if role in ("button", "link", "checkbox", "searchbox", "image") and not name] == []
+
+    go(page, "<img")
+    audit("Pause production")
+    go(page, "In Doubt")
+    go(page, '"><img')
+    audit(HOSTILE * 9)
+    go(page, "Dead letters")
+    go(page, "ValueError")
+    audit(f"{HOSTILE}/2%")
+    page.get_by_role("searchbox").fill(f"{HOSTILE}/2%")
+    page.keyboard.press("Enter")
+    audit(f"ValueError: {HOSTILE}")
+
+
+@pytest.mark.rule("OP-11")
+def test_keys_alone_find_pick_and_decide(shop: Shop, visit: Visit) -> None:
+    shop.doubt("doubt-1")
+    shop.doubt("doubt-2")
+    page = visit(shop.address)
+    steps = [
+        ("?", "dialog[open] :text('switch view')"),
+        ("Escape j Enter", "article :text('doubt-1')"),
+        ("j j x", ".bar :text('1 selected')"),
+        ("Tab Tab Enter", "dialog button:focus:text('Cancel')"),
+        ("Tab Enter", ".rows li:has-text('doubt-2') :text('runs again')"),
+        ("3", "h1:text('No dead letters')"),
+        ("/ t - 1 Enter", "h1:text('doubt-1')"),
+        ("Escape 1", "table.triggers"),
+        ("j j j j Enter", "button:text('Suspend')"),
+        ("Tab Enter", ".problems :text('book is suspended')"),
+    ]
+    sees(page, "2 messages are In Doubt")
+    for keys, then in steps:
+        for key in keys.split():
+            page.keyboard.press(key)
+        page.locator(then).first.wait_for()
+
+
+@pytest.mark.rule("OP-9")
+def test_a_hundred_thousand_dead_letters_and_a_thousand_destinations(
+    shop: Shop, visit: Visit, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for number in range(1000):
+        shop.connection.administration.create_queue(f"airport-{number}")
+    shop.session.create_producer("DLQ").send_many([Message("x", properties={names.ERROR_TYPE: "Timeout"}) for _ in range(100_000)])
+    shown, add = threading.Event(), DeadLetterIndex._add
+    shop.stack.callback(shown.set)
+
+    def slowly(index: DeadLetterIndex, *message: Any, **how: Any) -> None:
+        if not shown.is_set() and len(index) == 500:
+            shown.wait()
+        add(index, *message, **how)
+
+    monkeypatch.setattr(DeadLetterIndex, "_add", slowly)
+    monkeypatch.setattr("jmsclient.operations.console.dead_letter_index.PATIENCE", 0.1)
+    page = visit(shop.address)
+    page.get_by_label("Filter destinations").press_sequentially("987")
+    sees(page, "airport-987")
+    go(page, "Dead letters")
+    rows = page.locator("article .rows li")
+    rows.first.wait_for()  # the first page has not waited for the rest
+    assert page.get_by_role("button", name="Drop all").is_disabled()
+    shown.set()
+    page.locator("button:enabled", has_text="Retry all 100,000").wait_for(timeout=200_000)
+    while (count := rows.count()) < 2000:
+        page.locator(".next button").dispatch_event("click")
+        rows.nth(count).wait_for(state="attached")
+    page.evaluate("""() => {
+        window.changes = 0;
+        const all = {subtree: true, childList: true, attributes: true, characterData: true};
+        new MutationObserver(() => changes++).observe(document.querySelector("article .rows"), all);
+    }""")
+    updates(page, 2)
+    assert page.evaluate("changes") == 0

@@ -1,0 +1,48 @@
+"""Runs two chained triggers through cluster failures and prints the results as a Markdown table."""
+
+import argparse
+import logging
+import shutil
+import sys
+import tempfile
+from pathlib import Path
+
+from tests.scenarios.chaos.scenes import CLUSTERS, SCENES, play, running
+
+RESUME_LIMITS = dict.fromkeys(SCENES, 5.0) | {"postgresql": 10.0}
+HEADER = "| Scene | Orders | Lost | Run twice | In Doubt | Dead-lettered | Paused | Resumed after |"
+
+
+def main() -> int:
+    names = [f"{cluster}:{scene}" for cluster, scenes in SCENES.items() for scene in scenes]
+    parser = argparse.ArgumentParser(prog="make chaos", description=__doc__)
+    parser.add_argument("--only", nargs="+", choices=[*SCENES, *names], default=names, help="clusters or scenes to run")
+    parser.add_argument("--keep", action="store_true", help="keep the logs even if all scenes pass")
+    arguments = parser.parse_args()
+    logging.disable()  # the sender's connection errors are expected
+    root = Path(tempfile.mkdtemp(prefix="jmsclient-chaos-"))
+    print(
+        f"Logs: {root}\n\n{HEADER}\n{'|---' * 8}|",
+        flush=True,
+    )
+    failed = []
+    for kind, scenes in SCENES.items():
+        chosen = [name for name in scenes if {kind, f"{kind}:{name}"} & set(arguments.only)]
+        if not chosen:
+            continue
+        with running(CLUSTERS[kind](root / kind)) as cluster:
+            for name in chosen:
+                result = play(scenes[name], cluster, root / kind, workers=3, warm_up=5)
+                counts = f"{result.orders:,} | {result.lost} | {result.run_twice} | {result.in_doubt} | {result.dead_lettered}"
+                print(f"| {kind}:{name} | {counts} | {result.paused:.1f} s | {result.resumed:.1f} s |", flush=True)
+                if not result.clean or result.resumed > RESUME_LIMITS[kind]:
+                    failed.append(f"{kind}:{name}")
+    if failed:
+        print(f"\nFailed: {', '.join(failed)}. Expected counts of 0, and work to resume within 5 s (PostgreSQL: 10 s).")
+    elif not arguments.keep:
+        shutil.rmtree(root)
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,35 @@
+"""Short scenes for each cluster. `make chaos` runs all scenes and also checks the recovery times."""
+
+import pytest
+
+from tests.scenarios.chaos import postgresql
+from tests.scenarios.chaos.scenes import CLUSTERS, play, running, switch_master
+from tests.support.brokers.launching import NotAvailable
+from tests.support.environment import unavailable
+
+
+def lose_first_node(chain, cluster):
+    """Kill the active node. It is not restarted, because that takes longer than the failover."""
+    cluster.nodes[0].kill()
+    chain.recover(lambda: chain.accepts_sends(cluster.nodes[1].url))
+
+
+@pytest.mark.real
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(
+    ("kind", "scene"),
+    [
+        ("rabbitmq", lose_first_node),
+        ("artemis", lose_first_node),
+        ("redis", switch_master),
+        ("postgresql", postgresql.reach_standby),
+        ("postgresql", postgresql.promote_standby),
+    ],
+)
+def test_every_order_runs_once(tmp_path, kind, scene):
+    try:
+        with running(CLUSTERS[kind](tmp_path)) as cluster:
+            result = play(scene, cluster, tmp_path, workers=2, warm_up=0)
+    except NotAvailable as reason:
+        unavailable(str(reason))
+    assert result.clean, result

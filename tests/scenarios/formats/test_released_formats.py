@@ -1,0 +1,122 @@
+"""Data that each released format wrote opens whole."""
+
+import json
+import queue
+import sqlite3
+from pathlib import Path
+from types import SimpleNamespace
+
+import fakeredis
+import pytest
+
+from jmsclient import Worker, connect
+from jmsclient.cli.main import main
+from jmsclient.exporters.journal_check import JournalCheck
+from jmsclient.history import open_history
+from jmsclient.history.redis.store import RedisHistory
+from jmsclient.history.sql.sqlite import SqliteHistory
+from jmsclient.history.sql.store import SqlHistory
+from jmsclient.message import envelope
+from jmsclient.operations.console.deployment import Deployment
+from jmsclient.operations.console.processes import WorkerProcesses
+from jmsclient_amqp.products.measured import read_measured
+from tests.scenarios.formats.contents import BODIES, HISTORY, PROPERTIES, STORE, check_history, drain, query
+
+
+@pytest.mark.parametrize("version", [1, 2, 3, 4])
+def test_store(unpack, version):
+    unpack(f"store-{version}")
+    assert query("store.db", "PRAGMA user_version") == [(version,)]
+    messages = drain()
+    assert [(one.body, one.delivery_count) for one in messages] == [(body, 1) for body in BODIES]
+    assert {name: messages[2].properties[name] for name in PROPERTIES} == PROPERTIES
+    assert messages[2].correlation_id == "c"
+    assert drain() == []
+
+
+@pytest.mark.parametrize("browsed_first", [False, True])
+@pytest.mark.parametrize("version", [1, 2])
+def test_hand_over_file(unpack, version, browsed_first):
+    unpack(f"hand-over-{version}")
+    if browsed_first:
+        assert main(["browse", "orders", "--url", STORE]) == 0
+    assert Path("store.db.handed-over").read_bytes()[:8] == b"JMHO" + version.to_bytes(4)
+    assert [(one.body, one.delivery_count) for one in drain()] == list(zip(BODIES, [2, 1, 1], strict=True))
+
+
+@pytest.mark.parametrize(
+    ("kind", "body"), [("TEXT", "grüße"), ("BYTES", b"\0\xff"), ("MAP", {"a": 1, "b": b"\xff"}), ("STREAM", [1, "a", None])]
+)
+def test_envelope(unpack, kind, body):
+    unpack("envelopes")
+    content = envelope.decode(Path(kind).read_bytes())
+    assert (content.kind.name, content.body(), content.message_id, content.properties()) == (kind, body, "ID:1", PROPERTIES)
+    headers = {"priority": 7, "timestamp": 1.5, "correlation_id": "c", "reply_to": "queue:///replies"}
+    assert {name: content.header(name) for name in headers} == headers
+
+
+@pytest.mark.parametrize(("version", "decided"), [(1, []), (2, [("decided", "operator")])])
+def test_sqlite_history(unpack, version, decided):
+    unpack(f"history-{version}")
+    assert query("history.db", "PRAGMA user_version") == [(version,)]
+    with open_history(HISTORY) as history:
+        assert [(one.id, one.decided_by) for one in history.decided()] == decided
+        check_history(history)
+
+
+def test_sql_tables(unpack):
+    unpack("sql")
+    with SqlHistory(lambda: sqlite3.connect("shop.db")) as history:
+        assert [one.id for one in history.decided()] == ["decided"]
+        check_history(history)
+
+
+def test_redis_history(unpack):
+    unpack("redis")
+    client = fakeredis.FakeRedis()
+    for command, *arguments in json.loads(Path("commands.json").read_bytes()):
+        if arguments[1] == "l":  # the lease has ended, whatever this machine's date is
+            arguments[2] = "1"
+        client.execute_command(command, *[one.encode("latin-1") for one in arguments])
+    with RedisHistory(client) as history:
+        check_history(history)
+
+
+def test_heartbeat(unpack):
+    unpack("heartbeat")
+    ((posted_at,),) = query("history.db", "SELECT posted_at FROM jmsclient_notices")
+    clock = SimpleNamespace(boot_id="another", now=lambda: 0.0, wall=lambda: posted_at)
+    with SqliteHistory("history.db", clock=clock) as history:
+        (process,) = WorkerProcesses(Deployment("default", connect, {"history": history})).beating().values()
+    assert process.runs("queue:///orders")
+
+
+def test_probe_file(unpack):
+    unpack("probe")
+    written, measured = json.loads(Path("capabilities.json").read_bytes()), read_measured("capabilities.json")
+    assert (measured.broker.version, measured.capabilities["selectors"]) == ("2.40.0", True)
+    assert (measured.capabilities, measured.habits) == (written["capabilities"], written["habits"])
+
+
+def test_journal(unpack):
+    unpack("journal")
+    check = JournalCheck()
+    check.read(Path("journal.jsonl").read_text(encoding="utf-8").splitlines())
+    report = check.report()
+    assert (report.ids, report.runs, report.unreadable, report.unfinished, report.findings) == (2, 1, 0, 0, [])
+
+
+def test_dead_letter_is_found_by_its_reason_and_runs_again(unpack):
+    unpack("dead-letter")
+    assert main(["dead-letters", "retry", "--reason", "KeyError", "--url", STORE]) == 0
+    worker, handled = Worker(STORE, history=HISTORY), queue.Queue()
+
+    @worker.trigger("queue:///orders")
+    def book(body: str):
+        handled.put(body)
+
+    worker.start()
+    try:
+        assert handled.get(timeout=30) == "grüße"
+    finally:
+        worker.stop()

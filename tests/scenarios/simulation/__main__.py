@@ -1,0 +1,92 @@
+"""Plays schedules of the simulation: `python -m tests.scenarios.simulation --help`, or `make simulate`."""
+
+from __future__ import annotations
+
+import argparse
+import gc
+import logging
+import multiprocessing
+import sys
+import time
+import warnings
+from collections.abc import Iterator
+from functools import partial
+
+from greenlet import GreenletExit
+
+from jmsclient.testing.fixture.environment import settings_of_a_test
+from tests.scenarios.simulation.planted import PLANTED
+from tests.scenarios.simulation.schedule import Schedule
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        "python -m tests.scenarios.simulation",
+        description="Run real workers among faults in simulated time. Exit code 1: a breach.",
+    )
+    parser.add_argument("--seed", type=int, help="play only this schedule, and print all that happens in it")
+    parser.add_argument("--schedules", type=int, default=1000, help="how many to play (default: 1000)")
+    parser.add_argument("--first", type=int, default=0, help="the seed of the first (default: 0)")
+    parser.add_argument("--processes", type=int, default=1, help="how many play at once (default: 1; 0: one for each core)")
+    parser.add_argument("--trace", action="store_true", help="print all that happens in each schedule")
+    parser.add_argument(
+        "--plant", choices=PLANTED, metavar="FAULT", help="put a fault of planted.py back, and stop when it is found"
+    )
+    parser.add_argument("--outbox", action="store_true", help="play only triggers with outbox=True")
+    parser.add_argument("--near", choices=PLANTED, metavar="FAULT", help="keep to the circumstances in which that fault shows")
+    arguments = parser.parse_args()
+    if arguments.seed is not None:
+        arguments.first, arguments.schedules, arguments.trace = arguments.seed, 1, True
+    return arguments
+
+
+def play(arguments: argparse.Namespace, seed: int) -> list[str]:
+    fixed = PLANTED[arguments.near].circumstances if arguments.near else {}
+    if arguments.outbox:
+        fixed = {**fixed, "outbox": True, "transacted": False, "outputs": 2}
+    schedule = Schedule(seed, fixed)
+    if arguments.trace:
+        print(*schedule.trace, sep="\n")
+    return [f"seed {seed}: {breach}" for breach in schedule.breaches]
+
+
+def play_all(arguments: argparse.Namespace) -> Iterator[list[str]]:
+    seeds = range(arguments.first, arguments.first + arguments.schedules)
+    if arguments.processes == 1 or arguments.trace:
+        yield from (play(arguments, seed) for seed in seeds)
+    else:
+        with multiprocessing.get_context("fork").Pool(arguments.processes or None) as pool:
+            yield from pool.imap(partial(play, arguments), seeds, chunksize=100)
+
+
+def report_unraisable(unraisable) -> None:
+    """Ignore the exception that unwinds the coroutines of a killed worker when they are collected."""
+    if unraisable.exc_type is not GreenletExit:
+        sys.__unraisablehook__(unraisable)
+
+
+def main() -> int:
+    arguments = parse_arguments()
+    logging.disable()
+    warnings.filterwarnings("ignore", "coroutine .* was never awaited")  # of a worker that was killed
+    sys.unraisablehook = report_unraisable
+    gc.freeze()
+    gc.set_threshold(50_000, 2, 2)  # what a schedule makes lives until its end, so looking earlier finds nothing
+    if planted := PLANTED.get(arguments.plant):
+        planted.plant()
+    played, failed, began = 0, 0, time.monotonic()
+    for breaches in play_all(arguments):
+        played += 1
+        if breaches:
+            failed += 1
+            print(*breaches, sep="\n", flush=True)
+        if planted and any(planted.found_by in breach for breach in breaches):
+            break
+    again = "; add --seed N to see what happened" if failed and not arguments.trace else ""
+    print(f"{failed} of {played} schedules failed, in {time.monotonic() - began:.0f} s{again}", file=sys.stderr)
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    with settings_of_a_test("simulated:"):
+        sys.exit(main())

@@ -1,0 +1,218 @@
+"""The real embedded broker at the other end of a simulated link, as a backend. Source: transport/contract.py.
+
+Like the brokers on a network, it counts all that it had sent over a link that is lost as delivered.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any
+
+from jmsclient.clock import SYSTEM_CLOCK, SystemClock
+from jmsclient.destination import Destination, Queue
+from jmsclient.errors import (
+    ConnectionLostError,
+    IllegalStateError,
+    MessageTooLargeError,
+    RequestTimeoutError,
+    ResourceAllocationError,
+    SendError,
+    TransactionInDoubtError,
+    TransactionRolledBackError,
+)
+from jmsclient.message import Content, PlainContent
+from jmsclient.transport import contract
+from jmsclient.transport.contract import Arrival, Outcome, ReceiverSpec, Sink, TransportListener
+from jmsclient_embedded.broker.core import Broker
+from jmsclient_embedded.settings import QueueSettings
+from jmsclient_embedded.transport import EmbeddedTransport
+from tests.embedded import invariants
+from tests.scenarios.simulation.handler import OVERSIZED
+from tests.scenarios.simulation.network import Link, UnansweredError
+from tests.scenarios.simulation.scheduler import Process
+from tests.scenarios.simulation.world import World
+
+
+class BrokerClock(SystemClock):
+    """By `SystemClock` itself the broker would wait on file descriptors, which no scheduler sees."""
+
+
+class SimulatedBroker(contract.Backend):
+    """`capabilities` are those that differ from the embedded broker's. All but `connect` is for threads of the servers."""
+
+    def __init__(self, world: World, capabilities: dict[str, Any], redelivery_limit: int) -> None:
+        self.away_until = 0.0
+        self.connections: dict[Process, SimulatedTransport] = {}
+        """The latest connection of each worker."""
+        self.deliveries: Counter[str] = Counter()
+        """The highest delivery count of each order."""
+        self.full_until = 0.0
+        """Until then, a queue takes only the first message of each batch that a worker sends."""
+        self._world = world
+        self._broker = Broker("broker", QueueSettings(redelivery_limit=redelivery_limit), BrokerClock())
+        own = self._accept()
+        self._session = own.open_session(transacted=False, deadline=None)
+        self._capabilities = replace(own.capabilities, **capabilities)
+        self.administration = own.administration()
+
+    def connect(self, endpoint: contract.Endpoint, listener: TransportListener, *, deadline: float | None) -> SimulatedTransport:
+        if self._world.scheduler.now < self.away_until:
+            raise ConnectionLostError("connection refused")
+        there = self._accept()
+        transport = SimulatedTransport(self, Link(self._world, listener.lost, there.lose), there)
+        transport.peer, transport.capabilities = there.peer, self._capabilities
+        self.connections[transport.link.worker] = transport
+        return transport
+
+    def send(self, destination: Destination, contents: Sequence[PlainContent]) -> None:
+        self._session.open_sender(destination, None).send(contents, room_deadline=None, confirm_timeout=None)
+
+    def waiting(self, queue: Queue) -> list[Content]:
+        broker = self._broker
+        return broker.executor.ask(lambda: [entry.content for entry in broker.dispatcher.line(queue.name).queue.browse()])
+
+    def unconsumed(self, ignored: Sequence[Queue]) -> list[str]:
+        """Describe the queues and subscriptions that have messages, whether visible, delayed or delivered."""
+        broker, names = self._broker, [queue.name for queue in ignored]
+        lines = broker.dispatcher.lines
+        sizes = broker.executor.ask(
+            lambda: {name: line.queue.stats.current + line.queue.stats.pending for name, line in lines.items()}
+        )
+        return [f"{name} has {size} messages" for name, size in sizes.items() if size and name not in names]
+
+    def room_for(self, messages: Sequence[PlainContent]) -> int:
+        return 1 if self._world.scheduler.now < self.full_until else len(messages)
+
+    def check(self) -> None:
+        invariants.check(self._broker)
+
+    def _accept(self) -> EmbeddedTransport:
+        return EmbeddedTransport(self._broker, SimpleNamespace(lost=lambda error: None), lambda broker, deadline: None)
+
+
+class SimulatedTransport(contract.Transport):
+    def __init__(self, broker: SimulatedBroker, link: Link, there: contract.Transport) -> None:
+        self._broker = broker
+        self.link = link
+        self._there = there
+
+    def open_session(self, *, transacted: bool, deadline: float | None) -> SimulatedSession:
+        there = self.link.ask("open session", lambda: self._there.open_session(transacted=transacted, deadline=None), deadline)
+        return SimulatedSession(self._broker, self.link, there)
+
+    def close(self, deadline: float | None) -> None:
+        with suppress(ConnectionLostError, RequestTimeoutError):
+            self.link.ask("close", lambda: self._there.close(None), deadline)
+        self.link.close()
+
+
+class SimulatedSession(contract.TransportSession):
+    def __init__(self, broker: SimulatedBroker, link: Link, there: contract.TransportSession) -> None:
+        self.broker = broker
+        self._link = link
+        self._there = there
+        self._closed = False
+
+    def ask(self, what: str, call: Callable[[], Any], deadline: float | None, *words: object) -> Any:
+        if self._closed:
+            raise IllegalStateError("this session is closed")
+        return self._link.ask(what, call, deadline, *words)
+
+    def open_receiver(self, spec: ReceiverSpec, sink: Sink, deadline: float | None) -> SimulatedReceiver:
+        return self.ask("open receiver", lambda: SimulatedReceiver(self.broker, self._link, self._there, spec, sink), deadline)
+
+    def open_sender(self, destination: Destination, deadline: float | None) -> SimulatedSender:
+        return SimulatedSender(self, self.ask("open sender", lambda: self._there.open_sender(destination, None), deadline))
+
+    def flush(self, deadline: float | None) -> None:
+        self.ask("flush", lambda: self._there.flush(None), deadline)
+
+    def commit(self, deadline: float | None) -> None:
+        try:
+            self.ask("commit", lambda: self._there.commit(None), deadline)
+        except (UnansweredError, RequestTimeoutError) as error:
+            raise TransactionInDoubtError(str(error)) from error
+        except ConnectionLostError as error:
+            raise TransactionRolledBackError(str(error)) from error
+
+    def rollback(self, *, redelivery_delay: float, deadline: float | None) -> None:
+        self.ask("rollback", lambda: self._there.rollback(redelivery_delay=redelivery_delay, deadline=None), deadline)
+
+    def close(self, deadline: float | None) -> None:
+        closed, self._closed = self._closed, True
+        if not closed:
+            with suppress(ConnectionLostError):
+                self._link.ask("close session", lambda: self._there.close(None), deadline)
+
+
+class SimulatedSender(contract.Sender):
+    def __init__(self, session: SimulatedSession, there: contract.Sender) -> None:
+        self._session = session
+        self._there = there
+
+    def send(self, messages: Sequence[PlainContent], *, room_deadline: float | None, confirm_timeout: float | None) -> Any:
+        def send() -> object:
+            if any(one.properties().get(OVERSIZED) for one in messages):
+                raise SendError("refused", unsent=[one.message_id for one in messages]) from MessageTooLargeError("too large")
+            ids, room = [one.message_id for one in messages], self._session.broker.room_for(messages)
+            receipts = self._there.send(messages[:room], room_deadline=None, confirm_timeout=None)
+            if ids[room:]:
+                raise SendError("the queue is full", confirmed=ids[:room], unsent=ids[room:]) from ResourceAllocationError("full")
+            return receipts
+
+        what = messages[0].destination, *(one.body() for one in messages)
+        try:
+            return self._session.ask("send", send, SYSTEM_CLOCK.deadline(confirm_timeout), *what)
+        except (UnansweredError, RequestTimeoutError) as error:
+            raise SendError(str(error), in_doubt=[one.message_id for one in messages]) from error
+
+
+class SimulatedReceiver(contract.Receiver):
+    """The worker's receiver, and the sink of the broker's. The tag of an arrival is the broker's own arrival."""
+
+    def __init__(
+        self, broker: SimulatedBroker, link: Link, session: contract.TransportSession, spec: ReceiverSpec, sink: Sink
+    ) -> None:
+        self._deliveries = broker.deliveries
+        self._link = link
+        self._sink = sink
+        self._there = session.open_receiver(spec, self, None)
+        self.error_destination = self._there.error_destination
+
+    def request(self, count: int) -> None:
+        self._link.tell("request", lambda: self._there.request(count), count)
+
+    def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
+        fresh = [one.tag for one in arrivals if not one.settled]
+        if fresh:
+            self._link.tell("settle", lambda: self._there.settle(fresh, outcome), outcome.verb.value, *_named(fresh))
+        for one in arrivals:
+            one.settled = True
+
+    def drain(self, deadline: float | None) -> None:
+        self._link.ask("drain", lambda: self._there.drain(None), deadline)
+
+    def close(self, deadline: float | None) -> None:
+        with suppress(ConnectionLostError):
+            self._link.ask("close receiver", lambda: self._there.close(None), deadline)
+
+    def delivered(self, batch: list[Arrival]) -> None:
+        for one in batch:
+            one.handed_over = True
+            self._deliveries[one.content.body()] = max(self._deliveries[one.content.body()], one.delivery_count)
+        here = [
+            Arrival(self, one, one.content, delivery_count=one.delivery_count, persistent=one.persistent, size=one.size)
+            for one in batch
+        ]
+        self._link.push("delivery", lambda: self._sink.delivered(here), *_named(batch))
+
+    def recall(self) -> None:
+        self._link.push("recall", self._sink.recall)
+
+
+def _named(arrivals: Sequence[Arrival]) -> list[str]:
+    return [f"{one.content.body()}#{one.delivery_count}" for one in arrivals]

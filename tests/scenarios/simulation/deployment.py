@@ -1,0 +1,107 @@
+"""All that is there in one schedule: a broker, a history, one or two hosts with a worker each, a sender and an operator."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+from contextlib import suppress
+
+from jmsclient import Message, Queue
+from jmsclient.destination import Destination
+from jmsclient.errors import IllegalStateError
+from jmsclient.events import Event
+from jmsclient.jms.sending.outgoing import MessageIds, outgoing
+from jmsclient.message import PlainContent
+from jmsclient.transport.registry import register
+from jmsclient.trigger.execution.dead_letters import REASON
+from jmsclient.trigger.state.parked_sends import outgoing_of, send_again
+from tests.scenarios.simulation.application import DEAD_LETTERS, ORDERS, PAYMENTS, TRIGGER, Application
+from tests.scenarios.simulation.broker import SimulatedBroker
+from tests.scenarios.simulation.handler import OUTPUTS
+from tests.scenarios.simulation.history import HistoryServer, SimulatedHistory
+from tests.scenarios.simulation.host import SCHEME, Host
+from tests.scenarios.simulation.orders import Order, order_in
+from tests.scenarios.simulation.world import World
+
+
+class Deployment:
+    """Made and used on threads of the servers."""
+
+    def __init__(self, world: World) -> None:
+        capabilities = {
+            "delayed_release": world.draw("delayed_release", False, True),
+            "hold_limit": world.draw("hold_limit", None, None, 20.0),
+        }
+        self.world = world
+        self.application = application = Application(world)
+        self.history = HistoryServer(world)
+        self.broker = SimulatedBroker(world, capabilities, 8 if application.drawn.in_doubt == "redeliver" else -1)
+        register(SCHEME, self.broker)
+        self.dead_letter_queues = list(dict.fromkeys((application.dead_letters, DEAD_LETTERS)))
+        for queue in (ORDERS, PAYMENTS, *OUTPUTS, *self.dead_letter_queues):
+            self.broker.waiting(queue)  # the first use makes a queue
+        for queue in self.dead_letter_queues:
+            self.broker.administration.pause_consumption(queue)  # or nothing could be moved from there
+        self.hosts = [
+            Host(name, world, application, self.broker, SimulatedHistory(world, self.history))
+            for name in world.draw("hosts", "A", "AB")
+        ]
+        self.faults: Counter[str] = Counter()
+        self.sent_again: Counter[str] = Counter()
+        self.events: list[Event] = []
+        self._ids = MessageIds()
+        world.note("the broker has", capabilities, "and the trigger", application)
+
+    def hear(self, event: Event) -> None:
+        self.events.append(event)
+        self.world.note(f"event {event.name}:", event.text)
+
+    def send(self, orders: Sequence[Order]) -> None:
+        self.world.note("sends", *(order.name for order in orders))
+        sources, contents = self.application.sources, defaultdict(list)
+        for order in orders:
+            order.sent += 1
+            for source in sources if self.application.drawn.gathers else [sources[int(order.name[1:]) % len(sources)]]:
+                contents[source].append(self._content(order, source))
+        for source, messages in contents.items():
+            self.broker.send(source, messages)
+
+    def _content(self, order: Order, source: Destination) -> PlainContent:
+        """With `id_from`, only the business key identifies a repeated order."""
+        uuid = f"{order.name} {source.name}" if self.application.drawn.gathers else order.name
+        properties = {"order": order.name, "source": source.name, "customer": order.customer, "JMSXGroupID": order.customer}
+        message = Message(order.name, properties=properties if self.application.drawn.id_from else {**properties, "uuid": uuid})
+        now = self.world.servers.wall_ahead
+        return outgoing(message, destination=source, message_id=self._ids.next(), now=now, persistent=order.persistent)
+
+    def decide_parked(self) -> None:
+        """The operator decides about all that is In Doubt (TR-34)."""
+        for parked in self.history.store.in_doubt():
+            if parked.reason == "send_in_doubt" and (stored := outgoing_of(parked)) is not None and self.world.chance(0.7):
+                self.world.note("has the messages of", parked.id, "sent again")
+                self.sent_again.update(content.body() for _, content in stored)
+                send_again(self.history.store, parked, "operator")
+                continue
+            status = self.application.decide(self.application.orders[order_in(parked.id)])
+            with suppress(IllegalStateError):  # a late `complete` has settled it
+                self.history.store.decide(TRIGGER, parked.id, status, "operator", source=parked.source)
+
+    def put_back_dead_letters(self) -> None:
+        """The operator moves the dead letters back, and answers for those that say that they are In Doubt (TR-70)."""
+        if self.application.drawn.source == "topic":
+            return
+        for queue in self.dead_letter_queues:
+            for letter in self.broker.waiting(queue):
+                order, properties = self.application.orders[letter.body()], letter.properties()
+                order.sent += 1
+                order.permits += properties.get(REASON, "").startswith("in_doubt")
+                self.world.note("puts back", order.name)
+                with suppress(IllegalStateError):  # the queue refuses sends just now, and moves too
+                    self.broker.administration.move(queue, Queue(properties["source"]), message_ids=[letter.message_id])
+
+    def unfinished(self) -> list[str]:
+        """What the workers have yet to do."""
+        left = [f"{host.process.name} is busy" for host in self.hosts if host.busy]
+        left = left or self.broker.unconsumed(ignored=(*OUTPUTS, *self.dead_letter_queues))
+        left = left or [f"the outbox has {one}" for one in self.history.store.outbox.backlog(TRIGGER)]
+        return left or [f"{name} is decided and not done" for name in self.history.decided]

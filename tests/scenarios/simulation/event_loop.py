@@ -1,0 +1,76 @@
+"""asyncio under the scheduler: its own event loop with a simulated wait in place of the selector, and an executor of one thread."""
+
+from __future__ import annotations
+
+import asyncio
+import queue
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import Any
+
+from tests.scenarios.simulation.scheduler import Scheduler, SimpleQueue, Thread
+
+
+class EventLoop(asyncio.BaseEventLoop):
+    """Has timers and can be woken by other threads; has no sockets."""
+
+    def __init__(self, scheduler: Scheduler) -> None:
+        super().__init__()
+        self._scheduler = scheduler
+        self._wake_ups = SimpleQueue(scheduler)
+        self._selector = self
+
+    def time(self) -> float:
+        return self._scheduler.now
+
+    def select(self, timeout: float | None) -> None:
+        self._scheduler.check_running()
+        self._scheduler.step()
+        with suppress(queue.Empty):
+            self._wake_ups.get(timeout)
+
+    def close(self) -> None:
+        """End the tasks that are left, which the garbage collector would do in the middle of another schedule."""
+        for task in asyncio.all_tasks(self):
+            with suppress(BaseException):
+                task.get_coro().close()
+        super().close()
+
+    def _write_to_self(self) -> None:
+        self._wake_ups.put(None)
+
+    def _process_events(self, events: None) -> None:
+        """There are none."""
+
+
+class Executor:
+    """Stands for a `ThreadPoolExecutor` of one thread."""
+
+    def __init__(self, scheduler: Scheduler, max_workers: int, thread_name_prefix: str) -> None:
+        assert max_workers == 1
+        self._calls = SimpleQueue(scheduler)
+        self._thread = Thread(scheduler, target=self._serve, name=thread_name_prefix)
+        self._shut = False
+
+    def submit(self, call: Callable[..., Any], *arguments: object) -> Future[Any]:
+        if self._shut:
+            raise RuntimeError("cannot schedule new futures after shutdown")
+        future: Future[Any] = Future()
+        self._calls.put((future, call, arguments))
+        if self._thread.ident is None:
+            self._thread.start()
+        return future
+
+    def shutdown(self, wait: bool) -> None:
+        assert not wait
+        self._shut = True
+        self._calls.put(None)
+
+    def _serve(self) -> None:
+        for future, call, arguments in iter(self._calls.get, None):
+            if future.set_running_or_notify_cancel():
+                try:
+                    future.set_result(call(*arguments))
+                except Exception as error:
+                    future.set_exception(error)

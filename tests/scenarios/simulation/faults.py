@@ -1,0 +1,132 @@
+"""What can go wrong, a function each, and when it does.
+
+Each schedule has only a few kinds of faults (swarm testing), for in a mix of all of them the violent ones hide the subtle ones. A
+fault is called on whatever thread has reached the point where it strikes, so it only sets things going and never waits.
+"""
+
+from __future__ import annotations
+
+from tests.scenarios.simulation.application import ORDERS
+from tests.scenarios.simulation.deployment import Deployment
+from tests.scenarios.simulation.handler import PARCELS
+from tests.scenarios.simulation.host import Host
+from tests.scenarios.simulation.scheduler import Process
+
+DURATIONS = (0.01, 0.01, 1.0, 1.0, 3.0, 8.0, 40.0, 100.0)
+"""Seconds that a fault lasts: less and more than a drain, a lease, a request and the recording of a completion may take."""
+POINTS = ("delivery", "claim", "resolver", "handler", "send", "commit", "complete", "release", "park", "settle", "drain", "open")
+
+
+def kill(deployment: Deployment, host: Host, seconds: float) -> None:
+    host.kill()
+
+
+def freeze(deployment: Deployment, host: Host, seconds: float) -> None:
+    """As SIGSTOP or a machine that swaps: leases run out under a worker that lives."""
+    host.process.frozen_until = deployment.world.scheduler.now + seconds
+
+
+def set_clock(deployment: Deployment, host: Host, seconds: float) -> None:
+    host.process.wall_ahead += deployment.world.random.uniform(-86400, 86400)
+
+
+def restart(deployment: Deployment, host: Host, seconds: float) -> None:
+    host.command(lambda: host.restart(grace=deployment.world.random.choice((0.0, 0.01, seconds))))
+
+
+def disable(deployment: Deployment, host: Host, seconds: float) -> None:
+    host.command(lambda: host.disable(deployment.world.random.choice((0.0, 0.01, 5.0)), seconds))
+
+
+def suspend(deployment: Deployment, host: Host, seconds: float) -> None:
+    host.command(lambda: host.suspend(seconds))
+
+
+def cut_link(deployment: Deployment, host: Host, seconds: float) -> None:
+    """One end may notice long before the other: then a message is delivered again while its first worker still commits it."""
+    if host.link is not None:
+        host.link.cut(*deployment.world.random.choice(((0, 0), (seconds, 0), (0, seconds))))
+
+
+def stall_link(deployment: Deployment, host: Host, seconds: float) -> None:
+    """Requests, or their confirmations, come late."""
+    if host.link is not None:
+        deployment.world.random.choice((host.link.up, host.link.down)).stalled_until = deployment.world.scheduler.now + seconds
+
+
+def lose_broker(deployment: Deployment, host: Host, seconds: float) -> None:
+    deployment.broker.away_until = deployment.world.scheduler.now + seconds
+    for connection in tuple(deployment.broker.connections.values()):
+        deployment.world.after(0, connection.link.cut)
+
+
+def refuse_sends(deployment: Deployment, host: Host, seconds: float) -> None:
+    administration = deployment.broker.administration
+    queue = deployment.world.random.choice((PARCELS, deployment.application.dead_letters))
+    deployment.world.after(0, lambda: administration.pause_production(queue))
+    deployment.world.after(seconds + 1, lambda: administration.resume_production(queue))
+
+
+def fill_queue(deployment: Deployment, host: Host, seconds: float) -> None:
+    """A batch of messages is confirmed only in part."""
+    deployment.broker.full_until = deployment.world.scheduler.now + seconds
+
+
+def recall(deployment: Deployment, host: Host, seconds: float) -> None:
+    administration = deployment.broker.administration
+    deployment.world.after(0, lambda: administration.pause_consumption(ORDERS))
+    deployment.world.after(seconds + 1, lambda: administration.resume_consumption(ORDERS))
+
+
+def lose_history(deployment: Deployment, host: Host, seconds: float) -> None:
+    """Where this strikes when a command is done, its reply is lost."""
+    host.history.away_until = deployment.world.scheduler.now + seconds
+
+
+def stall_history(deployment: Deployment, host: Host, seconds: float) -> None:
+    deployment.history.requests.stalled_until = deployment.world.scheduler.now + seconds
+
+
+def overtake_request(deployment: Deployment, host: Host, seconds: float) -> None:
+    host.history.detour = deployment.world.random.uniform(2.0, 8.0)
+
+
+def wipe_history(deployment: Deployment, host: Host, seconds: float) -> None:
+    """A database that also holds the handler's work would lose both together."""
+    if deployment.application.drawn.parameter != "transaction":
+        deployment.history.requests.write(deployment.history.forget)
+
+
+def send_again(deployment: Deployment, host: Host, seconds: float) -> None:
+    """The sender repeats an order that has just run, or still does."""
+    orders = [run.order for run in deployment.application.runs[-1:]]
+    deployment.world.after(0, lambda: deployment.send(orders))
+
+
+FAULTS = (
+    *(kill, freeze, set_clock, restart, disable, suspend),
+    *(cut_link, stall_link, lose_broker, refuse_sends, fill_queue, recall),
+    *(lose_history, stall_history, overtake_request, wipe_history, send_again),
+)
+
+
+class Nemesis:
+    """Lets faults strike: often at a few points of a message's way, and seldom anywhere else."""
+
+    def __init__(self, deployment: Deployment) -> None:
+        draw, random = deployment.world.draw, deployment.world.random
+        self._deployment = deployment
+        self._faults = draw("faults", random.sample(FAULTS, random.randint(1, 4)))
+        self._points = tuple(draw("points", random.sample(POINTS, 3)))
+        self._left = random.randint(1, 6)
+
+    def __call__(self, point: str, worker: Process) -> None:
+        deployment, world = self._deployment, self._deployment.world
+        if not self._left or worker.dead or not world.chance(0.2 if point.startswith(self._points) else 0.01):
+            return
+        self._left -= 1
+        fault, seconds = world.random.choice(self._faults), world.draw("seconds", *DURATIONS)
+        world.note("FAULT", fault.__name__, worker.name, f"({seconds:g} s)")
+        deployment.faults[fault.__name__] += 1
+        fault(deployment, next(host for host in deployment.hosts if host.process is worker), seconds)
+        world.scheduler.sleep(0)  # a thread that was killed or frozen stays here

@@ -1,0 +1,179 @@
+"""The simulated handler, in each form that a trigger accepts. It books orders, sends messages and sometimes fails."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import inspect
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from types import SimpleNamespace
+from typing import Any
+
+from jmsclient import Delivery, JmsClientError, Message, Queue, Session, TransientError, aio
+from jmsclient.history import HistoryTransaction
+from tests.scenarios.simulation.middleware import Call, current_call
+from tests.scenarios.simulation.orders import Order, Run
+from tests.scenarios.simulation.world import World
+
+OUTPUTS = INVOICES, PARCELS = Queue("invoices"), Queue("parcels")
+NUMBER = "number"
+"""The property that numbers the messages of one run to one queue."""
+OVERSIZED = "oversized"
+"""The property that makes the broker refuse a message."""
+
+
+class Handler:
+    def __init__(self, world: World, drawn: SimpleNamespace, orders: dict[str, Order]) -> None:
+        self.runs: list[Run] = []
+        self._world = world
+        self._drawn = drawn
+        self._orders = orders
+        self._failing = world.draw("failing", 0.0, 0.15, 0.4)
+        self._durations = world.draw("durations", (0,), (0, 0, 0, 0, 0, 0.05), (0, 0.003, 0.05), (0, 0.05, 1, 12))
+
+    def function(self) -> Callable[..., Any]:
+        """Return the function to declare, with the drawn parameters."""
+        annotations = self._parameters()
+
+        def plain(*values: object) -> None:
+            self._book(SimpleNamespace(**dict(zip(annotations, values, strict=True))))
+
+        async def awaited(*values: object) -> None:
+            await self._book_async(SimpleNamespace(**dict(zip(annotations, values, strict=True))))
+
+        book = plain if self._drawn.handler == "plain" else awaited
+        book.__annotations__ = annotations
+        book.__signature__ = inspect.Signature(
+            [inspect.Parameter(name, inspect.Parameter.POSITIONAL_OR_KEYWORD) for name in annotations]
+        )
+        if self._drawn.handler != "decorated":
+            return book
+        decorated = functools.wraps(book)(lambda *values: book(*values))
+        decorated.__annotations__ = annotations  # since Python 3.14, `wraps` does not copy assigned annotations
+        return decorated
+
+    def _parameters(self) -> dict[str, Any]:
+        drawn = self._drawn
+
+        def each(kind: type) -> Any:
+            return list[kind] if drawn.batch > 1 else kind
+
+        if drawn.parameter == "message only":
+            return {"message": each(Message)}
+        extra = {
+            "body": {"body": each(str)},
+            "session": {"session": Session if drawn.handler == "plain" else aio.Session},
+            "transaction": {"transaction": HistoryTransaction},
+        }
+        members = {"members": list[Message]} if drawn.source == "and" else {}
+        return {**members, "delivery": each(Delivery), **extra.get(drawn.parameter, {})}
+
+    def _book(self, given: SimpleNamespace) -> None:
+        with self._running(given) as call:
+            for queue, message in self._outgoing(call.runs) if hasattr(given, "session") else ():
+                given.session.create_producer(queue).send(message)
+            if seconds := self._duration():
+                self._world.scheduler.sleep(seconds)
+
+    async def _book_async(self, given: SimpleNamespace) -> None:
+        with self._running(given) as call:
+            for queue, message in self._outgoing(call.runs) if hasattr(given, "session") else ():
+                await (await given.session.create_producer(queue)).send(message)
+            if seconds := self._duration():
+                await asyncio.sleep(seconds)
+
+    def _duration(self) -> float:
+        return 0 if self._world.calm else self._world.random.choice(self._durations)
+
+    def _outgoing(self, runs: list[Run]) -> Iterator[tuple[Queue, Message]]:
+        """Yield one message again and again, because each send must copy it."""
+        message = Message("")
+        for run in runs:
+            for number in range(self._drawn.sends):
+                message.body = run.name
+                message.set_property(NUMBER, number)
+                message.set_property(OVERSIZED, run.oversized)
+                yield from ((queue, message) for queue in OUTPUTS[: self._drawn.outputs])
+
+    @contextmanager
+    def _running(self, given: SimpleNamespace) -> Iterator[Call]:
+        """Record the runs of one call around the block that waits, and decide how they end."""
+        world, worker = self._world, self._world.scheduler.current.process
+        deliveries = _listed(getattr(given, "delivery", []))
+        messages = getattr(given, "members", [])[:1] or [one.message for one in deliveries] or _listed(given.message)
+        orders = [self._orders[message.properties["order"] if message.properties else message.body[0]] for message in messages]
+        call = Call(orders, [self._begin(order) for order in orders])
+        for run in call.runs:
+            run.call = call.runs
+            run.oversized = bool(self._drawn.oversized) and not world.calm and world.chance(self._drawn.oversized)
+        if self._drawn.middleware:
+            current_call.get().runs = call.runs
+        if hasattr(given, "transaction"):
+            given.transaction.connection.append(call)
+        if self._drawn.on_commit:
+            call.on_commit = functools.partial(self._send_after_commit, deliveries[0], call.runs[0])
+        elif not hasattr(given, "session"):
+            for delivery, run in zip(deliveries, call.runs, strict=False):
+                for queue, message in self._outgoing([run]):
+                    delivery.send(queue, message)
+        world.reach("handler", worker, *(run.name for run in call.runs))
+        try:
+            yield call
+        except asyncio.CancelledError:
+            if self._may_have_timed_out(call.runs[0]):
+                call.fail()
+            raise
+        except JmsClientError:  # of the session
+            call.fail()
+            raise
+        finally:
+            for run in call.runs:
+                run.ended = world.scheduler.now
+        self._end(call, deliveries, given)
+
+    def _send_after_commit(self, delivery: Delivery, run: Run) -> None:
+        for count, (queue, message) in enumerate(self._outgoing([run])):
+            try:
+                delivery.send(queue, message)
+            except (TransientError, ValueError):  # of send middleware; Django would log it
+                run.sent_before_error = count
+                return
+
+    def _begin(self, order: Order) -> Run:
+        scheduler = self._world.scheduler
+        run = Run(f"{order.name}.{len(order.runs) + 1}", order, scheduler.current.process, scheduler.now)
+        order.runs.append(run)
+        self.runs.append(run)
+        return run
+
+    def _may_have_timed_out(self, run: Run) -> bool:
+        """The timer starts before the handler, and the process may have been frozen in between."""
+        timeout, began = self._drawn.timeout, run.began - 0.2
+        return timeout is not None and (self._world.scheduler.now - began >= timeout or run.worker.frozen_until > began)
+
+    def _end(self, call: Call, deliveries: list[Delivery], given: SimpleNamespace) -> None:
+        world, random = self._world, self._world.random
+        for run in call.runs:
+            run.outcome = "returned"
+            if run.oversized:
+                Call([run.order], [run]).fail()
+        how = random.choice(("raise", "raise", "alone")) if not world.calm and world.chance(self._failing) else None
+        error = random.choice((TransientError, ValueError))("the handler fails")
+        if how == "alone" and deliveries and not hasattr(given, "session"):
+            failed = random.randrange(len(deliveries))
+            Call([call.orders[failed]], [call.runs[failed]]).fail()
+            deliveries[failed].fail(error)
+        elif how == "alone" and isinstance(getattr(given, "session", None), Session):
+            call.fail()
+            given.session.rollback()
+        elif how is not None:
+            how = "raise"
+            call.fail()
+        world.reach("handler done", call.runs[0].worker, *(f"{run.name} {run.outcome}" for run in call.runs), how or "")
+        if how == "raise":
+            raise ExceptionGroup("tasks fail", [error]) if world.chance(0.2) else error
+
+
+def _listed(value: Any) -> list[Any]:
+    return value if isinstance(value, list) else [value]

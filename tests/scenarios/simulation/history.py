@@ -1,0 +1,188 @@
+"""A history on a server, as Redis is one: it may be out of reach, answer too late, and forget (TR-39, TR-49, TR-53).
+
+The entries are those of the real memory history.
+"""
+
+from __future__ import annotations
+
+import queue
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+from types import SimpleNamespace
+from typing import Any
+
+from jmsclient.errors import HistoryUnavailableError, LeaseLostError
+from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory, HistoryTransaction, ParkedMessage
+from jmsclient.history.entries import KNOWN, Claim, Command, Complete, Entry, Park, Reply, State
+from jmsclient.history.memory import MemoryHistory
+from jmsclient.message.envelope import decode
+from tests.scenarios.simulation.middleware import Call
+from tests.scenarios.simulation.network import Pipe
+from tests.scenarios.simulation.orders import order_in
+from tests.scenarios.simulation.scheduler import SimpleQueue
+from tests.scenarios.simulation.world import World
+
+OUTBOX_CALLS = ("prepare", "destinations", "take", "settle", "backlog", "waiting")
+
+
+class ConstraintError(Exception):
+    """The database's own error, as Django raises it from a commit."""
+
+
+class HistoryServer:
+    """Carries out one request after the other. Those that wait while it stalls take effect after their askers have given up."""
+
+    def __init__(self, world: World) -> None:
+        self.requests = Pipe(world, world.servers, "history")
+        self.store = MemoryHistory()
+        self.losses = 0
+        self.ever_parked: set[str] = set()
+        self.forgotten: set[str] = set()
+        """The orders that were parked, in a join's set or in the outbox when the store lost its entries."""
+
+    @property
+    def parked(self) -> set[str]:
+        """The orders that wait for an operator."""
+        return {order_in(one.id) for one in self.store.in_doubt()}
+
+    @property
+    def decided(self) -> list[str]:
+        """The stored copies that a worker has yet to finish. An incomplete set is not among them."""
+        undecided = {(one.source, one.id) for one in self.store.in_doubt()}
+        copies = [one for one in self.store._copies(None) if one.stored.decision != "join"]
+        return [one.copy.id for one in copies if (one.copy.source, one.copy.id) not in undecided]
+
+    def forget(self) -> None:
+        """Lose all entries, and be cautious from now on."""
+        records = [record for queue in self.store.outbox._queues.values() for record in queue.waiting.values()]
+        self.forgotten |= {order_in(decode(record.envelope).body()) for record in records}
+        self.forgotten |= {order_in(one.copy.id) for one in self.store._copies(None)}
+        positions = self.store.outbox._positions  # on Redis they follow the clock
+        self.store = MemoryHistory()
+        self.store.outbox._positions = positions
+        self.losses += 1
+
+    def apply(self, command: Command) -> Reply:
+        if isinstance(command, Claim):
+            return self._claim(command)
+        (reply,) = self.store.exchange([command])
+        if reply.done and isinstance(command, Park):
+            self.ever_parked.add(order_in(command.id))
+        return reply
+
+    def _claim(self, command: Claim) -> Reply:
+        """The Redis history can be cautious and brief, which the one in memory never is."""
+        if self.losses and not command.undeterred and self.store.lookup(command.trigger, command.id, source=command.source) is None:
+            return Reply(done=False, cautious=True)
+        (reply,) = self.store.exchange([command])
+        if command.brief and not reply.done and reply.entry is not None and reply.entry.state is State.COMPLETED:
+            return KNOWN
+        return replace(reply, cautious=True) if self.losses else reply
+
+
+class SimulatedHistory(DocumentHistory):
+    """The connection of one worker's host to the server. Until `away_until` requests and replies are lost."""
+
+    durable = True
+    transactional = True
+
+    def __init__(self, world: World, server: HistoryServer) -> None:
+        self.away_until = 0.0
+        self.detour = 0.0
+        """Seconds that the next request is under way. Its asker gives up meanwhile, and those on a new connection overtake it."""
+        self._world = world
+        self._server = server
+        self._losses = 0
+        self.outbox = SimpleNamespace(**{name: partial(self._ask_outbox, name) for name in OUTBOX_CALLS})
+
+    def exchange(self, commands: Sequence[Command]) -> list[Reply]:
+        world, worker = self._world, self._world.scheduler.current.process
+        point = type(commands[0]).__name__.lower()
+
+        def carry_out() -> list[Reply]:
+            replies = [self._server.apply(one) for one in commands]
+            world.reach(f"{point} done", worker, *map(_told, commands, replies))
+            return replies
+
+        world.reach(point, worker, *(one.id for one in commands))
+        return self._ask(carry_out)
+
+    @contextmanager
+    def transaction(self, completion: Complete | None) -> Iterator[HistoryTransaction]:
+        """The connection is a list, to which the handler adds its call. A deferred constraint may fail the commit."""
+        world, worker, calls = self._world, self._world.scheduler.current.process, []
+
+        def commit() -> bool:
+            done = completion is None or self._server.apply(completion).done
+            for run in (run for call in calls for run in call.runs):
+                run.committed, run.committed_at = done, world.scheduler.now
+            world.reach("commit done", worker, "in the database:", "yes" if done else "no")
+            return done
+
+        self._ask(lambda: None)
+        yield HistoryTransaction(calls)
+        world.reach("commit", worker, "in the database")
+        if not world.calm and world.chance(0.15):
+            world.note("a deferred constraint fails")
+            for call in calls:
+                Call(call.orders).fail()
+            raise ConstraintError
+        if not self._ask(commit, locks_entry=True):
+            raise LeaseLostError("another owner holds the entry")
+        for call in calls:
+            call.on_commit()
+
+    def lookup_many(self, trigger: str, ids: Iterable[tuple[str, str]]) -> list[Entry | None]:
+        return self._ask(lambda: self._server.store.lookup_many(trigger, ids))
+
+    def in_doubt(self, trigger: str | None = None) -> list[ParkedMessage]:
+        return self._ask(lambda: self._server.store.in_doubt(trigger))
+
+    def decided(self, trigger: str | None = None, *, limit: int = 100) -> list[ParkedMessage]:
+        return self._ask(lambda: self._server.store.decided(trigger, limit=limit))
+
+    def purge_expired(self) -> int:
+        return self._ask(self._server.store.purge_expired)
+
+    def statistics(self) -> dict[str, int]:
+        return self._ask(self._server.store.statistics)
+
+    def lost_at(self, trigger: str) -> int:
+        return self._losses
+
+    def close(self) -> None:
+        """There is no connection to close."""
+
+    def _ask_outbox(self, name: str, *arguments: Any) -> Any:
+        if name in ("take", "settle"):
+            self._world.reach("send", self._world.scheduler.current.process, "outbox", name)
+        return self._ask(lambda: getattr(self._server.store.outbox, name)(*arguments))
+
+    def _ask(self, call: Callable[[], Any], *, locks_entry: bool = False) -> Any:
+        """A commit holds the lock on its entry, so no later request can overtake it."""
+        scheduler = self._world.scheduler
+        answer = SimpleQueue(scheduler)
+
+        def serve() -> None:
+            result = call()
+            if scheduler.now >= self.away_until:
+                answer.put((result, self._server.losses))
+
+        if self.detour and not locks_entry:
+            detour, self.detour = self.detour, 0.0
+            self._world.after(detour, lambda: self._world.calm or self._server.requests.write(serve))
+        elif scheduler.now >= self.away_until:
+            self._server.requests.write(serve)
+        try:
+            result, self._losses = answer.get(OPERATION_TIMEOUT)
+        except queue.Empty:
+            self._world.note("has no answer from the history")
+            raise HistoryUnavailableError("no answer in time") from None
+        return result
+
+
+def _told(command: Command, reply: Reply) -> str:
+    over = "" if reply.entry is None else f" over {reply.entry.state.value}"
+    return f"[{type(command).__name__} {command.id} by {command.token[-6:]}{over}: {'yes' if reply.done else 'no'}]"

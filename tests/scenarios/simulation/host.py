@@ -1,0 +1,132 @@
+"""A machine with a supervisor: it keeps one real Worker running, and starts another process when that is killed or stopped."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+
+from jmsclient import Worker
+from jmsclient.errors import ConnectionLostError, RequestTimeoutError
+from jmsclient.trigger.running import RunningTrigger
+from jmsclient.worker import StopReport
+from tests.scenarios.simulation.application import TRIGGER, Application
+from tests.scenarios.simulation.broker import SimulatedBroker
+from tests.scenarios.simulation.history import SimulatedHistory
+from tests.scenarios.simulation.network import Link
+from tests.scenarios.simulation.scheduler import Process, SimpleQueue
+from tests.scenarios.simulation.world import World
+
+SCHEME = "simulated"
+
+
+@dataclass(frozen=True)
+class Halt:
+    """A call of `stop` or `disable` that has returned."""
+
+    call: str
+    worker: Process
+    grace: float
+    began: float
+    ended: float
+
+
+class Host:
+    def __init__(
+        self, name: str, world: World, application: Application, broker: SimulatedBroker, history: SimulatedHistory
+    ) -> None:
+        self.name = name
+        self.history = history
+        self.halts: list[Halt] = []
+        self.reports: list[StopReport] = []
+        self._world = world
+        self._application = application
+        self._broker = broker
+        self._starts = 0
+        self._start(after=0.0)
+
+    @property
+    def link(self) -> Link | None:
+        connection = self._broker.connections.get(self.process)
+        return connection and connection.link
+
+    @property
+    def trigger(self) -> RunningTrigger | None:
+        return self._worker and self._worker.triggers.get(TRIGGER)
+
+    @property
+    def busy(self) -> bool:
+        return bool(self.commands_left or self.trigger.at_hand or self.trigger.calls)
+
+    def command(self, call: Callable[[], object]) -> None:
+        """Have the worker's main thread make a call, after those that it was given before."""
+        self.commands_left += 1
+        self._commands.put(call)
+
+    def kill(self) -> None:
+        """No `finally` block runs. The broker may take some seconds to notice."""
+        link, self.process.dead = self.link, True
+        self._start(after=self._world.random.choice((0.0, 1.0)))
+        if link is not None:
+            self._world.after(self._world.random.choice((0.0, 0.01, 3.0)), link.cut)
+
+    # -- commands ---------------------------------------------------------------------------------------------------
+
+    def stop(self, grace: float) -> None:
+        self._halt("stop", grace, lambda: self.reports.append(self._worker.stop(grace)))
+
+    def restart(self, grace: float) -> None:
+        """The program may go on for a while after its worker has stopped."""
+        self.stop(grace)
+        self._world.scheduler.sleep(self._world.random.choice((0.0, 15.0)))
+        self.kill()
+
+    def disable(self, grace: float, seconds: float) -> None:
+        self._halt("disable", grace, lambda: self.trigger.disable(grace))
+        self._world.scheduler.sleep(seconds)
+        self._persist("enable", self.trigger.enable)
+
+    def suspend(self, seconds: float) -> None:
+        self.trigger.suspend()
+        self._world.scheduler.sleep(seconds)
+        self.trigger.resume()
+
+    def resume(self) -> None:
+        self.trigger.resume()
+
+    # -- the process ------------------------------------------------------------------------------------------------
+
+    def _start(self, after: float) -> None:
+        """Each process has clocks of its own, and its wall clock is up to twenty minutes wrong (TR-43)."""
+        world = self._world
+        self._starts += 1
+        self.process = Process(f"{self.name}:{self._starts}", monotonic_ahead=world.random.uniform(10, 1e5))
+        self.process.wall_ahead += world.random.uniform(-1200, 1200)
+        self.process.frozen_until = world.scheduler.now + after
+        self.commands_left = 1  # its start
+        self._commands = SimpleQueue(world.scheduler)
+        self._worker: Worker | None = None
+        world.scheduler.spawn(self.process, "main", self._main)
+
+    def _main(self) -> None:
+        process = self.process
+        self._worker = Worker(f"{SCHEME}:?reconnect=yes", history=self.history)
+        self._application.declare(self._worker)
+        self._persist("start", self._worker.start)
+        while not process.dead:
+            self.commands_left -= 1
+            self._commands.get()()
+
+    def _persist(self, name: str, call: Callable[[], None]) -> None:
+        while True:
+            self._world.note(name)
+            with suppress(ConnectionLostError, RequestTimeoutError):
+                return call()
+            self._world.scheduler.sleep(3.0)
+
+    def _halt(self, name: str, grace: float, call: Callable[[], object]) -> None:
+        began = self._world.scheduler.now
+        self._world.note(name, "with a grace of", grace)
+        call()
+        self._world.note(name, "returns")
+        self.halts.append(Halt(name, self.process, grace, began, self._world.scheduler.now))

@@ -1,0 +1,119 @@
+"""Middleware that changes messages, raises, and suppresses or replaces errors. Each records what it does to the orders."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from types import SimpleNamespace
+
+from jmsclient import HandlerCall, Middleware, TransientError
+from jmsclient.trigger.delivery import PendingMessage
+from tests.scenarios.simulation.orders import Order, Run
+from tests.scenarios.simulation.world import World
+
+STAMP = "stamp"
+
+
+@dataclass
+class Call:
+    """The orders of the current handler call, and their runs once the handler has begun."""
+
+    orders: list[Order]
+    runs: list[Run] = field(default_factory=list)
+    on_commit: Callable[[], None] = lambda: None
+
+    def fail(self) -> None:
+        for order in self.orders:
+            order.has_failed = True
+        for run in self.runs:
+            run.outcome = "failed"
+
+
+current_call: ContextVar[Call] = ContextVar("call")
+
+
+class Recording(Middleware):
+    """The outermost one, which tells the others and the handler about the call."""
+
+    def __init__(self, orders: dict[str, Order]) -> None:
+        self._orders = orders
+
+    @contextmanager
+    def around_handler(self, call: HandlerCall) -> Iterator[None]:
+        current_call.set(Call([self._orders[message.body] for message in call.messages]))
+        yield
+
+
+class Drawn(Middleware):
+    def __init__(self, world: World, drawn: SimpleNamespace) -> None:
+        self._world = world
+        self._drawn = drawn
+
+
+class Changing(Drawn):
+    @contextmanager
+    def around_send(self, outgoing: PendingMessage) -> Iterator[None]:
+        outgoing.message.set_property(STAMP, True)
+        yield
+
+
+class Raising(Drawn):
+    @contextmanager
+    def around_handler(self, call: HandlerCall) -> Iterator[None]:
+        self._may_raise("before the handler", 0.1)
+        yield
+        self._may_raise("after the handler", 0.2, fails=not self._drawn.commits)
+
+    @contextmanager
+    def around_send(self, outgoing: PendingMessage) -> Iterator[None]:
+        self._may_raise("before a send", 0.04, fails=not self._drawn.on_commit)
+        yield
+        self._may_raise("after a send", 0.04, fails=not self._drawn.on_commit)
+
+    def _may_raise(self, when: str, probability: float, *, fails: bool = True) -> None:
+        """`fails` is False if the call has already committed."""
+        if not self._world.calm and self._world.chance(probability):
+            self._world.note("middleware raises", when)
+            call = current_call.get()
+            (call if fails else Call(call.orders)).fail()
+            raise self._world.random.choice((TransientError, ValueError))("the middleware fails")
+
+
+class Suppressing(Drawn):
+    """Swallows every exception. Only the application's own may complete a message."""
+
+    @contextmanager
+    def around_handler(self, call: HandlerCall) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:
+            self._world.note("middleware suppresses", repr(error))
+            for order in current_call.get().orders:
+                order.suppressed |= order.has_failed
+
+
+class Replacing(Drawn):
+    @contextmanager
+    def around_handler(self, call: HandlerCall) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:
+            self._world.note("middleware replaces", repr(error))
+            raise self._world.random.choice((TransientError, ValueError))("the middleware replaces an error") from error
+
+
+class Awaiting(Drawn):
+    @asynccontextmanager
+    async def around_handler(self, call: HandlerCall) -> AsyncIterator[None]:
+        await asyncio.sleep(self._world.latency())
+        yield
+        await asyncio.sleep(self._world.latency())
+
+
+def middleware_of(world: World, drawn: SimpleNamespace, orders: dict[str, Order]) -> list[Middleware]:
+    kinds = {"change": Changing, "raise": Raising, "suppress": Suppressing, "replace": Replacing}
+    chosen = [kinds[name] for name in drawn.middleware] + [Awaiting] * (drawn.handler == "async middleware")
+    return [Recording(orders), *(kind(world, drawn) for kind in chosen)] if chosen else []

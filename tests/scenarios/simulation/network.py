@@ -1,0 +1,123 @@
+"""A worker's link to the broker. As with TCP, all arrives in order or the link is lost, which each end learns for itself."""
+
+from __future__ import annotations
+
+import queue
+from collections.abc import Callable
+from typing import Any
+
+from jmsclient.clock import SYSTEM_CLOCK
+from jmsclient.errors import ConnectionLostError, JmsClientError, RequestTimeoutError
+from tests.scenarios.simulation.scheduler import Process, SimpleQueue
+from tests.scenarios.simulation.world import World
+
+
+class UnansweredError(ConnectionLostError):
+    """The link was lost after the request was written, so the broker may have carried it out."""
+
+
+class Pipe:
+    """One direction of a link. What is written to it are calls, which a thread at the other end makes."""
+
+    def __init__(self, world: World, reader: Process, name: str) -> None:
+        self.stalled_until = 0.0
+        self._world = world
+        self._calls = SimpleQueue(world.scheduler)
+        self._end: tuple[float, Callable[[], object]] | None = None
+        world.scheduler.spawn(reader, name, self._read)
+
+    def write(self, call: Callable[[], object]) -> None:
+        self._calls.put((self._world.scheduler.now + self._world.latency(), call))
+
+    def cut(self, noticed_after: float, notice: Callable[[], object]) -> None:
+        """Nothing more arrives, not even what is on its way."""
+        if self._end is None:
+            self._end = noticed_after, notice
+            self.write(notice)  # only to wake the reader
+
+    def _read(self) -> None:
+        scheduler = self._world.scheduler
+        while self._end is None:
+            due, call = self._calls.get()
+            while (left := max(due, self.stalled_until) - scheduler.now) > 0:
+                scheduler.sleep(left)
+            if self._end is None:
+                call()
+        seconds, notice = self._end
+        scheduler.sleep(seconds)
+        notice()
+
+
+class Link:
+    """Made by the worker. `at_worker` and `at_broker` are called where that end finds the link lost."""
+
+    def __init__(self, world: World, at_worker: Callable[[Exception], object], at_broker: Callable[[], object]) -> None:
+        self.worker = world.scheduler.current.process
+        self.up = Pipe(world, world.servers, f"broker for {self.worker.name}")
+        self.down = Pipe(world, self.worker, "io")
+        self.lost = False
+        """The worker knows that the link is gone."""
+        self._world = world
+        self._at_worker = at_worker
+        self._at_broker = at_broker
+        self._unanswered: list[SimpleQueue] = []
+
+    def tell(self, what: str, call: Callable[[], object], *words: object) -> None:
+        """Have the broker do something, and return at once."""
+
+        def carry_out() -> None:
+            call()
+            self._world.reach(f"{what} done", self.worker, *words)
+
+        if not self.lost:
+            self.up.write(carry_out)
+            self._world.reach(what, self.worker, *words)
+
+    def ask(self, what: str, call: Callable[[], Any], deadline: float | None, *words: object) -> Any:
+        """Have the broker do something, and wait for what it returns or raises."""
+        if self.lost:
+            raise ConnectionLostError("the link is lost")
+        answer = SimpleQueue(self._world.scheduler)
+        self._unanswered.append(answer)
+        self.tell(what, lambda: self._answer(call, answer), *words)
+        try:
+            result = answer.get(SYSTEM_CLOCK.left(deadline))
+        except queue.Empty:
+            result = RequestTimeoutError(f"no answer to {what}")
+        self._unanswered.remove(answer)
+        if isinstance(result, JmsClientError):
+            self._world.note(what, "raises", repr(result))
+            raise result
+        return result
+
+    def push(self, what: str, call: Callable[[], object], *words: object) -> None:
+        """The broker has something for the worker."""
+
+        def arrive() -> None:
+            call()
+            self._world.reach(what, self.worker, *words)
+
+        self.down.write(arrive)
+
+    def cut(self, worker_notices_after: float = 0.0, broker_notices_after: float = 0.0) -> None:
+        self.up.cut(broker_notices_after, self._at_broker)
+        self.down.cut(worker_notices_after, self._notice_loss)
+
+    def close(self) -> None:
+        self.lost = True
+        self.cut()
+
+    def _answer(self, call: Callable[[], Any], answer: SimpleQueue) -> None:
+        try:
+            result = call()
+        except JmsClientError as error:
+            result = error
+        self.down.write(lambda: answer.put(result))
+
+    def _notice_loss(self) -> None:
+        closed, self.lost = self.lost, True
+        for answer in tuple(self._unanswered):
+            answer.put(UnansweredError("the link was lost"))
+        if not closed:
+            self._world.note("finds its link lost")
+            self._at_worker(ConnectionLostError("the link was lost"))

@@ -1,0 +1,50 @@
+"""What is true of each order and each run of the handler, whatever the broker and the history believe."""
+
+from __future__ import annotations
+
+import math
+import re
+from dataclasses import dataclass, field
+
+from tests.scenarios.simulation.scheduler import Process
+
+
+@dataclass(eq=False)
+class Run:
+    """One order in one call of the handler. The messages that it sends have its `name` as their body."""
+
+    name: str
+    order: Order
+    worker: Process
+    began: float
+    ended: float = math.inf
+    outcome: str = "cut off"
+    """"returned", or "failed" if the handler, its middleware, its timeout or a refused send has failed it before any commit."""
+    call: list[Run] = field(default_factory=list)
+    """The runs of its call, in the order of the batch."""
+    oversized: bool = False
+    committed: bool = False
+    """Whether the database has committed its `HistoryTransaction`."""
+    committed_at: float = 0.0
+    sent_before_error: int | None = None
+    """How many messages its commit callback had sent when it raised."""
+
+
+@dataclass(eq=False)
+class Order:
+    name: str
+    customer: str
+    persistent: bool
+    sent: int = 0
+    permits: int = 0
+    """How often a resolver or the operator has said that the order is to be run, although it may have run before."""
+    has_failed: bool = False
+    """Whether the application has raised an error for it, in a run or before one."""
+    suppressed: bool = False
+    """Whether middleware has suppressed such an error."""
+    runs: list[Run] = field(default_factory=list)
+
+
+def order_in(text: str) -> str:
+    """Return the name of the order in a history id or a run's name."""
+    return re.search(r"\bo\d+", text)[0]

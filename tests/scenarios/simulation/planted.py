@@ -1,0 +1,240 @@
+"""Faults that the library once had, to be put back one at a time: a simulation that does not find them proves nothing.
+
+Each names a function and the few words in it that mended the fault. Where those words change, say here how the fault reads now.
+"""
+
+from __future__ import annotations
+
+import inspect
+import pkgutil
+from typing import Any
+
+from tests.scenarios.simulation.faults import (
+    cut_link,
+    disable,
+    fill_queue,
+    freeze,
+    kill,
+    lose_broker,
+    lose_history,
+    refuse_sends,
+    restart,
+    send_again,
+    stall_link,
+)
+
+
+class PlantedFault:
+    """`found_by` is the invariant that the fault breaks. `circumstances` fix some of what a schedule draws, so that a test finds
+    in dozens of schedules what may take thousands otherwise. No seed is kept, for a change of the library changes its story."""
+
+    def __init__(self, function: str, mended: str, faulty: str, found_by: str, circumstances: dict[str, object]) -> None:
+        self.found_by = found_by
+        self.circumstances = circumstances
+        self._function = f"jmsclient.{function}"
+        self._mended = mended
+        self._faulty = faulty
+
+    def plant(self) -> None:
+        """Change the function for the rest of this process."""
+        function = inspect.unwrap(pkgutil.resolve_name(self._function))
+        names: dict[str, Any] = {}
+        exec(self.faulty_source(), function.__globals__, names)
+        function.__code__ = inspect.unwrap(names[function.__name__]).__code__
+
+    def faulty_source(self) -> str:
+        source = inspect.getsource(pkgutil.resolve_name(self._function))
+        assert self._mended in source, (
+            f"{self._function} no longer says {self._mended!r}: update tests/scenarios/simulation/planted.py"
+        )
+        return source.replace(self._mended, self._faulty).lstrip()
+
+
+SENDING = {"outputs": 2, "failing": 0.0, "on_error": "dead_letter"}
+BATCHING = {**SENDING, "batch": 3, "ordered": True, "order_by": None, "prefetch": None}
+SERIAL = {"hosts": "A", "concurrency": 1, "batch": 1, "micro_batch": 1, "ordered": True}
+REDELIVERING = {"failing": 0.4, "retry": None, "on_error": "redeliver"}
+DEAD_LETTERING = {"failing": 0.4, "retry": None, "on_error": "dead_letter", "on_retry_failure": "throw"}
+PARKING = {"transacted": False, "in_doubt": "park"}
+RUNNING_ANYWAY = {"in_doubt": "run", "in_progress": "in_doubt", "lease": 30.0}
+RECORDING = {"transacted": False, "parameter": "transaction", "handler": "plain", "batch": 1}
+
+PLANTED = {
+    # Mended before there was a simulation.
+    "settling-commits-for-a-running-handler": PlantedFault(
+        "trigger.state.in_flight:InFlight.settle",
+        "self._is_handler_running()",
+        "False",
+        "sends_follow_their_run",
+        {**DEAD_LETTERING, "transacted": True, "ordered": False, "outputs": 2, "parameter": "session", "faults": [refuse_sends]},
+    ),
+    "put-back-letter-is-a-duplicate": PlantedFault(
+        "trigger.execution.dead_letters:failed_run",
+        "FAILED_AT not in properties",
+        "True",
+        "nothing_is_lost",
+        {**DEAD_LETTERING},
+    ),
+    "disable-waits-for-a-resolver": PlantedFault(
+        "trigger.pipeline.loop:Pipeline.wait_until_gone",
+        " or parts.executor.busy",
+        "",
+        "a_halt_keeps_its_word",
+        {"resolver": True, "faults": [disable, kill], "points": ["handler", "park"], "lease": 6.0, "seconds": 0.01},
+    ),
+    "handler-begins-after-the-stop": PlantedFault(
+        "trigger.execution.threads:HandlerThreads.stop",
+        "self._works.clear()",
+        "pass",
+        "a_halt_keeps_its_word",
+        {"concurrency": 2, "micro_batch": 3, "batch": 1, "durations": [1], "faults": [restart], "points": ["handler"]},
+    ),
+    "disable-fails-a-transacted-handler": PlantedFault(
+        "trigger.policies.failures:FailurePolicy._ended_the_transaction",
+        "self._in_flight.detached",
+        "False",
+        "only_failures_are_dead_letters",
+        {**SENDING, "transacted": True, "faults": [disable], "points": ["handler"]},
+    ),
+    "paused-queue-fails-the-handler": PlantedFault(
+        "jms.sending.send_errors:is_permanent",
+        "ConfigurationError",
+        "DestinationPausedError",
+        "no_doubt_without_cause",
+        {**SENDING, "transacted": False, "faults": [refuse_sends]},
+    ),
+    "unreachable-broker-is-failed": PlantedFault(
+        "jms.sending.send_errors:is_permanent",
+        "ConfigurationError",
+        "ConnectionLostError",
+        "only_failures_are_dead_letters",
+        {**SENDING, "transacted": False, "faults": [lose_broker], "points": ["handler"], "seconds": 40},
+    ),
+    "unconfirmed-send-is-repeated": PlantedFault(
+        "trigger.execution.send_queue:SendQueue._retries",
+        "not publication.repeatable",
+        "False",
+        "sends_follow_their_run",
+        {**SENDING, "transacted": False, "faults": [stall_link], "points": ["send"], "seconds": 40},
+    ),
+    "lost-send-is-not-rolled-back": PlantedFault(
+        "trigger.execution.transaction:HandlerTransaction.failed",
+        "ended and ",
+        "",
+        "sends_follow_their_run",
+        {**SENDING, "transacted": True, "faults": [stall_link], "points": ["send"], "seconds": 40},
+    ),
+    "serial-trigger-passes-its-head": PlantedFault(
+        "trigger.state.in_flight:InFlight.leave",
+        "self.heads_back.append(arrival)",
+        "pass",
+        "order_is_kept",
+        {**SERIAL, **REDELIVERING, "faults": [send_again]},
+    ),
+    "spins-on-a-held-copy": PlantedFault(
+        "trigger.pipeline.deferred:Deferred.due",
+        "if able:",
+        "if True:",
+        "nothing_is_stuck",
+        {"delayed_release": False, "ordered": False, "durations": [12], "faults": [send_again], "points": ["handler"]},
+    ),
+    "send-middleware-loses-parked-sends": PlantedFault(
+        "trigger.execution.middleware_chain:with_send_middleware",
+        "prepare(token, writable)",
+        "prepare(str(id(writable)), writable)",
+        "nothing_is_lost",
+        {**SENDING, **PARKING, "middleware": ("change",), "faults": [refuse_sends, restart], "points": ["handler"], "seconds": 40},
+    ),
+    "outbox-sends-for-a-rollback": PlantedFault(
+        "trigger.execution.transaction:recording",
+        "call.fail(failure, CallPhase.TRANSACTION)",
+        "call.state, call.error, call.failed_in = call.state.FAILED, failure, CallPhase.HANDLER",
+        "sends_follow_their_run",
+        {**SENDING, **RECORDING, "outbox": True, "history_unavailable": "suspend", "middleware": ("suppress",)},
+    ),
+    # Found by the simulation.
+    "suppressed-middleware-error-sends": PlantedFault(
+        "trigger.execution.middleware_chain:_fail_on_error",
+        "error is not None",
+        "False",
+        "sends_follow_their_run",
+        {**SENDING, "transacted": False, "middleware": ("suppress", "raise")},
+    ),
+    "parked-sends-of-a-batch-interleave": PlantedFault(
+        "trigger.pipeline.parked:DecidedCopies._is_behind",
+        "predecessor is None",
+        "True",
+        "a_batch_sends_in_order",
+        {**BATCHING, **PARKING, "sends": 3, "faults": [refuse_sends, fill_queue, restart], "points": ["handler", "send"]},
+    ),
+    "refused-send-fails-its-batch": PlantedFault(
+        "trigger.execution.send_queue:_refuse",
+        "not publication.refuse(token, error)",
+        "True",
+        "only_failures_are_dead_letters",
+        {**BATCHING, "transacted": False, "oversized": 0.25},
+    ),
+    "failed-commit-loses-a-taken-message": PlantedFault(
+        "trigger.policies.disposal:Disposal.redeliver_uncommitted",
+        "not work.arrival.settled",
+        "True",
+        "nothing_is_lost",
+        {**RECORDING, "read_ahead": True, "non_persistent": "bypass", "faults": [lose_history]},
+    ),
+    "idle-lane-never-asks-again": PlantedFault(
+        "trigger.pipeline.admission:AdmissionControl.could_take",
+        "self._intake.idle",
+        "False",
+        "nothing_is_stuck",
+        {**SERIAL, **DEAD_LETTERING, "transacted": False, "source": "or", "faults": [refuse_sends], "seconds": 100},
+    ),
+    "refused-park-runs-again": PlantedFault(
+        "trigger.policies.duplicates:DuplicatePolicy._entry_changed",
+        "if runs_in_progress and",
+        "if False and",
+        "no_thread_raises",
+        {**RUNNING_ANYWAY, "handler": "plain", "timeout": 0.5, "durations": [12], "faults": [kill], "points": ["handler"]},
+    ),
+    "late-drain-ends-all-demand": PlantedFault(
+        "trigger.pipeline.flow_control:FlowControl._may_starve",
+        "self._intake.asks",
+        "False",
+        "nothing_is_stuck",
+        {**SERIAL, **REDELIVERING, "faults": [stall_link], "points": ["drain"], "seconds": 3},
+    ),
+    "hold-limit-ends-all-demand": PlantedFault(
+        "trigger.pipeline.flow_control:FlowControl.ask",
+        "self._hold and not",
+        "False and not",
+        "nothing_is_stuck",
+        {"hosts": "A", "hold_limit": 20.0, "ordered": False, "faults": [freeze], "points": ["delivery"], "seconds": 40},
+    ),
+    "unreachable-broker-fails-a-transaction": PlantedFault(
+        "trigger.execution.publisher:_send_in_transaction",
+        "is_outage(error)",
+        "False",
+        "only_failures_are_dead_letters",
+        {**SENDING, "transacted": True, "faults": [lose_broker, cut_link], "points": ["handler"], "seconds": 40},
+    ),
+    "committed-is-called-discarded": PlantedFault(
+        "trigger.pipeline.shutdown:Shutdown._taken_here",
+        "self._declaration.transacted",
+        "False",
+        "no_false_alarm",
+        {"transacted": True, "listening": True, "faults": [restart], "points": ["send", "commit"]},
+    ),
+    "only-handler-begins-after-the-stop": PlantedFault(
+        "trigger.execution.executor:HandlerExecutor.start",
+        "self._stopped",
+        "False",
+        "a_halt_keeps_its_word",
+        {**SERIAL, "micro_batch": 3, "transacted": False, "durations": [1], "faults": [restart], "points": ["handler"]},
+    ),
+    "failed-start-leaves-a-thread": PlantedFault(
+        "trigger.lane:Lane.__init__",
+        "self.close_session()",
+        "pass",
+        "nothing_is_stuck",
+        {"transacted": True, "faults": [stall_link], "points": ["open"], "seconds": 40},
+    ),
+}

@@ -1,0 +1,137 @@
+"""Draws a trigger's settings and its handler's form. A test fails if a setting is neither in these tables nor in `EXEMPT`."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+from tests.scenarios.simulation.world import World
+
+COMMON = {
+    "transacted": (False, False, True),
+    "concurrency": (1, 1, 2, 3),
+    "batch": (1, 1, 1, 3),
+    "micro_batch": (1, 1, 1, 3),
+    "ordered": (True, True, True, False),
+    "order_by": (None, None, None, None, "customer", "properties.customer", True, "function"),
+    "prefetch": (None, None, 1, 3),
+    "lease": (6.0, 6.0, 30.0),
+    "on_error": ("dead_letter", "dead_letter", "redeliver"),
+    "retry": (None, 2),
+    "on_retry_failure": ("throw", "throw", "throw", "suspend"),
+    "in_doubt": ("park", "park", "dead_letter"),
+    "history_unavailable": ("suspend", "suspend", "in_doubt"),
+    "resolver": (False, False, True),
+    "handler": ("plain", "plain", "plain", "plain", "async"),
+    "outputs": (0, 1, 2),
+}
+"""Every schedule draws each of these. `outputs` is the number of queues that the handler sends to."""
+
+FEATURES: dict[str, tuple[float, Any, tuple[Any, ...]]] = {
+    "source": (0.25, "queue", ("topic", "or", "and", "xor")),
+    "expires": (0.3, 86400.0, (5.0,)),
+    "selector": (0.1, None, ("customer IS NOT NULL",)),
+    "history": (0.04, True, (False,)),
+    "history_ttl": (0.04, 86400.0, (45.0,)),
+    "id_from": (0.2, None, ("properties.order", "function")),
+    "non_persistent": (0.1, "check", ("bypass",)),
+    "read_ahead": (0.7, False, (True,)),
+    "error_destination": (0.1, None, ("errors",)),
+    "max_deliveries": (0.1, 100, (2,)),
+    "on_error": (0.05, None, ("acknowledge",)),
+    "in_doubt": (0.1, None, ("acknowledge", "redeliver", "run")),
+    "in_progress": (0.08, "redeliver", ("in_doubt",)),
+    "history_unavailable": (0.1, None, ("resolver", "run")),
+    "retry": (0.15, None, ("Retry", "max_retries")),
+    "monitor": (0.5, False, (True,)),
+    "batch_wait": (0.4, 0.0, (0.5,)),
+    "timeout": (0.2, None, (0.5, 5.0)),
+    "rate_limit": (0.1, None, ("1/s", "50/s")),
+    "outbox": (0.3, False, (True,)),
+    "middleware": (0.35, (), (("change",), ("raise",), ("suppress",), ("suppress", "change", "raise"), ("replace", "change"))),
+    "handler": (0.1, None, ("decorated", "async middleware")),
+    "parameter": (0.5, None, ("body", "message only", "session", "session", "transaction", "transaction", "transaction")),
+    "sends": (0.4, 1, (3,)),
+    "oversized": (0.15, 0.0, (0.25,)),
+    "on_commit": (0.3, False, (True,)),
+    "abandoned": (0.05, "ask", ("retry",)),
+    "body_check": (0.1, False, (True,)),
+    "on_max_deliveries": (0.3, "dead_letter", ("acknowledge",)),
+    "max_run_time": (0.05, None, (3.0,)),
+    "resolver_timeout": (0.1, 3.0, (30.0,)),
+    "in_progress_delay": (0.1, 5.0, (1.0,)),
+    "monitor_interval": (0.5, 60.0, (2.0,)),
+    "monitor_tries": (0.3, None, (1,)),
+    "strict": (0.1, False, (True,)),
+}
+"""The probability that a schedule uses a feature, the value without it (None keeps that of `COMMON`), and the values with it.
+Few schedules have each, because many features at once would hide each other's bugs. `sends` counts the messages per queue, and
+`oversized` is the share of runs whose messages the broker refuses for good. With `on_commit`, a commit callback sends them."""
+
+EXEMPT = {
+    "name": "It is only a key in the history, and every schedule sets it.",
+    "options": "Its fields are drawn one by one.",
+    "max_retries": "It is drawn as a form of `retry`.",
+    "retry_interval": "It is drawn with `max_retries`.",
+    "operation_timeout": "It applies only to a history that is given as a URL.",
+    "max_abandoned_threads": "Only the liveness check reads it.",
+    "max_outage": "Only a warning at startup reads it.",
+}
+
+
+def draw_settings(world: World) -> SimpleNamespace:
+    """Return a value for each name of the tables, in a combination that a worker accepts."""
+    values = {name: world.draw(name, *choices) for name, choices in COMMON.items()}
+    for name, (probability, usual, choices) in FEATURES.items():
+        values[name] = world.feature(name, probability, values.get(name, usual), choices)
+    drawn = SimpleNamespace(**values)
+    _fit_source(drawn)
+    _fit_history(drawn)
+    _fit_handler(drawn)
+    if drawn.transacted or not drawn.ordered or drawn.source not in ("queue", "topic"):
+        drawn.order_by = None
+    drawn.monitor &= drawn.on_retry_failure == "suspend"
+    drawn.read_ahead &= drawn.non_persistent == "bypass"
+    drawn.batch_wait *= drawn.batch > 1
+    return drawn
+
+
+def _fit_source(drawn: SimpleNamespace) -> None:
+    drawn.gathers = drawn.source in ("and", "xor")
+    if drawn.gathers:
+        drawn.transacted, drawn.batch, drawn.history, drawn.non_persistent = False, 1, True, "check"
+    if drawn.source != "and":
+        drawn.expires = 86400.0
+    if drawn.source == "topic" and drawn.transacted:
+        drawn.concurrency = 1
+
+
+def _fit_history(drawn: SimpleNamespace) -> None:
+    if not drawn.history:
+        drawn.id_from = None
+        drawn.in_doubt = drawn.in_doubt.replace("park", "dead_letter")
+    drawn.resolver |= drawn.history_unavailable == "resolver"
+    drawn.outbox &= drawn.history and not drawn.transacted and drawn.history_unavailable in ("suspend", "in_doubt")
+
+
+def _fit_handler(drawn: SimpleNamespace) -> None:
+    fits = {
+        "session": drawn.transacted and drawn.handler != "decorated",
+        "transaction": drawn.history
+        and not drawn.transacted
+        and drawn.batch == 1
+        and drawn.handler == "plain"
+        and drawn.source != "and",
+        "message only": not drawn.transacted and not drawn.gathers,
+        "body": not drawn.gathers,
+    }
+    if not fits.get(drawn.parameter):
+        drawn.parameter = None
+    if drawn.parameter == "message only":
+        drawn.outputs = 0
+    elif drawn.transacted or drawn.outbox:
+        drawn.outputs = drawn.outputs or 1  # only its messages show whether a transaction has committed
+    if drawn.outbox or drawn.parameter in ("session", "transaction") or not drawn.outputs:
+        drawn.oversized = 0.0
+    drawn.on_commit &= drawn.parameter == "transaction"
+    drawn.commits = drawn.transacted or drawn.parameter == "transaction"

@@ -1,0 +1,119 @@
+"""Gives the library the scheduler's threads, time and chance instead of the system's, so that it needs no seam for a simulation.
+
+Wherever one of its modules has imported `threading`, `time` and the like, that name is bound to a substitute. A substitute has only
+what is simulated: where the library begins to use something else, a schedule fails with an AttributeError that names it. There is
+no way back, so a simulation has a process of its own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import queue
+import random
+import secrets
+import sys
+import threading
+import time
+from collections.abc import Iterable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from functools import cache
+from types import SimpleNamespace
+from typing import Any
+
+from jmsclient.history import contract, owner
+from jmsclient.outbox import relay
+from jmsclient.trigger.declaration.binding import takes_transaction
+from jmsclient.trigger.execution.threads import InlineMode
+from jmsclient_embedded.queues.consumer import BrokerConsumer
+from tests.scenarios.simulation.event_loop import EventLoop, Executor
+from tests.scenarios.simulation.scheduler import Lock, Scheduler, SimpleQueue, Thread
+
+_scheduler: Scheduler
+_MAIN_THREAD = SimpleNamespace(ident=0)  # none of the simulated ones: there are no signals here
+
+
+def use(scheduler: Scheduler, seed: int) -> None:
+    """Have the library run on this scheduler from now on."""
+    global _scheduler
+    _scheduler = scheduler
+    _install()
+    random.seed(seed)
+    takes_transaction.cache_clear()  # by their handlers it would keep a thousand schedules in memory
+
+
+class LibraryThread(Thread):
+    def __init__(self, **settings: Any) -> None:
+        super().__init__(_scheduler, **settings)
+
+
+class LibraryFuture(Future):
+    def result(self) -> Any:
+        _wait([self])
+        return super().result()
+
+
+def _wait(futures: Iterable[Future], timeout: float | None = None) -> None:
+    deadline = _scheduler.deadline(timeout)
+    for future in list(futures):
+        done = SimpleQueue(_scheduler)
+        future.add_done_callback(done.put)
+        with suppress(queue.Empty):
+            done.get(max(0.0, deadline - _scheduler.now))
+
+
+def _get_ident() -> int | None:
+    return _scheduler.current.ident
+
+
+def _monotonic() -> float:
+    return _scheduler.now + _scheduler.current.process.monotonic_ahead
+
+
+def _token(size: int = 8) -> str:
+    return random.randbytes(size).hex()
+
+
+def _is_dead(name: str | None) -> bool:
+    """A process is called HOST:NUMBER, and its death is seen on its own host only (TR-69)."""
+    host = _scheduler.current.process.name.partition(":")[0]
+    return any(one.process.name == name and one.process.dead and name.startswith(host) for one in _scheduler.threads)
+
+
+SUBSTITUTES = {
+    threading: SimpleNamespace(
+        Thread=LibraryThread,
+        Lock=lambda: Lock(_scheduler),
+        RLock=lambda: Lock(_scheduler),  # only a signal handler would re-enter it
+        get_ident=_get_ident,
+        current_thread=lambda: _scheduler.current,
+        main_thread=lambda: _MAIN_THREAD,
+    ),
+    threading.get_ident: _get_ident,
+    queue: SimpleNamespace(SimpleQueue=lambda: SimpleQueue(_scheduler), Empty=queue.Empty),
+    time: SimpleNamespace(monotonic=_monotonic, time=lambda: _scheduler.now + _scheduler.current.process.wall_ahead),
+    asyncio: SimpleNamespace(**{**vars(asyncio), "new_event_loop": lambda: EventLoop(_scheduler)}),
+    Future: LibraryFuture,
+    concurrent: SimpleNamespace(futures=SimpleNamespace(**{**vars(concurrent.futures), "wait": _wait})),
+    ThreadPoolExecutor: lambda *arguments, **settings: Executor(_scheduler, *arguments, **settings),
+    secrets: SimpleNamespace(token_hex=_token),
+    contract.new_token: _token,
+    owner.this_process: lambda: _scheduler.current.process.name,
+    owner.is_dead: _is_dead,
+}
+
+
+@cache
+def _install() -> None:
+    by_identity = {id(real): substitute for real, substitute in SUBSTITUTES.items()}
+    for names in [vars(module) for name, module in sys.modules.items() if name.startswith("jmsclient")]:
+        names.update({name: by_identity[id(value)] for name, value in names.items() if id(value) in by_identity})
+    for subclass in threading.Thread.__subclasses__():
+        if subclass.__module__.startswith("jmsclient"):
+            subclass.__bases__ = (LibraryThread,)
+    relay.POLL_INTERVAL = 2.0  # idle polls would take most of a schedule's time
+    InlineMode.__init__.__defaults__ = (_monotonic,)
+    BrokerConsumer.__hash__ = lambda outlet: (
+        outlet.holder.number
+    )  # the broker walks sets of them, else in the order of their addresses

@@ -1,0 +1,58 @@
+"""Runs asyncio tests against the embedded broker and real brokers."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from jmsclient import ConnectionLostError, aio, events
+from jmsclient.testing import ScriptedBackend
+from tests.support.waiting import TIMEOUT, async_wait_until
+
+AGAIN = "?reconnect=yes&initial_reconnect_delay=0.01&max_reconnect_delay=0.05"
+HOLDER = "import jmsclient, sys; connection = jmsclient.connect(sys.argv[1]); print(flush=True); sys.stdin.read()"
+everywhere = pytest.mark.parametrize(
+    "url", ["memory", "store", "attached", pytest.param("artemis", marks=pytest.mark.real)], indirect=True
+)
+on_both_loops = pytest.mark.parametrize("runner", ["asyncio", "uvloop"], indirect=True)
+
+
+@contextmanager
+def holding(store: Path) -> Iterator[tuple[str, subprocess.Popen[bytes]]]:
+    """Another process that holds a store, and the URL that attaches to it."""
+    url = f"embedded:held-{secrets.token_hex(4)}?store={store}"
+    with subprocess.Popen([sys.executable, "-c", HOLDER, url], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        try:
+            assert process.stdout.readline()
+            yield f"{url}&attach=yes", process
+        finally:
+            process.kill()
+
+
+async def outage(backend: ScriptedBackend, heard: list[events.Event]) -> None:
+    backend.refuse_connect(ConnectionLostError("away"))
+    backend.lose_link()
+    await async_wait_until(lambda: any(event.name == "link_lost" for event in heard))
+
+
+async def cancel(task: asyncio.Task[Any]) -> None:
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+
+
+async def left_on(connection: aio.Connection, queue: str, at_least: int = 0) -> list[tuple[Any, int]]:
+    """Body and delivery count of all that another consumer gets; `at_least` so many are waited for."""
+    async with connection.create_session() as session, session.create_consumer(queue) as consumer:
+        found: list[tuple[Any, int]] = []
+        while message := await consumer.receive(TIMEOUT if len(found) < at_least else 0):
+            found.append((message.body, message.delivery_count))
+        return found

@@ -1,0 +1,37 @@
+"""Publishes to and inspects RabbitMQ through AMQP 0-9-1."""
+
+from contextlib import contextmanager
+
+from tests.amqp.faults import cut
+from tests.support.waiting import wait_until
+
+
+@contextmanager
+def channel_to(url):
+    import pika
+
+    with pika.BlockingConnection(pika.URLParameters(url)) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        yield channel
+
+
+def publish(channel, exchange, key, *bodies):
+    import pika
+
+    for body in bodies:
+        channel.basic_publish(exchange, key, body, pika.BasicProperties("text/plain", message_id=body, delivery_mode=2))
+
+
+def depth(channel, queue):
+    return channel.queue_declare(queue, passive=True).method.message_count
+
+
+def texts(heard, event):
+    return [one.text for one in heard if one.name == event]
+
+
+def reconnect(connection):
+    before = connection._core.transport.present
+    cut(before)
+    wait_until(lambda: connection._core.transport.present not in (before, None))

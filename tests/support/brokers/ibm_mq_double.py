@@ -1,0 +1,17 @@
+"""Builds the test double for IBM MQ. `java/ibm_mq/IbmMqDouble.java` lists its switches, and says which parts are IBM's code."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.support.brokers.jms_providers import build, fetch
+
+URL = "ibmmq://app@unused.invalid/QM1?channel=APP.SVRCONN&factory=IbmMqDouble"
+"""Needs `classpath()` in CLASSPATH. The queues are inside the process that connects, so the host is never contacted."""
+
+
+def classpath() -> str:
+    """Return the double's classpath. Raises NotAvailable."""
+    jars = [fetch("com.ibm.mq:com.ibm.mq.allclient:9.4.2.0"), fetch("org.apache.activemq:artemis-selector:2.40.0")]
+    libraries = [str(jar) for folder in jars for jar in sorted(folder.glob("*.jar"))]
+    return ":".join([str(build(Path(__file__).with_name("java") / "ibm_mq", libraries)), *libraries])

@@ -1,0 +1,178 @@
+"""Servers that are reached through their Java clients, and those clients' jars."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import shutil
+import subprocess
+import zipfile
+from collections.abc import Sequence
+from pathlib import Path
+from urllib.parse import quote, urlencode
+
+from tests.support.brokers.artemis import VERSION as ARTEMIS_VERSION
+from tests.support.brokers.artemis import Artemis
+from tests.support.brokers.classic import Classic
+from tests.support.brokers.launching import Broker, NotAvailable, _alone, cache, listening, need
+
+_PLUGIN = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1"
+SMALL_JVM = ("-Xmx256m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
+ARTEMIS_CLIENT = f"org.apache.activemq:artemis-jakarta-client:{ARTEMIS_VERSION}"
+
+
+@_alone()
+def fetch(coordinates: str, packaging: str = "jar") -> Path:
+    """Return a folder with a Maven artifact: a jar with its dependencies, or an unpacked zip."""
+    group, artifact, version = coordinates.split(":")
+    folder = cache() / f"{artifact}-{version}-{packaging}s"
+    if not folder.exists():
+        part = folder.with_name(f"{folder.name}.part")
+        shutil.rmtree(part, ignore_errors=True)
+        part.mkdir()
+        (part / "pom.xml").write_text(
+            "<project><modelVersion>4.0.0</modelVersion><groupId>tests</groupId><artifactId>jars</artifactId><version>1</version>"
+            f"<dependencies><dependency><groupId>{group}</groupId><artifactId>{artifact}</artifactId><version>{version}</version>"
+            "</dependency></dependencies></project>"
+        )
+        goal = [f"{_PLUGIN}:copy-dependencies"] if packaging == "jar" else [f"{_PLUGIN}:copy", f"-Dartifact={coordinates}:zip"]
+        command = [need("mvn"), "-q", "-B", *goal, f"-DoutputDirectory={part}"]
+        done = subprocess.run(command, cwd=part, capture_output=True, text=True, timeout=600, check=False)
+        if done.returncode:
+            raise NotAvailable(f"{coordinates} cannot be fetched: {done.stdout[-500:]}{done.stderr[-500:]}")
+        for file in part.glob("*.zip"):
+            with zipfile.ZipFile(file) as archive:
+                archive.extractall(part)
+        part.rename(folder)
+    return folder
+
+
+@_alone()
+def build(sources: Path, libraries: Sequence[str]) -> Path:
+    """Return a folder with the classes of the Java files below `sources`. Each version of them is compiled once."""
+    files = sorted(sources.rglob("*.java"))
+    folder = cache() / f"{sources.name}-{hashlib.sha256(b''.join(map(Path.read_bytes, files))).hexdigest()[:12]}"
+    if not folder.exists():
+        part = folder.with_name(f"{folder.name}.part")
+        subprocess.run([need("javac"), "-nowarn", "-proc:none", "-cp", ":".join(libraries), "-d", part, *files], check=True)
+        part.rename(folder)
+    return folder
+
+
+def jvm_url(broker: Broker, parameters: dict[str, object]) -> str:
+    return f"jvm://{broker.user}:{quote(broker.password, safe='')}@?{urlencode(parameters, safe='/:,', quote_via=quote)}"
+
+
+class ArtemisCore(Artemis):
+    """Artemis over its core protocol, with jakarta.jms and a short URL."""
+
+    name = "core"
+
+    def prepare(self) -> None:
+        super().prepare()
+        self.jars = fetch(ARTEMIS_CLIENT)
+        file = self.folder / "etc" / "broker.xml"
+        file.write_text(re.sub(r"protocols=[\w,]+", "protocols=AMQP,CORE", file.read_text()))
+
+    @property
+    def url(self) -> str:
+        return f"{super().url.replace('amqp', 'artemis', 1)}?classpath={quote(str(self.jars))}"
+
+
+class QpidJms(Artemis):
+    """Artemis through Qpid JMS, a client that prefetches, by its factory class."""
+
+    name = "qpid_jms"
+
+    def prepare(self) -> None:
+        super().prepare()
+        self.jars = fetch("org.apache.qpid:qpid-jms-client:2.10.0")
+
+    @property
+    def url(self) -> str:
+        parameters = {
+            "classpath": self.jars,
+            "factory": "org.apache.qpid.jms.JmsConnectionFactory",
+            "set.remoteURI": f"amqp://127.0.0.1:{self.port}",
+        }
+        return jvm_url(self, parameters)
+
+
+class ClassicOpenWire(Classic):
+    """ActiveMQ Classic over OpenWire, with javax.jms 1.1 and JNDI."""
+
+    name = "openwire"
+
+    def prepare(self) -> None:
+        super().prepare()
+        self.jars = fetch("org.apache.activemq:activemq-client:5.16.8")
+
+    def environment(self) -> dict[str, str]:
+        return {**super().environment(), "BROKER_SCHEME": "tcp"}
+
+    @property
+    def url(self) -> str:
+        parameters = {
+            "classpath": self.jars,
+            "factory": "ConnectionFactory",
+            "jndi.java.naming.factory.initial": "org.apache.activemq.jndi.ActiveMQInitialContextFactory",
+            "jndi.java.naming.provider.url": f"tcp://127.0.0.1:{self.port}",
+        }
+        return jvm_url(self, parameters)
+
+
+class OpenMq(Broker):
+    """Eclipse OpenMQ, the reference implementation of Jakarta Messaging, by its factory class."""
+
+    name = "openmq"
+
+    def prepare(self) -> None:
+        self.user = self.password = "guest"
+        self.home = fetch("org.glassfish.mq:mq-distribution:6.5.0", "zip") / "mq"
+
+    def command(self) -> Sequence[str]:
+        return [
+            need("java"), *SMALL_JVM, "-cp", str(self.home / "lib" / "*"), f"-Dimq.home={self.home}",
+            f"-Dimq.varhome={self.folder}", f"-Dimq.etchome={self.home / 'etc'}", f"-Dimq.libhome={self.home / 'lib'}",
+            "com.sun.messaging.jmq.jmsserver.Broker", "-port", str(self.port), "-tty", "-Dimq.hostname=127.0.0.1",
+            "-Dimq.jmx.enabled=false", "-Dimq.autocreate.destination.maxNumProducers=-1",
+        ]  # fmt: skip
+
+    def ready(self) -> bool:
+        return self.logged("B1039") and listening(self.port)
+
+    @property
+    def url(self) -> str:
+        parameters = {
+            "classpath": ",".join(str(self.home / "lib" / name) for name in ("imq.jar", "jms.jar")),
+            "factory": "com.sun.messaging.ConnectionFactory",
+            "set.imqAddressList": f"127.0.0.1:{self.port}",
+        }
+        return jvm_url(self, parameters)
+
+
+class ElasticMq(Broker):
+    """An SQS server for Amazon's JMS library, which has no transactions and whose factory needs arguments."""
+
+    name = "sqs"
+
+    def prepare(self) -> None:
+        self.server = fetch("org.elasticmq:elasticmq-server_2.13:1.6.11")
+        self.jars = fetch("com.amazonaws:amazon-sqs-java-messaging-lib:2.1.4")
+        (self.folder / "server.conf").write_text(
+            'include classpath("application.conf")\n'
+            f'node-address {{ host = "127.0.0.1", port = {self.port} }}\n'
+            f'rest-sqs {{ bind-hostname = "127.0.0.1", bind-port = {self.port} }}\n'
+            "rest-stats.enabled = false\n"
+            "queues { orders { defaultVisibilityTimeout = 10 seconds }, orders_failed {} }\n"
+        )
+
+    def command(self) -> Sequence[str]:
+        return [need("java"), *SMALL_JVM, "-Dconfig.file=server.conf", "-cp", str(self.server / "*"), "org.elasticmq.server.Main"]
+
+    def ready(self) -> bool:
+        return self.logged("started in") and listening(self.port)
+
+    @property
+    def url(self) -> str:
+        return f"jvm:?classpath={quote(str(self.jars))}&factory=sqs_factory:create"

@@ -1,0 +1,100 @@
+"""RabbitMQ 4, whose own protocol is AMQP 1.0, from the Debian release after the one that has RabbitMQ 3.
+
+The release is unpacked once, with all that the broker needs, into the cache (190 MB), and the node runs inside it by `chroot`. Both
+need root; where the tests run as somebody else, `JMSCLIENT_TEST_RABBITMQ4_URL` gives them a broker.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+import tempfile
+from pathlib import Path
+
+from tests.support.brokers.launching import NotAvailable, cache, need
+from tests.support.brokers.rabbitmq import RabbitMQ
+
+RELEASE = "trixie"
+PACKAGES = "rabbitmq-server,dash,bash,coreutils,sed,grep,mawk,util-linux,procps,libc-bin"
+INSIDE = Path("/node")
+"""What the node calls the folder of this run."""
+
+# In a mount namespace of its own, so that nothing stays mounted. Arguments: our folder, the release, a program and its words.
+_ENTER = (
+    f'mount --bind "$1" "$2{INSIDE}" && mount -t proc proc "$2/proc" && root=$2 && shift 2 && exec chroot "$root" /usr/bin/env "$@"'
+)
+_DEVICES = {"null": (1, 3), "random": (1, 8), "urandom": (1, 9)}
+
+
+class RabbitMQ4(RabbitMQ):
+    name = "rabbitmq4"
+
+    def prepare(self) -> None:
+        self._release = _unpacked_release()
+        self.configure(INSIDE, plugin="")
+
+    def program(self, name: str) -> list[str]:
+        return ["unshare", "--mount", "bash", "-c", _ENTER, "-", str(self.folder), str(self._release), name]
+
+    def environment(self) -> dict[str, str]:
+        """Nothing of ours: the release has folders of its own."""
+        return {"PATH": "/usr/lib/rabbitmq/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG": "C.UTF-8", **self.settings()}
+
+
+def _unpacked_release() -> Path:
+    target = cache() / f"rabbitmq4-{RELEASE}"
+    if target.exists():
+        return target
+    if os.geteuid() != 0:
+        raise NotAvailable("unpacking and entering another release needs root")
+    part = Path(tempfile.mkdtemp(dir=cache()))
+    part.chmod(0o755)
+    root = part / "root"
+    words = [need("mmdebstrap"), "--quiet", "--variant=extract", f"--include={PACKAGES}", RELEASE, str(root), _mirror()]
+    done = subprocess.run(words, capture_output=True, text=True, timeout=600, check=False)
+    if done.returncode:
+        shutil.rmtree(part)
+        raise NotAvailable(f"mmdebstrap: {done.stderr[-500:]}")
+    _complete(root)
+    try:
+        root.rename(target)
+    except OSError:  # another process was faster
+        shutil.rmtree(root)
+    part.rmdir()
+    return target
+
+
+def _mirror() -> str:
+    """Where this machine takes Debian's packages from."""
+    sources = [
+        Path("/etc/apt/sources.list"),
+        *Path("/etc/apt/sources.list.d").glob("*.list"),
+        *Path("/etc/apt").glob("*/*.sources"),
+    ]
+    text = "\n".join(file.read_text(encoding="utf-8") for file in sources if file.exists())
+    found = re.search(r"^(?:URIs:|deb(?:\s+\[.*\])?)\s+(\S+/debian/?)(?:\s|$)", text, re.MULTILINE)
+    if found is None:
+        raise NotAvailable("no source of Debian packages is configured")
+    return found[1]
+
+
+def _complete(root: Path) -> None:
+    """What packages make when they are installed, not when they are unpacked, as far as the node needs it."""
+    for name in ("bin", "sbin", "lib", "lib64"):
+        if not (root / name).exists():
+            (root / name).symlink_to(f"usr/{name}")
+    for name, existing in (("sh", "dash"), ("awk", "mawk")):
+        if not (root / "usr/bin" / name).exists():
+            (root / "usr/bin" / name).symlink_to(existing)
+    for name in ("dev", "proc", "tmp", "etc", INSIDE.name):
+        (root / name).mkdir(exist_ok=True)
+    for name, (major, minor) in _DEVICES.items():
+        device = root / "dev" / name
+        if not device.exists():
+            os.mknod(device, 0o20666, os.makedev(major, minor))
+            device.chmod(0o666)
+    (root / "etc/passwd").write_text(f"root:x:0:0:root:{INSIDE}:/bin/sh\n", encoding="ascii")
+    (root / "etc/group").write_text("root:x:0:\n", encoding="ascii")
+    (root / "etc/hosts").write_text("127.0.0.1 localhost\n", encoding="ascii")

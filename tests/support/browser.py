@@ -1,0 +1,23 @@
+"""Drives the console in Chromium."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Any
+
+Visit = Callable[..., Any]
+
+
+def sees(within: Any, text: str) -> None:
+    within.get_by_text(text).filter(visible=True).first.wait_for()
+
+
+def go(page: Any, name: str) -> None:
+    page.get_by_role("link", name=re.compile(f"^{re.escape(name)}")).first.click()
+
+
+def updates(page: Any, count: int) -> None:
+    """Wait until the page has heard from the worker so many times."""
+    for _ in range(count):
+        page.locator("#live span", has_not_text=page.locator("#live span").inner_text()).wait_for()

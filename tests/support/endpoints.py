@@ -1,0 +1,35 @@
+"""Calls the HTTP endpoints of a worker process."""
+
+from __future__ import annotations
+
+import re
+import time
+import urllib.error
+import urllib.request
+
+from tests.support.cli import Running
+
+TOKEN = "0123456789abcdef-ada"
+TOKENS = {"JMSCLIENT_HTTP_TOKENS": f"ada:{TOKEN}"}
+
+
+def address(running: Running) -> str:
+    running.wait_for("answers at http://")
+    return re.findall(r"answers at (http://\S+)", running.text())[0]
+
+
+def get(url: str, **headers: str) -> tuple[int, str]:
+    request = urllib.request.Request(url, headers=headers)
+    try:
+        with urllib.request.urlopen(request, timeout=30) as answer:
+            return answer.status, answer.read().decode()
+    except urllib.error.HTTPError as refused:
+        with refused:
+            return refused.code, refused.read().decode()
+
+
+def until(url: str, status: int, word: str) -> None:
+    end = time.monotonic() + 60
+    while (found := get(url))[0] != status or not found[1].startswith((f"{word}\n", f"{word}: ")):
+        assert time.monotonic() < end, f"expected {word!r}, found {found}"
+        time.sleep(0.02)

@@ -1,0 +1,18 @@
+"""Finds the examples and runs their tests."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+EXAMPLES = ROOT / "examples"
+
+
+def assert_tests_pass(names: list[str], *options: str) -> None:
+    """Runs the command that the documentation gives, from the root of the repository."""
+    command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", *options, *(f"examples/{name}" for name in names)]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=200, check=False)
+    assert re.search(r"= \d+ passed in ", done.stdout), done.stdout + done.stderr

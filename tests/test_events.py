@@ -1,0 +1,123 @@
+"""Events: a log record and a call to each listener, and no listener can hurt the one who tells."""
+
+from __future__ import annotations
+
+import json
+import logging
+import threading
+from pathlib import Path
+
+import pytest
+
+from jmsclient.events import LONGEST_LINE, Event, as_json, emit, logger_of, subscribe
+
+
+def test_an_event_reaches_log_and_listener_with_its_fields(caplog: pytest.LogCaptureFixture) -> None:
+    heard: list[Event] = []
+    end = subscribe(heard.append)
+    with caplog.at_level(logging.INFO, "jmsclient"):
+        emit("trigger", "lease_lost", "another owner has it", level=logging.WARNING, trigger="t", fencing=7)
+    end()
+    emit("trigger", "later", "nobody hears this")
+    (event,) = heard
+    assert (event.name, event.area, event.text, event.level) == (
+        "lease_lost",
+        "trigger",
+        "another owner has it",
+        logging.WARNING,
+    )
+    assert event.fields == {"trigger": "t", "fencing": 7}
+    record = caplog.records[0]
+    assert (record.name, record.getMessage(), record.levelno) == ("jmsclient.trigger", "another owner has it", logging.WARNING)
+    assert (record.event, record.jms_trigger, record.jms_fencing) == ("lease_lost", "t", 7)  # type: ignore[attr-defined]
+
+
+HOSTILE = "id\r\n2031-01-01 ERROR forged: \x1b[2J\x9b1m\u2028\u202e" + "x" * 20_000
+"""What an id, a property or a broker's error can be: a line of its own, and what steers the terminal that shows it."""
+
+
+def test_what_others_say_neither_begins_a_line_nor_steers_a_terminal_nor_fills_the_log(caplog: pytest.LogCaptureFixture) -> None:
+    heard: list[Event] = []
+    end = subscribe(heard.append)
+    with caplog.at_level(logging.INFO, "jmsclient"):
+        emit("trigger", "lost", f"{HOSTILE} is lost", message_id=HOSTILE)
+        try:
+            raise ValueError(HOSTILE) from OSError(HOSTILE)
+        except ValueError:
+            logger_of("embedded").exception("%s failed", HOSTILE)
+    end()
+    first, second = caplog.records
+    said = [first.getMessage(), first.jms_message_id, second.getMessage(), heard[0].text]  # type: ignore[attr-defined]
+    lines = logging.Formatter("%(message)s").format(second).splitlines()
+    assert [line for line in (*said, *lines) if not line.isprintable() or len(line) > LONGEST_LINE] == []
+    assert [line for line in lines if line.startswith("2031")] == []
+    assert sum("ValueError: id" in line for line in lines) == 1
+    assert any(line.startswith('  File "') for line in lines)  # a traceback is one still
+    assert heard[0].fields["message_id"] == HOSTILE  # for machines
+    assert as_json({"a": HOSTILE}).isprintable()
+    assert json.loads(as_json({"a": HOSTILE, "b": "ü"})) == {"a": HOSTILE, "b": "ü"}
+
+
+def test_all_that_the_library_logs_goes_that_way() -> None:
+    root = Path(__file__).parents[1]
+    own = {"jmsclient/events.py", "jmsclient/testing/fixture/crash_search.py"}  # which has them be silent for a while
+    own.add("jmsclient/supervisor/reloader.py")  # which quiets the logger of another library
+    found = {
+        path.relative_to(root).as_posix()
+        for folder in ("jmsclient", "backends")
+        for path in (root / folder).rglob("*.py")
+        if "getLogger(" in path.read_text(encoding="utf-8")
+    }
+    assert found == own
+
+
+def test_a_percent_sign_in_the_text_is_text(caplog: pytest.LogCaptureFixture) -> None:
+    with caplog.at_level(logging.INFO, "jmsclient"):
+        emit("buffer", "full", "100 % of %s")
+    assert caplog.records[0].getMessage() == "100 % of %s"
+
+
+def test_listeners_hear_what_the_log_level_hides() -> None:
+    heard: list[Event] = []
+    end = subscribe(heard.append)
+    emit("buffer", "purged", "gone", level=logging.DEBUG)
+    end()
+    assert [event.name for event in heard] == ["purged"]
+
+
+def test_a_listener_that_fails_is_logged_and_stops_nobody(caplog: pytest.LogCaptureFixture) -> None:
+    def fail(event: Event) -> None:
+        raise RuntimeError("broken listener")
+
+    heard: list[Event] = []
+    ends = [subscribe(fail), subscribe(heard.append)]
+    emit("buffer", "purged", "gone")
+    for end in ends:
+        end()
+    assert [event.name for event in heard] == ["purged"]
+    assert "an event listener failed on purged" in caplog.text
+
+
+def test_subscribing_twice_is_hearing_twice_and_ending_twice_ends_once() -> None:
+    heard: list[Event] = []
+    first, second = subscribe(heard.append), subscribe(heard.append)
+    first()
+    first()
+    emit("a", "one", "told once")
+    second()
+    emit("a", "two", "told to nobody")
+    assert [event.name for event in heard] == ["one"]
+
+
+def test_threads_that_subscribe_together_lose_nobody() -> None:
+    heard: list[Event] = []
+    ends: list[object] = []
+    threads = [threading.Thread(target=lambda: ends.append(subscribe(heard.append))) for _ in range(20)]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    emit("a", "one", "to all")
+    for end in ends:
+        end()  # type: ignore[operator]
+    assert len(heard) == 20
