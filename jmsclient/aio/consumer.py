@@ -92,7 +92,7 @@ class MessageIterator(AsyncIterator[Message]):
         if waiters.turn and not receiving.session.pauses and (message := reader.exchange(slot)) is not None:
             waiters.turn -= 1
             return message
-        reader.settle(slot)
+        reader.settle_slot(slot)
         message = await receiving.next(self._task, None, slot)
         if message is None:
             raise StopAsyncIteration

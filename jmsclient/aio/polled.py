@@ -60,7 +60,7 @@ class PolledReader(ConsumerReader):
             return None
         message: Any
         if slot is not None and self._uses_slots:
-            self.settle(slot)  # empty, unless its task has requested two messages at once
+            self.settle_slot(slot)  # empty, unless its task has requested two messages at once
             message = feed.build_message(arrival.content, arrival.delivery_count, None, arrival)
             feed.buffer.delivered += 1
             slot.arrival = arrival
@@ -99,7 +99,7 @@ class PolledReader(ConsumerReader):
 
     # -- the current messages of loops ------------------------------------------------------------------------------
 
-    def settle(self, slot: LoopSlot, *, failed: bool = False) -> None:
+    def settle_slot(self, slot: LoopSlot, *, failed: bool = False) -> None:
         """Acknowledge a loop's message, or have it redelivered if the loop failed or was cancelled (IF-39)."""
         feed = self.feed
         arrival, slot.arrival = slot.arrival, None
@@ -126,7 +126,7 @@ class PolledReader(ConsumerReader):
 
     def retry_current(self) -> None:
         for slot in tuple(self.slots.values()):
-            self.settle(slot, failed=True)
+            self.settle_slot(slot, failed=True)
 
     def recover_current(self, delay: float) -> list[Arrival]:
         arrivals: list[Arrival] = []

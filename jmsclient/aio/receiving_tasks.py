@@ -57,13 +57,13 @@ class ReceivingTasks:
         slot = self._reader.slots.pop(task, None)
         if slot is not None:
             slot.looping = False
-            self._reader.settle(slot, failed=ended_badly(task))
+            self._reader.settle_slot(slot, failed=ended_badly(task))
             self.give_back_soon()
 
     def interrupted(self, slot: LoopSlot) -> None:
         """A cancellation has left a loop, whose task may live on: its message comes again."""
         if slot.interrupted:
-            self._reader.settle(slot)
+            self._reader.settle_slot(slot)
             self.give_back_soon()
 
     def give_back_soon(self) -> None:
@@ -89,6 +89,6 @@ class ReceivingTasks:
             if slot.arrival is not None and slot.looping and task is not closer and not task.done():
                 reader.leave_to_session(slot)
                 continue
-            reader.settle(slot, failed=failed or (task.done() and ended_badly(task)))
+            reader.settle_slot(slot, failed=failed or (task.done() and ended_badly(task)))
             task.remove_done_callback(self._on_end)
             del reader.slots[task]

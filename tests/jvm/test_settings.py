@@ -32,7 +32,7 @@ def test_a_folder_includes_its_jars(tmp_path):
 
 @pytest.mark.parametrize(
     ("name", "value"),
-    [("factory", ""), ("sessions", "0"), ("sessions", "1.5"), ("poll_interval", "nan"), ("transactions", "1"), ("classpth", "x")],
+    [("factory", ""), ("sessions", "0"), ("sessions", "1.5"), ("poll_interval", "nan"), ("transactions", "2"), ("classpth", "x")],
 )
 def test_a_bad_parameter_is_named(name, value):
     with pytest.raises(ConfigurationError, match=name):

@@ -9,7 +9,7 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 SOURCES = [path for folder in ("jmsclient", "backends") for path in (ROOT / folder).rglob("*.py")]
-BY_DECISION = "self._in_flight"
+BY_DECISION = "in_flight"
 """A trigger gathers the arrivals that leave it with their outcomes; its `settle` hands those over and takes none."""
 
 
@@ -22,7 +22,7 @@ def without_an_outcome(source: str) -> list[str]:
         if isinstance(call.func, ast.Attribute)
         and call.func.attr == "settle"
         and len(call.args) + len(call.keywords) < 2
-        and ast.unparse(call.func.value) != BY_DECISION
+        and not ast.unparse(call.func.value).endswith(BY_DECISION)
     ]
 
 

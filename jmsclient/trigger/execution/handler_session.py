@@ -128,10 +128,12 @@ class HandlerSession(Session):
     def __init__(self, loan: SessionLoan, connection: ConnectionCore) -> None:
         super().__init__(loan.core, Connection(connection))
         self._loan = loan
+        self._producers: WeakValueDictionary[ProducerCore, MessageProducer] = WeakValueDictionary()
 
     def create_producer(self, destination: str | Destination | None = None, **settings: Any) -> MessageProducer:
         """Create a producer as `Session.create_producer` does, or reuse one that an earlier handler left open."""
-        return MessageProducer(self._loan.open_producer(destination, **settings))
+        core = self._loan.open_producer(destination, **settings)
+        return self._producers.setdefault(core, MessageProducer(core))
 
     def commit(self) -> None:
         """Raise IllegalStateError, because the trigger commits."""
