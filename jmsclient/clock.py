@@ -11,17 +11,21 @@ import math
 import threading
 import time
 from abc import ABC, abstractmethod
+from typing import TYPE_CHECKING
+
+from jmsclient.deprecated import forward_deprecated_members, forward_deprecated_names
 
 LONGEST_WAIT = min(threading.TIMEOUT_MAX, 9_223_372_036.0)
 SIGNAL_INTERVAL = 1.0
 """Seconds that the main thread waits at most without looking for signals."""
 
 
+@forward_deprecated_members
 class Wakeup(ABC):
-    """Lets any thread wake one waiter. A `ring` before the wait is remembered; several count as one."""
+    """Lets any thread wake one waiter. A `wake` before the wait is remembered; several count as one."""
 
     @abstractmethod
-    def ring(self) -> None:
+    def wake(self) -> None:
         """Wake the waiter, or let its next wait return at once. Any thread, signal handlers included; never blocks."""
 
     @abstractmethod
@@ -29,6 +33,7 @@ class Wakeup(ABC):
         """Wait until rung: True. False when `timeout` seconds passed (None: for ever; 0 or less: only look)."""
 
 
+@forward_deprecated_members
 class Clock(ABC):
     """Where the time comes from. Thread-safe."""
 
@@ -41,7 +46,7 @@ class Clock(ABC):
         """Seconds since 1970, as people set them; may jump."""
 
     @abstractmethod
-    def bell(self) -> Wakeup:
+    def wakeup(self) -> Wakeup:
         """A new bell whose `wait` measures its timeout on this clock."""
 
     def deadline(self, timeout: float | None) -> float | None:
@@ -50,12 +55,12 @@ class Clock(ABC):
             return None
         return self.monotonic() + timeout
 
-    def left(self, deadline: float | None) -> float | None:
+    def remaining(self, deadline: float | None) -> float | None:
         """Seconds left until a deadline (0.0 when it has passed), or None where there is none."""
         return None if deadline is None else max(0.0, deadline - self.monotonic())
 
 
-class SystemBell(Wakeup):
+class SystemWakeup(Wakeup):
     """A lock that is held while nobody has rung."""
 
     __slots__ = ("_lock",)
@@ -64,7 +69,7 @@ class SystemBell(Wakeup):
         self._lock = threading.Lock()
         self._lock.acquire()
 
-    def ring(self) -> None:
+    def wake(self) -> None:
         if self._lock.locked():  # else it is rung already, and that ring serves; to look costs a tenth of the error below
             try:
                 self._lock.release()
@@ -102,8 +107,8 @@ class SystemClock(Clock):
     def deadline(self, timeout: float | None) -> float | None:
         return None if timeout is None or timeout > LONGEST_WAIT else time.monotonic() + timeout  # once a send: no second call
 
-    def bell(self) -> Wakeup:
-        return SystemBell()
+    def wakeup(self) -> Wakeup:
+        return SystemWakeup()
 
 
 SYSTEM_CLOCK = SystemClock()
@@ -130,5 +135,5 @@ def checked_timeout(value: float | None, name: str = "timeout") -> float | None:
     return float(value)
 
 
-Bell = Wakeup
-"""The released name of `Wakeup`."""
+if not TYPE_CHECKING:
+    __getattr__ = forward_deprecated_names(__name__)

@@ -15,6 +15,16 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 FORWARDERS: dict[str, dict[str, str]] = {
+    # clock and waits
+    "jmsclient.clock": {"Bell": "jmsclient.clock:Wakeup", "SystemBell": "jmsclient.clock:SystemWakeup"},
+    "jmsclient.clock.Clock": {"bell": "wakeup", "left": "remaining"},
+    "jmsclient.clock.Wakeup": {"ring": "wake"},
+    "jmsclient.waits": {
+        "apart": "jmsclient.concurrency.waits:run_uninterrupted",
+        "later": "jmsclient.concurrency.waits:as_steps",
+        "on_a_loop": "jmsclient.concurrency.waits:on_event_loop",
+        "wait_here": "jmsclient.concurrency.waits:run_blocking",
+    },
     # jms: connection
     "jmsclient.jms.connection.Connection": {
         "after_fork": "_core.after_fork",
@@ -178,9 +188,9 @@ def forward_deprecated_members(cls: type[T]) -> type[T]:
             forwarders.append(DeprecatedMember(cls, name, target))
             setattr(cls, name, forwarders[-1])
 
-    def adopt_overrides(subclass: type, **options: Any) -> None:
+    def adopt_overrides(subclass: Any, /, **options: Any) -> None:
         """Let the library call a member that a subclass overrides under its deprecated name."""
-        super(cls, subclass).__init_subclass__(**options)  # type: ignore[arg-type]
+        super(cls, subclass).__init_subclass__(**options)
         for forwarder in forwarders:
             if forwarder.is_overridden_in(subclass) and forwarder.attribute not in vars(subclass):
                 setattr(subclass, forwarder.attribute, vars(subclass)[forwarder.name])

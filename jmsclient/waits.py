@@ -1,5 +1,36 @@
-"""Re-exports `jmsclient.concurrency.waits` under its released import path."""
+"""Provides `jmsclient.concurrency.waits` under its released import path and names."""
 
-from jmsclient.concurrency.waits import BellHolder, F, P, Rung, T, WaitSteps, apart, later, on_a_loop, steps_of, wait_here, waits
+from typing import TYPE_CHECKING, Any, Protocol
 
-__all__ = ["BellHolder", "F", "P", "Rung", "T", "WaitSteps", "apart", "later", "on_a_loop", "steps_of", "wait_here", "waits"]
+from jmsclient.clock import Wakeup
+from jmsclient.concurrency.waits import F, P, T, WaitForWakeup, WaitSteps, steps_of, waits
+from jmsclient.deprecated import forward_deprecated_names
+
+__all__ = ["BellHolder", "F", "P", "Rung", "T", "WaitSteps", "steps_of", "waits"]
+
+
+class BellHolder(Protocol):
+    """The released form of `WakeupHolder`, which stores its wakeup in the attribute `bell`."""
+
+    bell: Wakeup
+
+
+class Rung(WaitForWakeup):
+    """The released form of `WaitForWakeup`, which takes a `BellHolder`."""
+
+    __slots__ = ()
+    holder: Any
+
+    @property
+    def wakeup(self) -> Wakeup:
+        holder: BellHolder = self.holder
+        return holder.bell
+
+    @wakeup.setter
+    def wakeup(self, wakeup: Wakeup) -> None:
+        self.holder.bell = wakeup
+
+
+if not TYPE_CHECKING:
+    __getattr__ = forward_deprecated_names(__name__)
+    __all__ += ["apart", "later", "on_a_loop", "wait_here"]  # noqa: F822

@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from jmsclient.clock import LONGEST_WAIT, SYSTEM_CLOCK, SystemBell, checked_timeout
+from jmsclient.clock import LONGEST_WAIT, SYSTEM_CLOCK, SystemWakeup, checked_timeout
 
 
 @pytest.mark.parametrize(
@@ -38,34 +38,34 @@ def test_if_1_anything_else_is_a_value_error_that_names_it(given: object) -> Non
 def test_deadlines_are_monotonic_times_and_none_stays_none() -> None:
     deadline = SYSTEM_CLOCK.deadline(10.0)
     assert deadline is not None
-    assert 9.0 < (SYSTEM_CLOCK.left(deadline) or 0.0) <= 10.0
+    assert 9.0 < (SYSTEM_CLOCK.remaining(deadline) or 0.0) <= 10.0
     assert SYSTEM_CLOCK.deadline(None) is None
     assert SYSTEM_CLOCK.deadline(math.inf) is None
-    assert SYSTEM_CLOCK.left(None) is None
-    assert SYSTEM_CLOCK.left(SYSTEM_CLOCK.monotonic() - 5) == 0.0
+    assert SYSTEM_CLOCK.remaining(None) is None
+    assert SYSTEM_CLOCK.remaining(SYSTEM_CLOCK.monotonic() - 5) == 0.0
 
 
 def test_a_bell_keeps_one_ring_however_often_it_was_rung() -> None:
-    bell = SystemBell()
-    assert bell.wait(0) is False
-    bell.ring()
-    bell.ring()
-    assert bell.wait(0) is True
-    assert bell.wait(-5) is False
+    wakeup = SystemWakeup()
+    assert wakeup.wait(0) is False
+    wakeup.wake()
+    wakeup.wake()
+    assert wakeup.wait(0) is True
+    assert wakeup.wait(-5) is False
 
 
 def test_a_bell_gives_up_after_its_timeout() -> None:
     start = time.monotonic()
-    assert SYSTEM_CLOCK.bell().wait(0.03) is False
+    assert SYSTEM_CLOCK.wakeup().wait(0.03) is False
     assert 0.025 <= time.monotonic() - start < 2
 
 
 def test_a_bell_wakes_a_waiter_in_another_thread() -> None:
-    bell = SYSTEM_CLOCK.bell()
+    wakeup = SYSTEM_CLOCK.wakeup()
     answers: list[bool] = []
-    thread = threading.Thread(target=lambda: answers.append(bell.wait(math.inf)))
+    thread = threading.Thread(target=lambda: answers.append(wakeup.wait(math.inf)))
     thread.start()
-    bell.ring()
+    wakeup.wake()
     thread.join(5)
     assert answers == [True]
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any, Final, Literal, Protocol
 
 from jmsclient.concurrency.future import SignalSafeFuture
-from jmsclient.concurrency.waits import WaitSteps, later, waits
+from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
 from jmsclient.destination import Destination
 from jmsclient.errors import (
     ConnectionLostError,
@@ -132,7 +132,7 @@ class AmqpSession(TransportSession):
     @waits
     def flush(self, deadline: float | None) -> WaitSteps[None]:
         self.check_open()
-        yield from later(self._loop.ask, self._context.barrier, deadline, "the settlement of messages")
+        yield from as_steps(self._loop.ask, self._context.barrier, deadline, "the settlement of messages")
 
     # -- subscriptions and temporary destinations -------------------------------------------------------------------
 
@@ -179,7 +179,7 @@ class AmqpSession(TransportSession):
         answer: SignalSafeFuture[None] = SignalSafeFuture(self._context.clock)
         try:
             self.check_open()
-            yield from later(self._loop.ask_with, answer, lambda *_: self._discharge(answer, fail=False), deadline, "a commit")
+            yield from as_steps(self._loop.ask_with, answer, lambda *_: self._discharge(answer, fail=False), deadline, "a commit")
         except RequestTimeoutError as error:
             self._loop.tell(lambda *_: transaction.abandon(answer))
             raise TransactionInDoubtError(f"the outcome of the commit is unknown: {error}") from error
@@ -194,7 +194,7 @@ class AmqpSession(TransportSession):
             return  # the broker has done it
         self.check_open()
         try:
-            yield from later(self._loop.ask_with, answer, lambda *_: self._discharge(answer, fail=True), deadline, "a rollback")
+            yield from as_steps(self._loop.ask_with, answer, lambda *_: self._discharge(answer, fail=True), deadline, "a rollback")
         except RequestTimeoutError:
             self._loop.tell(lambda *_: transaction.abandon(answer))
             raise
@@ -242,7 +242,7 @@ class AmqpSession(TransportSession):
             self.transaction.begin(answer)
         elif self.handle.remote_open:  # it is shared, and others have begun it
             self._context.answered(answer)
-            answer.give(None)
+            answer.set_result(None)
         else:
             self._beginning = answer
 
@@ -269,7 +269,7 @@ class AmqpSession(TransportSession):
         if self._beginning is not None and self.handle.remote_open:
             beginning, self._beginning = self._beginning, None
             self._context.answered(beginning)
-            beginning.give(None)
+            beginning.set_result(None)
         if self._ending is not None and not self.over:
             self._end_when_quiet()
         if self._ended and not self._alone and not self.over:
@@ -280,7 +280,7 @@ class AmqpSession(TransportSession):
     def _end(self, answer: SignalSafeFuture[None], _: Any) -> None:
         """Give everything back, then end. What was handed over is counted, the rest is not (T13, T14)."""
         if self.over:
-            answer.give(None)
+            answer.set_result(None)
             return
         self._ending = self._context.awaited(answer)
         for receiver in tuple(self._receivers):
@@ -351,7 +351,7 @@ class AmqpSession(TransportSession):
         if self._beginning is not None:
             self._beginning.fail(error)
         if self._ending is not None:
-            self._ending.give(None)
+            self._ending.set_result(None)
 
     def _begin_again(self, senders: list[AmqpSender]) -> None:
         """The broker has ended the engine's session because it refused a sender, or what that sent: begin another, in which senders

@@ -216,7 +216,7 @@ class AmqpTransport(Transport):
         if self._opening is not None and engine.remote_open and not engine.remote_closed:
             opening, self._opening = self._opening, None
             self.context.answered(opening)
-            opening.give(None)
+            opening.set_result(None)
         for session in tuple(self._sessions):
             session.look()
         if engine.remote_closed:
@@ -245,7 +245,7 @@ class AmqpTransport(Transport):
             session.lost(lost)
         self.context.fail_awaited(lost)
         if self._ending is not None:
-            self._ending.give(None)
+            self._ending.set_result(None)
         if self._live and not self.context.closing:
             self._listener.lost(lost)
 
@@ -329,7 +329,7 @@ class AmqpTransport(Transport):
             if one.address == address and not one.gone:
                 one.delete(answer)
                 return
-        answer.give(None)
+        answer.set_result(None)
 
     def close(self, deadline: float | None) -> None:
         if self._loop.here:

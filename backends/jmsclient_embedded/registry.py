@@ -110,7 +110,7 @@ def _end(broker: Broker, deadline: float | None) -> None:
     """Who is attached goes first, so that the store hears of all that they gave back. Not under the lock."""
     listening = _listening.get(broker)
     if listening is not None:
-        listening.close(broker.clock.left(deadline))
+        listening.close(broker.clock.remaining(deadline))
         _listening.pop(broker, None)
     broker.close(deadline)
 

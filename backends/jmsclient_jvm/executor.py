@@ -69,7 +69,7 @@ class SerialExecutor:
 
         def run() -> None:
             try:
-                future.give(call())
+                future.set_result(call())
             except Exception as error:  # noqa: BLE001  raised by the future
                 future.fail(context.diagnose(error, default))
             context.pending.discard(future)

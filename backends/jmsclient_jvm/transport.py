@@ -31,7 +31,7 @@ class JvmTransport(Transport):
     def __init__(self, endpoint: Endpoint, listener: TransportListener, deadline: float | None) -> None:
         self._listener = listener
         self._ended: SignalSafeFuture[Exception | None] = SignalSafeFuture(endpoint.clock)
-        self.context = JvmContext(endpoint, self._ended.give)
+        self.context = JvmContext(endpoint, self._ended.set_result)
         self._sessions: set[JvmSession] = set()
         self._temporaries = TemporaryDestinations(self.context)
         connected: SignalSafeFuture[None] = SignalSafeFuture(endpoint.clock)
@@ -81,11 +81,11 @@ class JvmTransport(Transport):
         finally:
             self._end()
         if self._thread is not threading.current_thread():
-            self._thread.join(self.context.clock.left(deadline))
+            self._thread.join(self.context.clock.remaining(deadline))
 
     def _end(self) -> None:
         self.context.end("the connection is closed")
-        self._ended.give(None)
+        self._ended.set_result(None)
 
     def _run(self, connected: SignalSafeFuture[None]) -> None:
         context = self.context
@@ -104,7 +104,7 @@ class JvmTransport(Transport):
             connected.fail(ConnectionLostError(str(failure)) if isinstance(failure, ResourceAllocationError) else failure)
         else:
             self._thread.exit_timeout = EXIT_TIMEOUT
-            connected.give()
+            connected.set_result()
             if loss := self._ended.wait(None):
                 self._listener.lost(loss)
         finally:

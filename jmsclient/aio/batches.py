@@ -13,7 +13,7 @@ from itertools import chain
 from typing import Any, Generic, TypeVar
 
 from jmsclient.aio.calls import OrderedCalls, resolve
-from jmsclient.concurrency.waits import WaitSteps, later
+from jmsclient.concurrency.waits import WaitSteps, as_steps
 
 F = TypeVar("F", bound=asyncio.Future[Any])
 
@@ -82,7 +82,7 @@ class SharedCall(Batches[asyncio.Future[None]]):
         return future
 
     def _call_for(self, batch: list[asyncio.Future[None]]) -> WaitSteps[object]:
-        return later(self._call)
+        return as_steps(self._call)
 
     def _answer(self, batch: list[asyncio.Future[None]], error: Exception | None) -> None:
         for future in batch:

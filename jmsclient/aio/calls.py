@@ -16,7 +16,7 @@ from typing import Any, TypeAlias, TypeVar
 
 from jmsclient.aio.driver import SteppedCall, Then
 from jmsclient.concurrency.thread_pool import ThreadPool
-from jmsclient.concurrency.waits import WaitSteps, later
+from jmsclient.concurrency.waits import WaitSteps, as_steps
 from jmsclient.errors import IllegalStateError
 from jmsclient.events import emit
 
@@ -55,7 +55,7 @@ class ProviderCalls:
 
     def run(self, call: Callable[[], T]) -> asyncio.Future[T]:
         """Begin a call; the future has what it returns or raises."""
-        return self.run_steps(later(call))
+        return self.run_steps(as_steps(call))
 
     def run_steps(self, steps: WaitSteps[T]) -> asyncio.Future[T]:
         """As `run`, given the steps of the call."""

@@ -13,7 +13,7 @@ from typing import Any, TypeAlias
 
 from jmsclient.clock import Wakeup
 from jmsclient.concurrency.thread_pool import ThreadPool
-from jmsclient.concurrency.waits import Rung, WaitSteps, on_a_loop
+from jmsclient.concurrency.waits import WaitForWakeup, WaitSteps, on_event_loop
 from jmsclient.errors import IllegalStateError
 
 Then: TypeAlias = Callable[[Any, Exception | None], object]
@@ -26,21 +26,21 @@ def call_on(loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *a
         loop.call_soon_threadsafe(callback, *arguments)
 
 
-class LoopBell(Wakeup):
+class LoopWakeup(Wakeup):
     """Has the loop call its `listeners`, once for all rings until it comes round; without any, a ring costs the loop nothing."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.listeners: set[Callable[[], None]] = set()
         self._loop = loop
-        self._rung = False
+        self._woken = False
 
-    def ring(self) -> None:
-        if self.listeners and not self._rung:
-            self._rung = True
+    def wake(self) -> None:
+        if self.listeners and not self._woken:
+            self._woken = True
             call_on(self._loop, self._tell)
 
     def _tell(self) -> None:
-        self._rung = False  # before anybody looks: whoever rings from here on is heard again
+        self._woken = False  # before anybody looks: whoever rings from here on is heard again
         for listener in tuple(self.listeners):
             listener()
 
@@ -56,8 +56,8 @@ class SteppedCall:
         self._pool = pool
         self._steps = steps
         self._then = then
-        self._bell = LoopBell(loop)
-        self._bell.listeners.add(self._woken)
+        self._wakeup = LoopWakeup(loop)
+        self._wakeup.listeners.add(self._on_wakeup)
         self._asleep = False
         self._timer: asyncio.TimerHandle | None = None
 
@@ -65,7 +65,7 @@ class SteppedCall:
         """Take steps until one has to wait; the last one came to `result` or `error`."""
         try:
             step = self._steps.send(result) if error is None else self._steps.throw(error)
-            while step is on_a_loop or self._adopts(step):
+            while step is on_event_loop or self._adopts(step):
                 step = self._steps.send(True)
         except StopIteration as end:
             self._end(end.value, None)
@@ -76,24 +76,24 @@ class SteppedCall:
 
     def _adopts(self, step: object) -> bool:
         """Put our bell in the place of a thread's, which may have been rung already: the steps have to look again."""
-        if not isinstance(step, Rung) or step.holder.bell is self._bell:
+        if not isinstance(step, WaitForWakeup) or step.wakeup is self._wakeup:
             return False
-        step.holder.bell = self._bell
+        step.wakeup = self._wakeup
         return True
 
     def _wait(self, step: Callable[[], object]) -> None:
-        if isinstance(step, Rung):
+        if isinstance(step, WaitForWakeup):
             self._asleep = True
-            self._timer = None if step.timeout is None else self._loop.call_later(step.timeout, self._woken, False)
+            self._timer = None if step.timeout is None else self._loop.call_later(step.timeout, self._on_wakeup, False)
         else:
-            self._pool.make(partial(self._block, step))
+            self._pool.submit(partial(self._block, step))
 
-    def _woken(self, rung: bool = True) -> None:
+    def _on_wakeup(self, woken: bool = True) -> None:
         if self._asleep:  # else the ring is a late one, for a wait that is over
             self._asleep = False
             if self._timer is not None:
                 self._timer.cancel()
-            self.go_on(rung)
+            self.go_on(woken)
 
     def _block(self, step: Callable[[], object]) -> None:
         try:
@@ -104,5 +104,5 @@ class SteppedCall:
             call_on(self._loop, self.go_on, result)
 
     def _end(self, result: object, error: Exception | None) -> None:
-        self._bell.listeners.clear()
+        self._wakeup.listeners.clear()
         self._loop.call_soon(self._then, result, error)

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from jmsclient.aio.message import Message
-from jmsclient.concurrency.waits import WaitSteps, later
+from jmsclient.concurrency.waits import WaitSteps, as_steps
 from jmsclient.jms.receiving.consumer_feed import ConsumerFeed
 from jmsclient.jms.receiving.consumer_reader import ConsumerReader
 from jmsclient.transport.contract import ACCEPT, RETRY, Arrival
@@ -168,14 +168,14 @@ class PolledReader(ConsumerReader):
 
     def drain(self) -> WaitSteps[bool]:
         """Cancel the demand (IF-18), and return whether the broker had no message."""
-        yield from later(self.feed.demand.drain)
+        yield from as_steps(self.feed.demand.drain)
         return not self.feed.queue
 
     def withdraw(self, *, release: bool) -> WaitSteps[None]:
         """Cancel the demand because no task is waiting. With `release`, also release kept messages unless one waits by then."""
         self.feed.recorder.retract()
         try:
-            yield from later(self.feed.demand.drain)
+            yield from as_steps(self.feed.demand.drain)
         finally:
             if release and not self.awaited:
                 self.feed.intake.release_buffered()

@@ -24,7 +24,7 @@ from jmsclient.aio.session_state import SessionState
 from jmsclient.aio.shutdown import OrderlyClose
 from jmsclient.aio.temporary import TemporaryQueue, TemporaryTopic
 from jmsclient.concurrency.coroutines import coroutine_function
-from jmsclient.concurrency.waits import WaitSteps, later
+from jmsclient.concurrency.waits import WaitSteps, as_steps
 from jmsclient.destination import Destination, Queue, Topic
 from jmsclient.errors import TransactionRolledBackError
 from jmsclient.jms.core.closing import PER_CALL, Timeout
@@ -340,7 +340,7 @@ class Session:
         Raises:
             IllegalStateError: The session is TRANSACTED or closed.
         """
-        await self._state.pause_for(later(self._core.acknowledger.recover))
+        await self._state.pause_for(as_steps(self._core.acknowledger.recover))
 
     @coroutine_function
     def commit(self) -> Coroutine[Any, Any, None]:

@@ -15,10 +15,10 @@ from typing import Any, Protocol, TypeVar
 
 from jmsclient.aio.batches import Batches, SharedCall
 from jmsclient.aio.calls import ProviderCalls, resolve
-from jmsclient.aio.driver import LoopBell
+from jmsclient.aio.driver import LoopWakeup
 from jmsclient.aio.sending import Sending
 from jmsclient.aio.shutdown import OrderlyClose
-from jmsclient.concurrency.waits import WaitSteps, later
+from jmsclient.concurrency.waits import WaitSteps, as_steps
 from jmsclient.destination import Destination
 from jmsclient.errors import IllegalStateError
 from jmsclient.jms.core.context import Context
@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 async def link_ready(context: Context, calls: ProviderCalls) -> None:
     """Wait for the end of an outage before something is opened, for the opening takes a thread and the wait takes none."""
-    await calls.run_steps(later(context.transport.ready, context.clock.deadline(context.request_timeout)))
+    await calls.run_steps(as_steps(context.transport.ready, context.clock.deadline(context.request_timeout)))
 
 
 class ClosesFirst(Protocol):
@@ -48,7 +48,7 @@ class SessionState:
         self.calls = calls
         self.send_calls = send_calls
         self.ordered = calls.in_order()
-        self.bell = core.resources.wakeup.listening = LoopBell(calls.loop)
+        self.wakeup = core.resources.wakeup.listening = LoopWakeup(calls.loop)
         self.consumers: weakref.WeakSet[ClosesFirst] = weakref.WeakSet()
         self.producers: weakref.WeakSet[ProducerCore] = weakref.WeakSet()
         self.sends: set[Batches[Sending]] = set()
@@ -85,7 +85,7 @@ class SessionState:
         resolve(future, None, error)
         if not self.pauses:
             self._resumed.set()
-            self.bell.ring()
+            self.wakeup.wake()
 
     async def resumed(self) -> None:
         """Wait until no call moves messages."""

@@ -10,7 +10,7 @@ from typing import Any
 from jmsclient.aio.batches import Batches
 from jmsclient.aio.calls import CallEnd, ProviderCalls, resolve
 from jmsclient.clock import SYSTEM_CLOCK, earlier
-from jmsclient.concurrency.waits import later
+from jmsclient.concurrency.waits import as_steps
 from jmsclient.jms.core.closing import CloseLimit, Timeout
 
 CLOSE_GRACE = 1.0
@@ -49,14 +49,14 @@ class OrderlyClose:
             nonlocal begun
             if not begun:
                 begun = True
-                calls.start(later(close, self._limit.left), partial(resolve, closed))
+                calls.start(as_steps(close, self._limit.left), partial(resolve, closed))
 
         def look(_: object = None) -> None:
             if all(end.done() for end in self._ends):
                 begin()
 
         deadline = earlier(self._limit.deadline, None if self._awaited else SYSTEM_CLOCK.deadline(CLOSE_GRACE))
-        if self._ends and (left := SYSTEM_CLOCK.left(deadline)) is not None:
+        if self._ends and (left := SYSTEM_CLOCK.remaining(deadline)) is not None:
             calls.loop.call_later(left, begin)
         for end in self._ends:
             end.add_done_callback(look)

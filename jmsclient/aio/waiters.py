@@ -163,7 +163,7 @@ class Waiters:
     def _enter(self, waiter: WaitingReceive) -> None:
         self._waiters[waiter] = None
         self._reader.awaited, self.turn = True, 0
-        self._session.bell.listeners.add(self._wake_first)
+        self._session.wakeup.listeners.add(self._wake_first)
 
     def _leave(self, waiter: WaitingReceive) -> None:
         del self._waiters[waiter]
@@ -172,7 +172,7 @@ class Waiters:
         else:
             self._reader.awaited, self.turn = False, 0 if self._calling else TURN
             self._turn_ends = monotonic() + TURN_TIME
-            self._session.bell.listeners.discard(self._wake_first)
+            self._session.wakeup.listeners.discard(self._wake_first)
 
     def _wake_first(self) -> None:
         if not self._reader.expecting:

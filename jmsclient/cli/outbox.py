@@ -45,12 +45,12 @@ class _ConnectionWatcher:
     """Wakes the command when reconnecting has given up."""
 
     def __init__(self) -> None:
-        self.wakeup = SYSTEM_CLOCK.bell()
+        self.wakeup = SYSTEM_CLOCK.wakeup()
         self.error: Exception | None = None
 
     def lost(self, error: Exception) -> None:
         self.error = error
-        self.wakeup.ring()
+        self.wakeup.wake()
 
 
 @outbox.command("run")
@@ -64,7 +64,7 @@ def run_relay(url: str | None, database: str | None, namespace: str) -> int:
 
     def stop(_: int) -> None:
         connector.stop()
-        listener.wakeup.ring()
+        listener.wakeup.wake()
 
     with _open(database, namespace) as store, Signals(stop):
         try:
@@ -72,7 +72,7 @@ def run_relay(url: str | None, database: str | None, namespace: str) -> int:
         except StoppedEarly:
             return 0
         try:
-            with Relay(store, transport, None, on_failed=listener.wakeup.ring) as relay:
+            with Relay(store, transport, None, on_failed=listener.wakeup.wake) as relay:
                 say(f"relaying the outbox of namespace {namespace}", err=True)
                 with suppress(HistoryUnavailableError):  # the relay reports an outage and waits for its end
                     _name_other_namespaces(store)

@@ -34,7 +34,7 @@ class ThreadPool:
         """How many calls run or wait for their turn."""
         return self._unfinished
 
-    def make(self, call: Callable[[], None]) -> None:
+    def submit(self, call: Callable[[], None]) -> None:
         """Have a call made soon, on another thread."""
         with self._lock:
             self._unfinished += 1

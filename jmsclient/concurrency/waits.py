@@ -1,9 +1,9 @@
 """Blocking calls, written once for threads and event loops.
 
-A generator under `@waits` blocks when called normally. `later(call, …)` returns its steps instead, for another such generator
-or for `jmsclient.aio`. Write `yield Rung(holder, timeout)` for `holder.bell.wait(timeout)`, and `yield from later(call, …)`
-for other blocking calls. An event loop runs a call without `@waits` on a thread. Methods that return `WaitSteps`
-(`…_in_steps`) need no `later`, which saves half a microsecond.
+A generator under `@waits` blocks when called normally. `as_steps(call, …)` returns its steps instead, for another such generator
+or for `jmsclient.aio`. Write `yield WaitForWakeup(holder, timeout)` for `holder.wakeup.wait(timeout)`, and
+`yield from as_steps(call, …)` for other blocking calls. An event loop runs a call without `@waits` on a thread.
+Methods that return `WaitSteps` (`…_in_steps`) need no `as_steps`, which saves half a microsecond.
 
 Coroutines would warn "never awaited" if a signal handler raised before their first step (IF-40).
 """
@@ -26,33 +26,42 @@ WaitSteps: TypeAlias = Generator[Callable[[], Any], Any, T]
 _steps_of: dict[object, Callable[..., WaitSteps[Any]]] = {}  # by the function: one that wraps or overrides it has none
 
 
-class BellHolder(Protocol):
-    """An object that callers can wait for. The thread that changes it calls `bell.ring()` afterwards."""
+class WakeupHolder(Protocol):
+    """An object that callers can wait for. The thread that changes it calls `wakeup.wake()` afterwards."""
 
-    bell: Wakeup
+    wakeup: Wakeup
 
 
-class Rung:
+class WaitForWakeup:
     """The step that waits for a bell, for `timeout` seconds at most (None: for ever); False comes back where they have passed.
 
     A loop first puts a bell of its own into the holder and says True at once. So always look again whether the wait is over."""
 
     __slots__ = ("holder", "timeout")
 
-    def __init__(self, holder: BellHolder, timeout: float | None) -> None:
+    def __init__(self, holder: WakeupHolder, timeout: float | None) -> None:
         self.holder = holder
         self.timeout = timeout
 
+    @property
+    def wakeup(self) -> Wakeup:
+        """The holder's wakeup."""
+        return self.holder.wakeup
+
+    @wakeup.setter
+    def wakeup(self, wakeup: Wakeup) -> None:
+        self.holder.wakeup = wakeup
+
     def __call__(self) -> bool:
-        return self.holder.bell.wait(self.timeout)
+        return self.wakeup.wait(self.timeout)
 
 
-def on_a_loop() -> bool:
+def on_event_loop() -> bool:
     """The step that asks who takes the steps: a thread calls it, and a loop says True instead."""
     return False
 
 
-def wait_here(steps: WaitSteps[T]) -> T:
+def run_blocking(steps: WaitSteps[T]) -> T:
     """Take all steps on this thread. An exception from a signal handler is raised where they wait, or else closes them."""
     try:
         step = next(steps)
@@ -75,7 +84,7 @@ def waits(steps: Callable[P, WaitSteps[T]]) -> Callable[P, T]:
 
     @wraps(steps)
     def method(*arguments: P.args, **named: P.kwargs) -> T:
-        return wait_here(steps(*arguments, **named))
+        return run_blocking(steps(*arguments, **named))
 
     _steps_of[method] = steps
     return method
@@ -91,7 +100,7 @@ def steps_of(method: Callable[..., object]) -> Callable[[F], F]:
     return register
 
 
-def later(call: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> WaitSteps[T]:
+def as_steps(call: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> WaitSteps[T]:
     """The steps of a call; nothing happens before the first is taken."""
     if isinstance(call, MethodType) and (steps := _steps_of.get(call.__func__)) is not None:
         return steps(call.__self__, *arguments, **named)
@@ -103,8 +112,8 @@ def _one_step(call: Callable[[], T]) -> WaitSteps[T]:
     return result
 
 
-def apart(executor: Callable[[Callable[[], T]], T], steps: WaitSteps[T]) -> WaitSteps[T]:
+def run_uninterrupted(executor: Callable[[Callable[[], T]], T], steps: WaitSteps[T]) -> WaitSteps[T]:
     """Steps that nothing may interrupt: a thread leaves them to `executor`, and a loop takes them itself, always to their end."""
-    if (yield on_a_loop):
+    if (yield on_event_loop):
         return (yield from steps)
-    return executor(partial(wait_here, steps))
+    return executor(partial(run_blocking, steps))

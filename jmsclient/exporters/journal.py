@@ -48,9 +48,9 @@ class Journal:
         self._untold = 0
         """How many of the dropped events the first of the lines tells of that are written now."""
         self._clock = clock
-        self._bell = clock.bell()
+        self._wakeup = clock.wakeup()
         self._waiting: deque[tuple[float, Event]] = deque()
-        self._rung = False
+        self._woken = False
         self._stopping = False
         self._torn = False
         self._failing = False
@@ -83,7 +83,7 @@ class Journal:
         self._unsubscribe = None
         self._waiting.append((self._clock.wall(), Event(name=CLOSED, area="journal", text="")))  # however much waits
         self._stopping = True
-        self._bell.ring()
+        self._wakeup.wake()
         if self._thread is not None:
             self._thread.join(10.0)
 
@@ -95,18 +95,18 @@ class Journal:
             self.dropped += os.getpid() == self.process
             return
         self._waiting.append((self._clock.wall(), event))
-        if not self._rung:
-            self._rung = True
-            self._bell.ring()
+        if not self._woken:
+            self._woken = True
+            self._wakeup.wake()
 
     # -- the writing thread -------------------------------------------------------------------------------------------
 
     def _run(self) -> None:
         while not (self._stopping and not self._waiting):
             if not self._stopping:
-                self._bell.wait(None)
+                self._wakeup.wait(None)
                 self._pause()
-            self._rung = False
+            self._woken = False
             lines = [self._line(*self._waiting.popleft()) for _ in range(len(self._waiting))]
             self._untold = self.dropped - self._told
             if self._untold:
@@ -119,7 +119,7 @@ class Journal:
         """Let lines gather; a stop ends it."""
         end = self._clock.monotonic() + FLUSH_INTERVAL
         while not self._stopping and (left := end - self._clock.monotonic()) > 0:
-            self._bell.wait(left)
+            self._wakeup.wait(left)
 
     def _line(self, when: float, event: Event) -> bytes:
         line: dict[str, Any] = {"time": round(when, 6), "run": self.run, "event": event.name, "area": event.area}

@@ -26,8 +26,8 @@ class Sweeper:
 
     def __init__(self, clock: Clock, sweep: Callable[[], int]) -> None:
         self._clock = clock
-        self._bell = bell = clock.bell()
-        self._sweep = WeakMethod(sweep, lambda _: bell.ring())
+        self._wakeup = wakeup = clock.wakeup()
+        self._sweep = WeakMethod(sweep, lambda _: wakeup.wake())
         self._lock = threading.Lock()  # guards the start of the thread
         self._thread: threading.Thread | None = None
         self._interval = LONGEST_INTERVAL
@@ -45,17 +45,17 @@ class Sweeper:
             self._interval = min(interval, self._interval)
             if not self._closed and (self._thread is None or not self._thread.is_alive()):
                 self._thread = threading.Thread(
-                    target=_run, args=(self, self._clock, self._bell, self._sweep), name="jmsclient-history-sweeper", daemon=True
+                    target=_run, args=(self, self._clock, self._wakeup, self._sweep), name="jmsclient-history-sweeper", daemon=True
                 )
                 self._thread.start()
-        self._bell.ring()
+        self._wakeup.wake()
 
     def close(self) -> None:
         """End the thread, after the sweep that may be running. Idempotent."""
         with self._lock:
             self._closed = True
             thread = self._thread
-        self._bell.ring()
+        self._wakeup.wake()
         if thread is not None and thread is not threading.current_thread():
             thread.join(timeout=5.0)
 
@@ -69,12 +69,12 @@ class Sweeper:
         return self._closed
 
 
-def _run(sweeper: Sweeper, clock: Clock, bell: Wakeup, method: WeakMethod[Callable[[], int]]) -> None:
+def _run(sweeper: Sweeper, clock: Clock, wakeup: Wakeup, method: WeakMethod[Callable[[], int]]) -> None:
     swept = clock.monotonic()
     took = 0.0
     while not sweeper.closed:
         pause = max(sweeper.interval, took * DUTY)
-        bell.wait(max(0.0, swept + pause - clock.monotonic()))
+        wakeup.wait(max(0.0, swept + pause - clock.monotonic()))
         now = clock.monotonic()
         if now < swept + pause and method() is not None:
             continue  # rung for a shorter interval or for the end

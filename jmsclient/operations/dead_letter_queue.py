@@ -56,7 +56,7 @@ class DeadLetterQueue:
         self._by_id = capabilities.commit_takes_delivered and capabilities.browse and capabilities.selectors
         self._transacted = capabilities.transactions and (self._by_id or not capabilities.commit_takes_delivered)
         self._says_all = transport.capabilities.drain == "yes"
-        self._bell = self._clock.bell()
+        self._wakeup = self._clock.wakeup()
         self._ids = MessageIds()
         self._looked_at: list[Arrival] = []
         self._marked: list[str | None] | None = None
@@ -140,7 +140,7 @@ class DeadLetterQueue:
         self._session.close(self._deadline())
 
     def _new_intake(self, window: int) -> Intake:
-        return Intake(window=window, clock=self._clock, on_arrival=self._bell.ring, on_batch=_ignore_expiry)
+        return Intake(window=window, clock=self._clock, on_arrival=self._wakeup.wake, on_batch=_ignore_expiry)
 
     def _next(self, number: int) -> list[Arrival]:
         """What comes next; nothing: there is no more."""
@@ -148,7 +148,7 @@ class DeadLetterQueue:
         if not arrivals:
             self._intake.drain(self._deadline())
             arrivals = self._intake.take(number)
-        while not arrivals and not self._says_all and self._bell.wait(SILENCE):
+        while not arrivals and not self._says_all and self._wakeup.wait(SILENCE):
             arrivals = self._intake.take(number)
         return arrivals
 
@@ -162,7 +162,7 @@ class DeadLetterQueue:
         self._intake.attach(receiver)
         receiver.request(len(messages))
         arrivals: list[Arrival] = []
-        while len(arrivals) < len(messages) and self._bell.wait(SELECTION_TIMEOUT):
+        while len(arrivals) < len(messages) and self._wakeup.wait(SELECTION_TIMEOUT):
             arrivals += self._intake.take(len(messages))
         if missing := len(messages) - len(arrivals):
             raise IllegalStateError(

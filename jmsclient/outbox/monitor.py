@@ -49,7 +49,7 @@ class OutboxMonitor:
         self._relays: tuple[WatchedRelay, ...] = ()
         self._prepared = False
         self._count_at = -math.inf
-        self._stopped, self._ended = clock.bell(), clock.bell()
+        self._stopped, self._ended = clock.wakeup(), clock.wakeup()
         self._thread = threading.Thread(target=self._run, name="jmsclient-monitor-of-relay", daemon=True)
 
     def add(self, relay: WatchedRelay) -> None:
@@ -73,7 +73,7 @@ class OutboxMonitor:
             last = self._relays == (relay,)
             self._relays = tuple(one for one in self._relays if one is not relay)
         if last:
-            self._stopped.ring()
+            self._stopped.wake()
             if self._ended.wait(timeout):
                 self._thread.join()
 
@@ -102,7 +102,7 @@ class OutboxMonitor:
             self.busy, self.counted = False, ()
             for relay in self._relays:
                 relay.fail(error)
-        self._ended.ring()
+        self._ended.wake()
 
     def _poll(self, relays: tuple[WatchedRelay, ...]) -> bool:
         """Return whether the store answered."""

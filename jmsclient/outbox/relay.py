@@ -76,7 +76,7 @@ class Relay:
         self._discover_at = -math.inf
         self._stop_at = math.inf
         self._in_round = False
-        self._wakeup, self._pause, self._ended = clock.bell(), clock.bell(), clock.bell()
+        self._wakeup, self._pause, self._ended = clock.wakeup(), clock.wakeup(), clock.wakeup()
         self._thread = threading.Thread(target=self._run, name=f"jmsclient-{trigger or 'outbox'}-relay", daemon=True)
 
     @property
@@ -110,7 +110,7 @@ class Relay:
 
     def wake(self) -> None:
         """Check for messages now instead of at the next poll, for example after a commit."""
-        self._wakeup.ring()
+        self._wakeup.wake()
 
     def stop(self, timeout: float = STOP_TIMEOUT) -> None:
         """Send the waiting messages and stop.
@@ -119,17 +119,17 @@ class Relay:
             timeout: Seconds to keep sending. Remaining messages stay in the outbox.
         """
         self._stop_at = min(self._stop_at, self._clock.monotonic() + timeout)
-        self._wakeup.ring()
-        self._pause.ring()
+        self._wakeup.wake()
+        self._pause.wake()
         if self._thread.is_alive() and self._ended.wait(timeout + 0.5):  # a moment more for the batch in progress
-            self._ended.ring()
+            self._ended.wake()
             self._thread.join()
         self.monitor.remove(self, max(0.0, self._stop_at - self._clock.monotonic()) + 0.5)
 
     def fail(self, error: BaseException) -> None:
         """End the relay because of an unexpected error (not for applications)."""
         self.error, self._stop_at = error, -math.inf
-        self._wakeup.ring()
+        self._wakeup.wake()
         text = f"the outbox relay stopped: {type(error).__name__}: {in_words(error)}; its messages stay in the outbox"
         emit("outbox", "relay_failed", text, level=logging.ERROR, exception=error, trigger=self.trigger)
         self._on_failed()
@@ -151,7 +151,7 @@ class Relay:
         except BaseException as error:  # noqa: BLE001  the relay's owner reports it
             self.fail(error)
         self._sender.close()
-        self._ended.ring()
+        self._ended.wake()
 
     def _loop(self) -> None:
         if self.trigger is not None:  # otherwise the first round finds the triggers

@@ -18,7 +18,7 @@ from operator import attrgetter
 from typing import Literal
 
 from jmsclient.clock import Clock
-from jmsclient.concurrency.waits import WaitSteps, later, waits
+from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
 from jmsclient.errors import ConnectionLostError, JmsClientError, UnsupportedFeatureError
 from jmsclient.events import emit
 from jmsclient.prefetch.buffer import Buffer, BufferCounters
@@ -163,7 +163,7 @@ class Intake:
         is told as an event."""
         self.stop()
         try:
-            yield from later(self.drain, deadline)
+            yield from as_steps(self.drain, deadline)
         except JmsClientError as error:
             emit("intake", "drain_failed", f"releasing messages without a drain: {error}", level=logging.WARNING)
 
@@ -197,9 +197,9 @@ class Intake:
         """The application asks no more: take all demand back, having received what was on its way, until it asks again (RA-13,
         IF-18). Where the provider cannot drain, demand is lowered, and something may come yet. Raises as `drain`."""
         self.idle = True
-        if (self.buffer.granted or self.unsure) and not (yield from later(self.drain, deadline)):
+        if (self.buffer.granted or self.unsure) and not (yield from as_steps(self.drain, deadline)):
             receiver = self._present
-            count = 0 if receiver is None else (yield from later(receiver.withdraw))
+            count = 0 if receiver is None else (yield from as_steps(receiver.withdraw))
             with self._lock:
                 if receiver is self._present:
                     self.buffer.withdrawn(count)
@@ -286,7 +286,7 @@ class Intake:
             with self._lock:
                 self._draining += 1
             self.unsure = True
-            yield from later(receiver.drain, deadline)
+            yield from as_steps(receiver.drain, deadline)
             self._drained(receiver)
         except ConnectionLostError:
             if not self._lasts:

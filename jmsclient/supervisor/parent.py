@@ -37,7 +37,7 @@ class Supervisor:
         self.slots: list[ProcessSlot] = []
         self.stopping = False
         self._command = command
-        self._bell = SYSTEM_CLOCK.bell()
+        self._wakeup = SYSTEM_CLOCK.wakeup()
         self._open = ExitStack()
 
     def __enter__(self) -> Self:
@@ -71,7 +71,7 @@ class Supervisor:
                 while not self.stopping:
                     for slot in self.slots:
                         slot.keep_filled(SYSTEM_CLOCK.monotonic())
-                    self._bell.wait(LOOK_INTERVAL)
+                    self._wakeup.wait(LOOK_INTERVAL)
             finally:
                 self._stop(max(GENTLY, signals.requests))  # also the child that was being started when the signal came
                 clean = [child.join() for child in self._children()]
@@ -81,7 +81,7 @@ class Supervisor:
         self.stopping = True
         for child in self._children():
             child.stop(requests)
-        self._bell.ring()
+        self._wakeup.wake()
 
     def _children(self) -> list[ChildProcess]:
         return [child for slot in self.slots if (child := slot.child) is not None]

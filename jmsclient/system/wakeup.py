@@ -19,10 +19,10 @@ _ENDLESS = 1e6
 _local = threading.local()
 
 
-class EventBell(Wakeup):
+class EventfdWakeup(Wakeup):
     """One waiter, any number of ringers, never the main thread. Raises OSError when made where there are too many open files."""
 
-    __slots__ = ("_file", "_poll", "_rung")
+    __slots__ = ("_file", "_poll", "_woken")
 
     def __init__(self) -> None:
         self._file = -1
@@ -30,18 +30,18 @@ class EventBell(Wakeup):
             self._file = os.eventfd(0)
         self._poll = poller()
         self._poll.register(self._file, READABLE)
-        self._rung = False  # and nobody has heard it yet: no need to ring again
+        self._woken = False  # and nobody has heard it yet: no need to ring again
 
-    def ring(self) -> None:
-        if not self._rung:
-            self._rung = True
+    def wake(self) -> None:
+        if not self._woken:
+            self._woken = True
             os.eventfd_write(self._file, 1)  # type: ignore[attr-defined,unused-ignore]  # Linux
 
     def wait(self, timeout: float | None = None) -> bool:
         if timeout is not None and timeout < _ENDLESS and not self._poll.poll(max(0.0, timeout) * 1000.0):
             return False
         os.eventfd_read(self._file)  # type: ignore[attr-defined,unused-ignore]  # Linux
-        self._rung = False  # whoever rings before this is seen by the waiter, which looks only now
+        self._woken = False  # whoever rings before this is seen by the waiter, which looks only now
         return True
 
     def __del__(self) -> None:
@@ -49,20 +49,20 @@ class EventBell(Wakeup):
             os.close(self._file)
 
 
-def new_bell(clock: Clock) -> Wakeup:
+def new_wakeup(clock: Clock) -> Wakeup:
     """A bell for a thread that waits by this clock, and is not the main one."""
     if type(clock) is SystemClock and hasattr(os, "eventfd"):
         with contextlib.suppress(OSError):
-            return EventBell()
-    return clock.bell()
+            return EventfdWakeup()
+    return clock.wakeup()
 
 
-def own_bell(clock: Clock) -> Wakeup:
+def thread_wakeup(clock: Clock) -> Wakeup:
     """A bell for the calling thread, the same each time where that is possible: it may have been rung for something else, so
     whoever waits looks whether what it waits for is there, and goes on waiting."""
     if type(clock) is not SystemClock or threading.get_ident() == threading.main_thread().ident:
-        return clock.bell()
-    bell: Wakeup | None = getattr(_local, "bell", None)
-    if bell is None:
-        bell = _local.bell = new_bell(clock)
-    return bell
+        return clock.wakeup()
+    wakeup: Wakeup | None = getattr(_local, "wakeup", None)
+    if wakeup is None:
+        wakeup = _local.wakeup = new_wakeup(clock)
+    return wakeup

@@ -210,11 +210,11 @@ class TestBroker:
             The message, or None if the timeout expires.
         """
         limit = checked_timeout(timeout)
-        got = _Basket(self._clock.bell())
+        got = _Basket(self._clock.wakeup())
         receiver = self._live().open_receiver(ReceiverSpec(destination=parse_destination(destination)), got, self._deadline)
         try:
             receiver.request(1)
-            got.bell.wait(limit)
+            got.wakeup.wait(limit)
             if not got.arrivals:
                 self._await_rest(receiver, got)
             if not got.arrivals:
@@ -234,7 +234,7 @@ class TestBroker:
         Returns:
             The messages in delivery order, except those that consumers hold.
         """
-        got = _Basket(self._clock.bell())
+        got = _Basket(self._clock.wakeup())
         receiver = self._live().open_receiver(ReceiverSpec(destination=parse_destination(destination)), got, self._deadline)
         try:
             receiver.request(LOOK_AT_MOST)
@@ -249,7 +249,7 @@ class TestBroker:
         if self.transport.capabilities.drain != "no":
             receiver.drain(self._deadline)
             return
-        while got.bell.wait(SILENCE):
+        while got.wakeup.wait(SILENCE):
             pass
         receiver.withdraw()
 
@@ -257,16 +257,16 @@ class TestBroker:
 class _Basket:
     """A sink that keeps what comes and rings."""
 
-    def __init__(self, bell: Wakeup) -> None:
-        self.bell = bell
+    def __init__(self, wakeup: Wakeup) -> None:
+        self.wakeup = wakeup
         self.arrivals: list[Arrival] = []
 
     def delivered(self, batch: list[Arrival]) -> None:
         self.arrivals.extend(batch)
-        self.bell.ring()
+        self.wakeup.wake()
 
     def closed(self, error: Exception | None) -> None:
-        self.bell.ring()
+        self.wakeup.wake()
 
     def recall(self) -> None:
         """Nothing is to be given back: a collector holds messages for one call only."""

@@ -44,8 +44,8 @@ class ManualClock(Clock):
         """
         return self._wall
 
-    def bell(self) -> Wakeup:
-        return ManualBell(self)
+    def wakeup(self) -> Wakeup:
+        return ManualWakeup(self)
 
     def advance(self, seconds: float) -> None:
         """Advance both clocks.
@@ -81,7 +81,7 @@ class ManualClock(Clock):
             self._waiters += change
 
 
-class ManualBell(Wakeup):
+class ManualWakeup(Wakeup):
     """A bell whose time-outs pass when its clock is moved."""
 
     __slots__ = ("_clock", "_lock")
@@ -91,7 +91,7 @@ class ManualBell(Wakeup):
         self._lock = threading.Lock()
         self._lock.acquire()
 
-    def ring(self) -> None:
+    def wake(self) -> None:
         try:
             self._lock.release()
         except RuntimeError:  # already rung: the ring that is there serves

@@ -39,8 +39,8 @@ def with_current_password(endpoint: Endpoint, deadline: float | None) -> Endpoin
         return endpoint
     # On its own thread, because a secret store that hangs must not end the reconnect attempts.
     result: SignalSafeFuture[str] = SignalSafeFuture(SYSTEM_CLOCK)
-    call_on_daemon("jmsclient-password", lambda: _call(function), result.give, result.fail)
-    if not result.wait_until(SYSTEM_CLOCK.deadline(endpoint.clock.left(deadline))):
+    call_on_daemon("jmsclient-password", lambda: _call(function), result.set_result, result.fail)
+    if not result.wait_until(SYSTEM_CLOCK.deadline(endpoint.clock.remaining(deadline))):
         raise RequestTimeoutError(f"the password function for {endpoint} did not return within request_timeout")
     return replace(endpoint, password=result.wait(None))
 

@@ -81,7 +81,7 @@ class Lane:
             self._session = self._transaction.transport_session
         else:
             self._session = transport.open_session(transacted=False, deadline=deadline)
-        bell = clock.bell()
+        wakeup = clock.wakeup()
         options = declaration.buffers.get(declaration.destination) or ConsumerOptions()
         capable = capabilities.take_on_arrival
         before = _read_ahead(declaration, default_read_ahead, options, capable=capable)
@@ -94,8 +94,8 @@ class Lane:
             refill=options.read_ahead_refill if capabilities.prefetch_by_default else 100,  # no spare messages: refill at once
             counts_unsettled=True,
             clock=clock,
-            on_arrival=bell.ring,
-            on_closed=lambda _: bell.ring(),
+            on_arrival=wakeup.wake,
+            on_closed=lambda _: wakeup.wake(),
             on_gone=loss_emitter("trigger", declaration.destination.address),
             on_lost=unseen.lost,
             on_batch=partial(_tell_buffered, declaration.name) if is_journaled else None,
@@ -136,7 +136,7 @@ class Lane:
             error_destination=receiver.error_destination,
             idle_timeout=options.idle_timeout,
         )
-        self.pipeline = build_pipeline(context, source, publisher, lane_group, Waker(bell, watchdog), is_first=is_first)
+        self.pipeline = build_pipeline(context, source, publisher, lane_group, Waker(wakeup, watchdog), is_first=is_first)
         intake.attach(receiver, lambda: transport.capabilities.records_hand_over)
         if is_first:
             _tell(declaration, self.read_ahead)

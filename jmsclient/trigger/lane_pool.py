@@ -44,7 +44,7 @@ class LanePool:
         self._group = replace(group, occupied=self._note_load) if is_elastic else group
         self._clock = clock
         self._is_elastic = is_elastic
-        self._bell = clock.bell()
+        self._wakeup = clock.wakeup()
         self._lock = threading.RLock()  # guards the rest; re-entrant for signal handlers
         self._lanes: dict[int, Lane] = {}  # replaced whole, so that it can be read without the lock
         self._stopping: set[int] = set()
@@ -95,7 +95,7 @@ class LanePool:
         """Add and remove no more lanes, so that the caller can stop them all. Safe in a signal handler."""
         with self._lock:
             self._is_frozen = True
-        self._bell.ring()
+        self._wakeup.wake()
 
     def _note_load(self) -> None:
         """Record that a lane is occupied. Called by its pipeline."""
@@ -111,7 +111,7 @@ class LanePool:
                 with suppress(RuntimeError):  # at the system's limit, the open lanes do the work
                     thread.start()
                     self._thread = thread
-        self._bell.ring()
+        self._wakeup.wake()
 
     def _count_occupied(self) -> int:
         return sum(lane.pipeline.is_occupied for lane in self.lanes)
@@ -137,7 +137,7 @@ class LanePool:
             if needs_lane and may_add:
                 may_add = self._add()
             else:
-                self._bell.wait(CLOSE_INTERVAL if self._stopping else self._clock.left(check_at))
+                self._wakeup.wait(CLOSE_INTERVAL if self._stopping else self._clock.remaining(check_at))
 
     def _add(self) -> bool:
         """Open a spare lane. Return False if that failed."""

@@ -44,13 +44,13 @@ class Connector:
         self._clock = clock
         self._timeout = timeout
         self._name = name
-        self._bell = clock.bell()
+        self._wakeup = clock.wakeup()
         self._stopped = False
 
     def stop(self) -> None:
         """Have `patiently` give up. Returns at once."""
         self._stopped = True
-        self._bell.ring()
+        self._wakeup.wake()
 
     def once(self) -> Transport:
         """Each place once, on this thread. Raises what `open_link` does."""
@@ -84,13 +84,13 @@ class Connector:
             self._wait(lambda: False, self._clock.deadline(delay))
 
     def _try(self, away: Callable[[], None]) -> Transport:
-        answer: SignalSafeFuture[Transport] = SignalSafeFuture(self._clock, self._bell)
+        answer: SignalSafeFuture[Transport] = SignalSafeFuture(self._clock, self._wakeup)
         attempt = _Attempt(self.once, answer, self._clock)
         try:
-            self._wait(lambda: answer.given, self._clock.deadline(SILENCE))
-            if not answer.given:
+            self._wait(lambda: answer.done, self._clock.deadline(SILENCE))
+            if not answer.done:
                 away()
-                self._wait(lambda: answer.given, None)
+                self._wait(lambda: answer.done, None)
         except BaseException:
             attempt.abandon()
             raise
@@ -99,10 +99,10 @@ class Connector:
     def _wait(self, condition: Callable[[], bool], deadline: float | None) -> None:
         """Wait until `condition` holds, or the deadline; whoever makes it true rings the bell. Raises StoppedEarly."""
         while not self._stopped and not condition():
-            left = self._clock.left(deadline)
+            left = self._clock.remaining(deadline)
             if left is not None and left <= 0:
                 return
-            self._bell.wait(left)
+            self._wakeup.wait(left)
         if self._stopped:
             raise StoppedEarly
 
@@ -122,10 +122,10 @@ class _Attempt:
         self._close_abandoned()
 
     def _connected(self, transport: Transport) -> None:
-        self._answer.give(transport)
+        self._answer.set_result(transport)
         self._close_abandoned()
 
     def _close_abandoned(self) -> None:
-        if self._abandoned and self._answer.given:
+        if self._abandoned and self._answer.done:
             with suppress(Exception):
                 self._answer.wait(None).close(self._clock.deadline(CLOSE_TIMEOUT))

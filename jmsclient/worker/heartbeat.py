@@ -60,14 +60,14 @@ class Heartbeat:
         self._answers: FIFOCache[str, str] = FIFOCache(100)
         self._posted: set[NoticeBoard] = set()
         self._failing: set[NoticeBoard] = set()
-        self._stopped = SYSTEM_CLOCK.bell()
+        self._stopped = SYSTEM_CLOCK.wakeup()
         self._thread = threading.Thread(target=self._run, name="jmsclient-heartbeat", daemon=True)
         if interval and self._boards:
             self._thread.start()
 
     def stop(self) -> None:
         """Take the status down. A history that does not answer is not waited for."""
-        self._stopped.ring()
+        self._stopped.wake()
         if self._thread.is_alive():
             self._thread.join(STOP_TIMEOUT)
 

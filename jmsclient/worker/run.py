@@ -96,8 +96,8 @@ class WorkerRun:
         self._clock = config.clock
         self._default_grace: float | None = None  # read at the start, because a signal handler must not read the settings file
         self._requested_graces: list[float] = []  # append-only, so that a request cannot overwrite that of a nested signal
-        self._wakeup = self._clock.bell()
-        self._finished = self._clock.bell()
+        self._wakeup = self._clock.wakeup()
+        self._finished = self._clock.wakeup()
         self._report = StopReport(())
         self._watchdog = InlineWatchdog(name, self._clock)
         self._histories: dict[tuple[str, float], DocumentHistory] = {}
@@ -243,7 +243,7 @@ class WorkerRun:
         lifespan = AsyncLifespan(self._name, context, None if self._hosted is None else self._hosted.loop, self._start_cancelled)
         loop = lifespan.__enter__()
         self._lifespan = lifespan
-        lifespan.ended.add_done_callback(lambda _: self._wakeup.ring())
+        lifespan.ended.add_done_callback(lambda _: self._wakeup.wake())
         return loop
 
     def _check_history(self, history: DocumentHistory, *, strict: bool) -> None:
@@ -273,7 +273,7 @@ class WorkerRun:
             self.transport,
             worker=this_process(),
             clock=self._clock,
-            on_failed=self._wakeup.ring,
+            on_failed=self._wakeup.wake,
             on_recovered=partial(self._resume_monitored, declaration.monitor),
             request_timeout=self._config.options.request_timeout,
             watchdog=self._watchdog,
@@ -283,7 +283,7 @@ class WorkerRun:
 
     def _start_relay(self, store: OutboxStore, trigger: str) -> Relay:
         assert self.transport is not None
-        return self.relays.start(store, trigger, self.transport, self._clock, self._wakeup.ring)
+        return self.relays.start(store, trigger, self.transport, self._clock, self._wakeup.wake)
 
     # -- running ----------------------------------------------------------------------------------------------------
 
@@ -294,7 +294,7 @@ class WorkerRun:
     def lost(self, error: Exception) -> None:
         """Record that the connection is permanently lost. The transport calls this."""
         self.connection_error = error if isinstance(error, ConnectionLostError) else ConnectionLostError(str(error))
-        self._wakeup.ring()
+        self._wakeup.wake()
 
     def _resume_monitored(self, monitor: Callable[[], bool] | None) -> None:
         """Resume every trigger that shares a monitor that has returned True (TR-60). Runs on a pipeline's thread."""
@@ -313,7 +313,7 @@ class WorkerRun:
         if connector is not None:
             connector.stop()
         self._stop_triggers(grace)
-        self._wakeup.ring()
+        self._wakeup.wake()
 
     def stop(self, grace: float | None) -> StopReport:
         """Wait for the handlers and close everything. Idempotent. An exception ends the grace period and propagates."""
@@ -333,12 +333,12 @@ class WorkerRun:
     def finish(self) -> None:
         """Record that `Worker.run` is returning, and wake the threads in `join`."""
         self.thread = None
-        self._finished.ring()
+        self._finished.wake()
 
     def join(self) -> StopReport:
         """Wait for `finish`, and return the report of the stop."""
         self._finished.wait()
-        self._finished.ring()  # for the next waiting thread
+        self._finished.wake()  # for the next waiting thread
         return self._report
 
     def _stop_triggers(self, grace: float | None) -> None:

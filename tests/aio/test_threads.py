@@ -12,7 +12,7 @@ import pytest
 
 from jmsclient import AcknowledgeMode, aio
 from jmsclient.aio import SendFate
-from jmsclient.clock import SystemBell
+from jmsclient.clock import SystemWakeup
 from jmsclient.concurrency import thread_pool
 from jmsclient.events import Event
 from jmsclient.testing import ScriptedBackend
@@ -24,8 +24,8 @@ from tests.support.waiting import TIMEOUT, async_wait_until
 def no_thread_waits() -> Iterator[None]:
     """Fails where the main thread, which is the loop's, waits for a bell, or a step is left to the pool."""
     with (
-        patch.object(thread_pool.ThreadPool, "make", autospec=True, side_effect=thread_pool.ThreadPool.make) as pooled,
-        patch.object(SystemBell, "_wait_hearing_signals", side_effect=AssertionError("the loop waits")),
+        patch.object(thread_pool.ThreadPool, "submit", autospec=True, side_effect=thread_pool.ThreadPool.submit) as pooled,
+        patch.object(SystemWakeup, "_wait_hearing_signals", side_effect=AssertionError("the loop waits")),
     ):
         yield
     assert pooled.call_args_list == []

@@ -2,13 +2,16 @@
 
 import json
 import queue
+from types import SimpleNamespace
 
 import pytest
 
 import jmsclient
+from jmsclient.clock import SystemClock, Wakeup
 from jmsclient.errors import ConfigurationError, TransientError
 from jmsclient.events import subscribe
 from jmsclient.history import open_history
+from jmsclient.waits import Rung
 from jmsclient.worker.worker import config_of
 
 
@@ -76,3 +79,26 @@ def test_listeners_receive_serial_waits_and_the_journal_does_not(tmp_path, reque
     assert (current.name, former.name, former.fields) == ("order_waits", "serial_waits", current.fields)
     names = {json.loads(line)["event"] for line in journal.read_text().splitlines()}
     assert names & {"order_waits", "serial_waits"} == {"order_waits"}
+
+
+def test_clock_and_wakeup_subclasses_override_the_released_method_names():
+    class CountingWakeup(Wakeup):
+        count = 0
+
+        def ring(self):
+            self.count += 1
+
+        def wait(self, timeout=None):
+            return self.count > 0
+
+    class CustomClock(SystemClock):
+        def bell(self):
+            return CountingWakeup()
+
+        def left(self, deadline):
+            return 7.0
+
+    wakeup = CustomClock().wakeup()
+    wakeup.wake()
+    assert (wakeup.count, CustomClock().remaining(None)) == (1, 7.0)
+    assert Rung(SimpleNamespace(bell=wakeup), 0)()

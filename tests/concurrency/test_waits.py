@@ -6,19 +6,19 @@ from functools import wraps
 
 import pytest
 
-from jmsclient.clock import SystemBell
-from jmsclient.concurrency.waits import Rung, WaitSteps, later, wait_here, waits
+from jmsclient.clock import SystemWakeup
+from jmsclient.concurrency.waits import WaitForWakeup, WaitSteps, as_steps, run_blocking, waits
 
 
 class Door:
     def __init__(self) -> None:
-        self.bell = SystemBell()
+        self.wakeup = SystemWakeup()
         self.struck_by: BaseException | None = None
 
     @waits
-    def rung(self, timeout: float) -> WaitSteps[bool]:
+    def woken(self, timeout: float) -> WaitSteps[bool]:
         try:
-            return (yield Rung(self, timeout))
+            return (yield WaitForWakeup(self, timeout))
         except BaseException as error:
             self.struck_by = error
             raise
@@ -26,27 +26,27 @@ class Door:
 
 def test_called_it_waits_here_and_later_it_gives_its_steps() -> None:
     door = Door()
-    door.bell.ring()
-    assert next(later(door.rung, 7.0)).timeout == 7.0
-    assert (door.rung(0), door.rung(0)) == (True, False)
+    door.wakeup.wake()
+    assert next(as_steps(door.woken, 7.0)).timeout == 7.0
+    assert (door.woken(0), door.woken(0)) == (True, False)
 
 
 @pytest.mark.rule("IF-40")
 def test_what_strikes_a_wait_is_raised_in_the_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    def strike(_: Rung) -> bool:
+    def strike(_: WaitForWakeup) -> bool:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(Rung, "__call__", strike)
+    monkeypatch.setattr(WaitForWakeup, "__call__", strike)
     door = Door()
     with pytest.raises(KeyboardInterrupt) as raised:
-        door.rung(1.0)
+        door.woken(1.0)
     assert door.struck_by is raised.value
 
 
 def test_a_method_that_wraps_one_with_steps_is_not_passed_over() -> None:
     class Wrapped(Door):
-        @wraps(Door.rung)
-        def rung(self, timeout: float) -> str:
+        @wraps(Door.woken)
+        def woken(self, timeout: float) -> str:
             return "wrapped"
 
-    assert wait_here(later(Wrapped().rung, 0)) == "wrapped"
+    assert run_blocking(as_steps(Wrapped().woken, 0)) == "wrapped"

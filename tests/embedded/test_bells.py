@@ -13,7 +13,7 @@ import pytest
 
 from jmsclient.clock import SYSTEM_CLOCK, Wakeup
 from jmsclient.errors import RequestTimeoutError
-from jmsclient.system.wakeup import EventBell, new_bell, own_bell
+from jmsclient.system.wakeup import EventfdWakeup, new_wakeup, thread_wakeup
 from jmsclient.testing import ManualClock
 from jmsclient_embedded.broker.executor import StepAnswer
 from tests.support.waiting import TIMEOUT
@@ -36,29 +36,29 @@ def on_a_thread(call: Callable[[], object]) -> None:
 
 
 def test_a_ring_before_the_wait_is_kept_and_several_count_as_one() -> None:
-    bell = EventBell()
+    wakeup = EventfdWakeup()
     for _ in range(3):
-        bell.ring()
-    assert bell.wait(TIMEOUT)
-    assert not bell.wait(0)
-    assert not bell.wait(0.001)
-    assert not bell.wait(-1.0)
-    bell.ring()
-    assert bell.wait(0)
-    bell.ring()
-    assert bell.wait()
-    bell.ring()
-    assert bell.wait(1e9)
+        wakeup.wake()
+    assert wakeup.wait(TIMEOUT)
+    assert not wakeup.wait(0)
+    assert not wakeup.wait(0.001)
+    assert not wakeup.wait(-1.0)
+    wakeup.wake()
+    assert wakeup.wait(0)
+    wakeup.wake()
+    assert wakeup.wait()
+    wakeup.wake()
+    assert wakeup.wait(1e9)
 
 
 def test_a_wait_takes_as_long_as_it_may() -> None:
     started = time.monotonic()
-    assert not EventBell().wait(0.02)
+    assert not EventfdWakeup().wait(0.02)
     assert time.monotonic() - started >= 0.02
 
 
 def test_nothing_rung_is_lost_between_two_threads() -> None:
-    there, back = EventBell(), EventBell()
+    there, back = EventfdWakeup(), EventfdWakeup()
     seen, sent = [0], [0]
 
     def answer() -> None:
@@ -66,13 +66,13 @@ def test_nothing_rung_is_lost_between_two_threads() -> None:
             assert there.wait(TIMEOUT)
             while seen[0] < sent[0]:
                 seen[0] = sent[0]
-                back.ring()
+                back.wake()
 
     thread = threading.Thread(target=answer)
     thread.start()
     for number in range(1, ROUNDS + 1):
         sent[0] = number
-        there.ring()
+        there.wake()
         while seen[0] < number:
             assert back.wait(TIMEOUT if number % 2 else None)
     thread.join(TIMEOUT)
@@ -80,33 +80,33 @@ def test_nothing_rung_is_lost_between_two_threads() -> None:
 
 
 def test_many_ringers_lose_nothing() -> None:
-    bell, left = EventBell(), list(range(8 * ROUNDS))
+    wakeup, left = EventfdWakeup(), list(range(8 * ROUNDS))
     done = []
 
-    def ring() -> None:
+    def wake() -> None:
         for _ in range(ROUNDS):
             done.append(left.pop())
-            bell.ring()
+            wakeup.wake()
 
-    threads = [threading.Thread(target=ring) for _ in range(8)]
+    threads = [threading.Thread(target=wake) for _ in range(8)]
     for thread in threads:
         thread.start()
     while len(done) < 8 * ROUNDS:
-        assert bell.wait(TIMEOUT)
+        assert wakeup.wait(TIMEOUT)
     for thread in threads:
         thread.join(TIMEOUT)
 
 
 def test_each_thread_has_its_own_and_closes_it_when_it_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     def mine() -> tuple[Wakeup, Wakeup]:
-        return own_bell(SYSTEM_CLOCK), own_bell(SYSTEM_CLOCK)
+        return thread_wakeup(SYSTEM_CLOCK), thread_wakeup(SYSTEM_CLOCK)
 
     pairs: list[tuple[Wakeup, Wakeup]] = []
     for _ in range(2):
         on_a_thread(lambda: pairs.append(mine()))
     (first, again), (other, _) = pairs
     assert first is again is not other
-    assert isinstance(first, EventBell)
+    assert isinstance(first, EventfdWakeup)
     file = first._file
     os.fstat(file)
     closed: list[int] = []  # whether the number is in use again nobody knows
@@ -120,12 +120,12 @@ def test_each_thread_has_its_own_and_closes_it_when_it_ends(monkeypatch: pytest.
 
 def test_if_40_the_main_thread_and_another_clock_have_bells_of_their_own() -> None:
     assert threading.current_thread() is threading.main_thread()
-    assert not isinstance(own_bell(SYSTEM_CLOCK), EventBell)
+    assert not isinstance(thread_wakeup(SYSTEM_CLOCK), EventfdWakeup)
     others: list[Wakeup] = []
-    on_a_thread(lambda: others.append(own_bell(ManualClock())))
-    assert not isinstance(others[0], EventBell)
-    assert not isinstance(new_bell(ManualClock()), EventBell)
-    assert isinstance(new_bell(SYSTEM_CLOCK), EventBell)
+    on_a_thread(lambda: others.append(thread_wakeup(ManualClock())))
+    assert not isinstance(others[0], EventfdWakeup)
+    assert not isinstance(new_wakeup(ManualClock()), EventfdWakeup)
+    assert isinstance(new_wakeup(SYSTEM_CLOCK), EventfdWakeup)
 
 
 def test_with_too_many_open_files_a_lock_serves(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -133,9 +133,9 @@ def test_with_too_many_open_files_a_lock_serves(monkeypatch: pytest.MonkeyPatch)
         raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
 
     monkeypatch.setattr(os, "eventfd", refused)
-    bell = new_bell(SYSTEM_CLOCK)
-    bell.ring()
-    assert bell.wait(TIMEOUT)
+    wakeup = new_wakeup(SYSTEM_CLOCK)
+    wakeup.wake()
+    assert wakeup.wait(TIMEOUT)
 
 
 def test_an_answer_is_not_given_by_what_was_rung_for_another() -> None:
@@ -144,15 +144,15 @@ def test_an_answer_is_not_given_by_what_was_rung_for_another() -> None:
         with pytest.raises(RequestTimeoutError):
             late.wait(SYSTEM_CLOCK.deadline(0.001))
         one: StepAnswer[int] = StepAnswer(SYSTEM_CLOCK)
-        late.give(1)  # rings for nobody any more
-        threading.Timer(0.02, lambda: one.give(2)).start()
+        late.set_result(1)  # rings for nobody any more
+        threading.Timer(0.02, lambda: one.set_result(2)).start()
         assert one.wait(SYSTEM_CLOCK.deadline(TIMEOUT)) == 2
         both = one.another()
         third: StepAnswer[int] = StepAnswer(SYSTEM_CLOCK)
 
         def give() -> None:
-            both.give(3)
-            third.give(4)
+            both.set_result(3)
+            third.set_result(4)
 
         on_a_thread(give)
         assert third.wait(SYSTEM_CLOCK.deadline(TIMEOUT)) == 4
@@ -163,13 +163,13 @@ def test_an_answer_is_not_given_by_what_was_rung_for_another() -> None:
 
 def test_an_answer_that_its_own_waiter_gives_is_there_without_a_ring() -> None:
     def waits() -> None:
-        rung: list[Wakeup] = []
-        one: StepAnswer[int] = StepAnswer(SYSTEM_CLOCK, rung.append)
-        one.give(1)
+        woken: list[Wakeup] = []
+        one: StepAnswer[int] = StepAnswer(SYSTEM_CLOCK, woken.append)
+        one.set_result(1)
         assert one.wait(SYSTEM_CLOCK.deadline(TIMEOUT)) == 1
-        other: StepAnswer[int] = StepAnswer(SYSTEM_CLOCK, rung.append)
-        on_a_thread(lambda: other.give(2))
-        assert rung == [own_bell(SYSTEM_CLOCK)]
+        other: StepAnswer[int] = StepAnswer(SYSTEM_CLOCK, woken.append)
+        on_a_thread(lambda: other.set_result(2))
+        assert woken == [thread_wakeup(SYSTEM_CLOCK)]
         assert other.wait(SYSTEM_CLOCK.deadline(TIMEOUT)) == 2
 
     on_a_thread(waits)

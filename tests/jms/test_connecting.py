@@ -223,7 +223,7 @@ def test_a_provider_that_does_not_answer_does_not_keep_a_session_from_closing() 
             def call(deadline: float | None) -> None:
                 calls.append(name)
                 assert deadline is not None
-                assert session._core.resources.clock.left(deadline) < 1  # type: ignore[operator]
+                assert session._core.resources.clock.remaining(deadline) < 1  # type: ignore[operator]
                 raise RequestTimeoutError("no answer")
 
             return call

@@ -21,7 +21,7 @@ from jmsclient import (
     RequestTimeoutError,
     connect,
 )
-from jmsclient.clock import SystemBell
+from jmsclient.clock import SystemWakeup
 from jmsclient.testing.scripted.backend import ScriptedBackend
 from jmsclient.testing.scripted.links import ScriptedReceiver
 from tests.support.jms import fill, when
@@ -288,14 +288,14 @@ def test_a_wait_that_is_interrupted_leaves_no_waiter(connection: Connection, oth
     consumer = connection.create_session().create_consumer("Q", prefetch=0)
     session: Any = consumer._core.owner
 
-    class Struck(SystemBell):
+    class Struck(SystemWakeup):
         def wait(self, timeout: float | None = None) -> bool:
             raise KeyboardInterrupt
 
-    session.resources.wakeup, bell = Struck(), session.resources.wakeup
+    session.resources.wakeup, wakeup = Struck(), session.resources.wakeup
     with pytest.raises(KeyboardInterrupt):
         consumer.receive(5)
-    session.resources.wakeup = bell
+    session.resources.wakeup = wakeup
     time.sleep(0.05)
     put("m")
     message = other.create_session().create_consumer("Q", prefetch=0).receive(10)

@@ -22,7 +22,7 @@ from jmsclient.errors import (
 )
 from jmsclient.jms.connection import connect_to
 from jmsclient.options import ConnectionOptions
-from jmsclient.testing.manual_clock import ManualBell, ManualClock
+from jmsclient.testing.manual_clock import ManualClock, ManualWakeup
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES, ScriptedBackend
 from jmsclient.testing.scripted.links import ScriptedReceiver
 from jmsclient.transport.contract import Arrival
@@ -716,7 +716,7 @@ def test_closing_during_an_outage_returns_at_once(
     wait_until(lambda: not [one for one in set(threading.enumerate()) - before if "reconnect" in one.name])
 
 
-class _Recorded(ManualBell):
+class _Recorded(ManualWakeup):
     """Whoever tries again does not wait; for how long it would have is written down."""
 
     __slots__ = ("_waits",)
@@ -737,7 +737,7 @@ class _HastyClock(ManualClock):
         super().__init__()
         self.waits: list[float] = []
 
-    def bell(self) -> Wakeup:
+    def wakeup(self) -> Wakeup:
         return _Recorded(self, self.waits)
 
 

@@ -82,7 +82,7 @@ def receiver() -> FakeReceiver:
 
 @pytest.fixture
 def attached(receiver: FakeReceiver) -> Callable[..., Intake]:
-    """Make an intake on the receiver; it counts its rings in `rings`."""
+    """Make an intake on the receiver; it counts its rings in `wakes`."""
 
     def make(*, window: int = 10, clock: Clock = SYSTEM_CLOCK, **settings: Any) -> Intake:
         intake = Intake(window=window, clock=clock, **{"on_arrival": lambda: None, **settings})

@@ -77,17 +77,17 @@ def test_demand_is_taken_back_when_messages_turn_out_large(receiver: Any, attach
 
 @pytest.mark.rule("RA-9")
 def test_what_a_provider_does_not_take_back_stays_unless_the_end_came_first(receiver: Any, attached: Attached) -> None:
-    rings: list[int] = []
-    intake = attached(window=1000, window_bytes=100_000, on_arrival=lambda: rings.append(1))
+    wakes: list[int] = []
+    intake = attached(window=1000, window_bytes=100_000, on_arrival=lambda: wakes.append(1))
     receiver.demand = 10
     receiver.put(size=50)
     receiver.put(size=60_000)
     refused: list[list[Arrival]] = []
     receiver.refuse = refused.append  # and answers that it cannot
-    rings.clear()
+    wakes.clear()
     third = receiver.put(size=60_000)
     assert (refused, intake.buffered, balanced(intake)) == ([[third]], 3, True)
-    assert rings, "whoever looked meanwhile waits"
+    assert wakes, "whoever looked meanwhile waits"
 
     def ended(surplus: list[Arrival]) -> None:
         intake.closed(None)
@@ -351,16 +351,16 @@ def test_an_exception_in_a_request_leaves_the_demand_to_be_resolved(receiver: An
 
 
 def test_rings_once_a_batch_and_only_where_somebody_may_wait(receiver: Any, attached: Attached) -> None:
-    rings: list[int] = []
-    intake = attached(on_arrival=lambda: rings.append(1))
+    wakes: list[int] = []
+    intake = attached(on_arrival=lambda: wakes.append(1))
     receiver.supply = []
     intake.start()
     for _ in range(3):
         receiver.put()
-    assert len(rings) == 1
+    assert len(wakes) == 1
     intake.take(3)
     receiver.put()
-    assert len(rings) == 2
+    assert len(wakes) == 2
 
 
 def test_closed_by_the_peer_releases_what_was_kept_and_tells(receiver: Any, attached: Attached) -> None:

@@ -22,14 +22,14 @@ def balanced(intake: Intake) -> bool:
 
 @pytest.mark.rule("RA-13")
 def test_idle_takes_demand_back_until_asked(receiver: Any, attached: Attached) -> None:
-    rings: list[int] = []
-    intake = attached(window=4, on_arrival=lambda: rings.append(1))
+    wakes: list[int] = []
+    intake = attached(window=4, on_arrival=lambda: wakes.append(1))
     intake.start()
     receiver.put()
     receiver.put()
-    rings.clear()
+    wakes.clear()
     assert intake.give_back_idle(None) == 2
-    assert (receiver.demand, receiver.drains, intake.counters.granted, intake.buffered, len(rings)) == (0, 1, 0, 0, 1)
+    assert (receiver.demand, receiver.drains, intake.counters.granted, intake.buffered, len(wakes)) == (0, 1, 0, 0, 1)
     intake.top_up()
     assert receiver.demand == 0
     assert intake.give_back_idle(None) is None

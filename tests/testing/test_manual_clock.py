@@ -30,7 +30,7 @@ def test_if_2_a_jump_of_the_wall_clock_is_no_time() -> None:
     deadline = clock.deadline(1.0)
     clock.jump_wall(-3600.0)
     assert clock.monotonic() == before
-    assert clock.left(deadline) == 1.0
+    assert clock.remaining(deadline) == 1.0
 
 
 @pytest.mark.parametrize("seconds", [-1.0, float("nan")])
@@ -41,9 +41,9 @@ def test_time_does_not_run_back(seconds: float) -> None:
 
 def test_a_wait_ends_when_its_time_has_passed_and_not_before() -> None:
     clock = ManualClock()
-    bell = clock.bell()
+    wakeup = clock.wakeup()
     answers: list[bool] = []
-    thread = threading.Thread(target=lambda: answers.append(bell.wait(10.0)))
+    thread = threading.Thread(target=lambda: answers.append(wakeup.wait(10.0)))
     thread.start()
     wait_for_waiter(clock)
     clock.advance(9.0)
@@ -57,19 +57,19 @@ def test_a_wait_ends_when_its_time_has_passed_and_not_before() -> None:
 
 @pytest.mark.parametrize("timeout", [None, 60.0, float("inf")], ids=["for_ever", "a_minute", "infinite"])
 def test_a_ring_wakes_the_waiter(timeout: float | None) -> None:
-    bell = ManualClock().bell()
+    wakeup = ManualClock().wakeup()
     answers: list[bool] = []
-    thread = threading.Thread(target=lambda: answers.append(bell.wait(timeout)))
+    thread = threading.Thread(target=lambda: answers.append(wakeup.wait(timeout)))
     thread.start()
-    bell.ring()
+    wakeup.wake()
     thread.join(5)
     assert answers == [True]
 
 
 def test_rings_before_the_wait_are_kept_as_one() -> None:
-    bell = ManualClock().bell()
-    bell.ring()
-    bell.ring()
-    assert bell.wait(0) is True
-    assert bell.wait(0) is False
-    assert bell.wait(-1) is False
+    wakeup = ManualClock().wakeup()
+    wakeup.wake()
+    wakeup.wake()
+    assert wakeup.wait(0) is True
+    assert wakeup.wait(0) is False
+    assert wakeup.wait(-1) is False

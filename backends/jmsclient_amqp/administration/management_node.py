@@ -96,7 +96,7 @@ class ManagementNode(RequestChannel[Request, Response]):
             return
         properties = read(message, sections.application)[0] if sections.application else {}
         try:
-            future.give(Response(properties, read(message, sections.body)[0] if sections.body else None))
+            future.set_result(Response(properties, read(message, sections.body)[0] if sections.body else None))
         except MessageFormatError as error:
             future.fail(error)
 

@@ -53,7 +53,7 @@ def _connected(settings: Settings, clock: Clock, deadline: float | None) -> sock
     places = _addresses_in_time(settings, clock, deadline)
     failure: OSError = TimeoutError()
     for rest in range(len(places), 0, -1):
-        left = clock.left(deadline)
+        left = clock.remaining(deadline)
         if left is not None and left <= 0:
             break
         try:
@@ -82,7 +82,7 @@ def _connected_to(place: Any, timeout: float | None) -> socket.socket:
 def _addresses_in_time(settings: Settings, clock: Clock, deadline: float | None) -> list[Any]:
     """The system's resolver takes no time-out, and may take minutes: whoever asks it is left to it when the time is over."""
     found: SignalSafeFuture[list[Any]] = SignalSafeFuture(clock)
-    call_on_daemon(f"jmsclient-amqp-resolve-{settings.host}", lambda: _addresses(settings), found.give, found.fail)
+    call_on_daemon(f"jmsclient-amqp-resolve-{settings.host}", lambda: _addresses(settings), found.set_result, found.fail)
     if not found.wait_until(deadline):
         raise RequestTimeoutError(
             f"{settings.peer}: the DNS lookup of host {settings.host!r} timed out; "

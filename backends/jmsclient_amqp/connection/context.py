@@ -131,7 +131,7 @@ class AmqpContext:
 
     def _pass(self, answer: SignalSafeFuture[None]) -> None:
         self.answered(answer)
-        answer.give(None)
+        answer.set_result(None)
 
     def link_name(self, what: str) -> str:
         """A name that no other link of this container has."""

@@ -18,7 +18,7 @@ from typing import Any, Protocol, TypeVar, runtime_checkable
 
 from jmsclient.clock import Clock
 from jmsclient.concurrency.future import SignalSafeFuture
-from jmsclient.concurrency.waits import WaitSteps, later, waits
+from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
 from jmsclient.errors import JmsClientError
 from jmsclient.system.fork import disown_after_fork
 from jmsclient.system.polling import READABLE, WRITABLE, poller
@@ -121,7 +121,7 @@ class Loop:
     ) -> WaitSteps[T]:
         """Have the thread call `start(answer, argument)` and wait until the answer is given. Raises what it fails with, and
         RequestTimeoutError."""
-        return (yield from later(self.ask_with, SignalSafeFuture(self.clock), start, deadline, what, argument))
+        return (yield from as_steps(self.ask_with, SignalSafeFuture(self.clock), start, deadline, what, argument))
 
     @waits
     def ask_with(

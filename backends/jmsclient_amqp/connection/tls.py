@@ -105,7 +105,7 @@ def certificate_wanted(settings: Settings, error: OSError | None) -> Configurati
 
 def bound(connection: socket.socket, settings: Settings, clock: Clock, deadline: float | None) -> None:
     """What is done with it next takes no longer than is left. Raises RequestTimeoutError where nothing is."""
-    left = clock.left(deadline)
+    left = clock.remaining(deadline)
     if left is not None and left <= 0:
         raise RequestTimeoutError(f"{settings.peer} did not finish the handshake in time")
     connection.settimeout(left)

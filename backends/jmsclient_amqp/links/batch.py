@@ -19,7 +19,6 @@ class SendBatch:
 
     __slots__ = (
         "begun",
-        "bell",
         "blocked",
         "cancelled",
         "error",
@@ -31,6 +30,7 @@ class SendBatch:
         "receipts",
         "size",
         "unread",
+        "wakeup",
         "written",
         "written_at",
     )
@@ -42,7 +42,7 @@ class SendBatch:
         """What stands for its receipts, where none need be made."""
         self.size = size
         """Bytes of all of them, about."""
-        self.bell = clock.bell()
+        self.wakeup = clock.wakeup()
         self.written = 0
         """How many the engine has."""
         self.written_at: float | None = None
@@ -83,7 +83,7 @@ class SendBatch:
         """The link is gone: messages that were written are in doubt, the others are not sent any more."""
         if not self.over:
             self.error = error
-        self.bell.ring()
+        self.wakeup.wake()
 
     def decide(self, index: int, count: int, outcome: PeerOutcome) -> None:
         """The peer has decided about `count` messages from `index` on."""
@@ -92,7 +92,7 @@ class SendBatch:
             self.failures += count
         self.left -= count
         if self.over:
-            self.bell.ring()
+            self.wakeup.wake()
 
     def indices(self, *, confirmed: bool) -> list[int]:
         """The indices of messages that were written and accepted, or, where `confirmed` is False, written and not decided."""

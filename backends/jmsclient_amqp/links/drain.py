@@ -116,7 +116,7 @@ class LinkDrain:
         waiters, self.waiters = self.waiters, []
         for future in waiters:
             self._context.answered(future)
-            future.give(None)
+            future.set_result(None)
 
     def take_waiters(self) -> list[SignalSafeFuture[None]]:
         """Remove and return the waiters, so that a late response does not complete them."""

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Any, cast
 
 from jmsclient.concurrency.future import SignalSafeFuture
-from jmsclient.concurrency.waits import WaitSteps, later, waits
+from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
 from jmsclient.destination import Queue, Topic
 from jmsclient.errors import (
     ConnectionLostError,
@@ -160,7 +160,7 @@ class AmqpReceiver(Receiver):
             return 0
 
     def _withdraw_for(self, answer: SignalSafeFuture[int], _: Any) -> None:
-        answer.give(self._withdraw())
+        answer.set_result(self._withdraw())
 
     def _withdraw(self) -> int:
         """A consumer's drain takes back all by itself; a browser's is its page."""
@@ -173,7 +173,7 @@ class AmqpReceiver(Receiver):
         if not self._drainable:
             raise UnsupportedFeatureError(f"{self._context.peer.product} cannot drain a receiver")
         self._home.check_open()
-        yield from later(self._loop.ask, self._request_drain, deadline, f"a drain of {self._what}")
+        yield from as_steps(self._loop.ask, self._request_drain, deadline, f"a drain of {self._what}")
 
     def _request_drain(self, future: SignalSafeFuture[None], _: Any) -> None:
         if self._error is not None:
@@ -184,7 +184,7 @@ class AmqpReceiver(Receiver):
         elif self.link.phase is not Phase.OPEN or self.link.endpoint.drained:
             self._credit.pending = 0
             self._context.answered(future)
-            future.give(None)
+            future.set_result(None)
         else:
             self._drain.request(future)
 
@@ -470,7 +470,7 @@ class AmqpReceiver(Receiver):
     def _close(self, future: SignalSafeFuture[None], _: Any) -> None:
         """Drain the link, then detach it or keep it until its messages are settled (IF-27)."""
         if self.link.phase in (Phase.GONE, Phase.LINGERING):
-            future.give(None)
+            future.set_result(None)
             return
         self._close_waiters.append(self._context.awaited(future))
         if self.link.phase is Phase.OPEN:
@@ -525,7 +525,7 @@ class AmqpReceiver(Receiver):
         waiters, self._close_waiters = self._close_waiters, []
         for future in waiters:
             self._context.answered(future)
-            future.give(None)
+            future.set_result(None)
 
     # -- called by the session --------------------------------------------------------------------------------------
 

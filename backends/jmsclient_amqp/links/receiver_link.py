@@ -116,7 +116,7 @@ class ReceiverLink:
             self.attaching = None
             self.phase = Phase.OPEN
             self._context.answered(future)
-            future.give(None)
+            future.set_result(None)
         return None
 
     def recycle(self) -> None:

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from jmsclient.concurrency.future import SignalSafeFuture
-from jmsclient.concurrency.waits import Rung, WaitSteps, later, wait_here, waits
+from jmsclient.concurrency.waits import WaitForWakeup, WaitSteps, as_steps, run_blocking, waits
 from jmsclient.destination import Destination, Topic
 from jmsclient.errors import (
     ConnectionLostError,
@@ -100,7 +100,7 @@ class AmqpSender(Sender):
 
     def _attach(self, answer: SignalSafeFuture[None], _: Any) -> None:
         if self._attached:
-            answer.give(None)
+            answer.set_result(None)
             return
         self._attaching = self._context.attaching(answer, self._home, self._what)
         self._home.joined(self)
@@ -164,13 +164,13 @@ class AmqpSender(Sender):
         """Send messages that are encoded already; otherwise as `send`."""
         self._home.check_open()
         batch = SendBatch(list(ids), list(messages), self._clock, size=sum(map(len, messages)))
-        return wait_here(self._send(batch, room_deadline, confirm_timeout))
+        return run_blocking(self._send(batch, room_deadline, confirm_timeout))
 
     def _send(self, batch: SendBatch, room_deadline: float | None, confirm_timeout: float | None) -> WaitSteps[list[Receipt]]:
         if not self._attached:
-            yield from later(self.open, room_deadline)
+            yield from as_steps(self.open, room_deadline)
         self._hand_over(batch)
-        return (yield from later(self.wait_for, batch, room_deadline, confirm_timeout))
+        return (yield from as_steps(self.wait_for, batch, room_deadline, confirm_timeout))
 
     @property
     def most_ahead(self) -> int:  # type: ignore[override]  # the contract has an attribute; here it changes with the link
@@ -241,25 +241,25 @@ class AmqpSender(Sender):
         came = clock.monotonic()
         while not batch.over:
             if batch.written_at is None:
-                left = clock.left(room_deadline)
+                left = clock.remaining(room_deadline)
                 if left is not None and left <= 0:
-                    yield from later(self.stop_rest, batch)
+                    yield from as_steps(self.stop_rest, batch)
                     continue
                 limits = [one for one in (left, confirm_timeout) if one is not None]  # it may be written meanwhile
-                yield Rung(batch, min(limits, default=None))
+                yield WaitForWakeup(batch, min(limits, default=None))
             else:
                 began = max(batch.written_at, came)  # of one that was begun earlier, those before it had their time
                 left = None if confirm_timeout is None else began + confirm_timeout - clock.monotonic()
                 if left is not None and left <= 0:
                     self._loop.tell(self._abandon, batch)
                     return
-                yield Rung(batch, left)
+                yield WaitForWakeup(batch, left)
 
     @waits
     def stop_rest(self, batch: SendBatch) -> WaitSteps[None]:
         """Keep what the engine does not have yet from being sent; then its figures stand."""
         try:
-            yield from later(self._loop.ask, self._cancel, None, "completing a send", batch)
+            yield from as_steps(self._loop.ask, self._cancel, None, "completing a send", batch)
         except JmsClientError as error:
             batch.error = batch.error or error
 
@@ -372,7 +372,7 @@ class AmqpSender(Sender):
             self._max_bytes = (link.remote.max_message_size or 0) if link.remote is not None else 0
             self._attached = True
             self._context.answered(attaching)
-            attaching.give(None)
+            attaching.set_result(None)
 
     def _cancel(self, answer: SignalSafeFuture[None], batch: SendBatch) -> None:
         """Send no more of this batch, nor of those that were begun behind it, for they were to come after it."""
@@ -386,7 +386,7 @@ class AmqpSender(Sender):
                 one.unread = self._paused
                 one.blocked = self._blocked
                 one.written_at = self._clock.monotonic()
-        answer.give(None)
+        answer.set_result(None)
 
     def _abandon(self, batch: SendBatch, _: Any) -> None:
         """Nobody waits for its confirmations any more."""
@@ -420,7 +420,7 @@ class AmqpSender(Sender):
             attaching.fail(error)
         if detaching is not None:
             self._context.answered(detaching)
-            detaching.give(None)
+            detaching.set_result(None)
 
     # -- closing ----------------------------------------------------------------------------------------------------
 
@@ -438,7 +438,7 @@ class AmqpSender(Sender):
 
     def _detach(self, answer: SignalSafeFuture[None], _: Any) -> None:
         if not self._attached or self._evicted:
-            answer.give(None)
+            answer.set_result(None)
             return
         self._detaching = self._context.awaited(answer)
         self.link.close()

@@ -75,6 +75,6 @@ class Removal:
         self._home.left(self)
         self._context.answered(self._answer)
         if error is None:
-            self._answer.give(None)
+            self._answer.set_result(None)
         else:
             self._answer.fail(error)

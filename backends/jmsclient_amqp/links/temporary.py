@@ -51,7 +51,7 @@ class Temporary:
             destination = parse_destination(self._context.product.naming.uri(link.remote_address, kind))
             self.address = destination.address
             self._context.answered(making)
-            making.give(destination)
+            making.set_result(destination)
 
     def delete(self, answer: SignalSafeFuture[None]) -> None:
         """Close the link, and with it the destination."""
@@ -71,4 +71,4 @@ class Temporary:
             making.fail(error)
         for answer in self._deleting:
             self._context.answered(answer)
-            answer.give(None)
+            answer.set_result(None)

@@ -138,7 +138,7 @@ class AmqpTransaction:
         if ready is not None:
             self._context.answered(ready)
             if error is None:
-                ready.give(None)
+                ready.set_result(None)
             else:
                 ready.fail(error)
 
@@ -154,7 +154,7 @@ class AmqpTransaction:
             if answer is not None:
                 self._context.answered(answer)
                 if fail:
-                    answer.give(None)
+                    answer.set_result(None)
                 else:
                     answer.fail(failed)
             return
@@ -189,7 +189,7 @@ class AmqpTransaction:
             return
         self._context.answered(answer)
         if outcome.code == ACCEPTED:
-            answer.give(None)
+            answer.set_result(None)
         elif outcome.code == REJECTED:
             reason: Condition | str = outcome.condition or "without a reason"
             answer.fail(TransactionRolledBackError(f"the broker did not commit ({reason})"))

@@ -44,7 +44,7 @@ def times(stage: Stage, known: Known) -> Found:
     """Whether a message can come later, and what the time to live says of one that has waited."""
     now = stage.clock.wall()
     stage.send(timestamp=now, expiration=now + 60.0)
-    stage.clock.bell().wait(SOON * 1.2)
+    stage.clock.wakeup().wait(SOON * 1.2)
     with stage.hand() as one:
         (message,) = one.take(1)
         left = header_of(message).ttl

@@ -88,7 +88,7 @@ class Hand:
         self._destination = spec.destination
         self._clock = stage.clock
         self._token = stage.token
-        self._bell = stage.clock.bell()
+        self._wakeup = stage.clock.wakeup()
         self._came: list[Arrival] = []
         self._taken = 0
         self.error: Exception | None = None
@@ -107,11 +107,11 @@ class Hand:
         again, self.asks_again = self.asks_again, 0
         if again:
             self.receiver.request(again)
-        self._bell.ring()
+        self._wakeup.wake()
 
     def closed(self, error: Exception | None) -> None:
         self.error = error or ConnectionLostError("the broker closed the link")
-        self._bell.ring()
+        self._wakeup.wake()
 
     def recall(self) -> None:
         """Nothing is given back here: a story settles what it has received in a moment."""
@@ -123,10 +123,10 @@ class Hand:
             self.receiver.request(ask or count)
         deadline = self._clock.deadline(within)
         while len(self._came) < self._taken + count and self.error is None:
-            left = self._clock.left(deadline)
+            left = self._clock.remaining(deadline)
             if left is not None and left <= 0:
                 break
-            self._bell.wait(left)
+            self._wakeup.wait(left)
         found = self._came[self._taken : self._taken + count]
         self._taken += len(found)
         strangers = [one for one in found if one.content.properties().get(MARK) != self._token]

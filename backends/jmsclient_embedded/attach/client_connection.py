@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
-from jmsclient.clock import Clock, SystemBell
+from jmsclient.clock import Clock, SystemWakeup
 from jmsclient.concurrency.waits import WaitSteps, waits
 from jmsclient.errors import ConnectionLostError, IllegalStateError
 from jmsclient.events import logger_of
@@ -43,7 +43,7 @@ class HolderLink:
         self._numbers = itertools.count(1)
         self._waiting: dict[int, tuple[StepAnswer[Any], bool]] = {}
         self._pushes: deque[Callable[[], None]] = deque()
-        self._bell = SystemBell()
+        self._wakeup = SystemWakeup()
         self._ending = False
         self._why = "it was disconnected"
         self._pusher = threading.Thread(target=self._push_all, name="jmsclient-embedded-attached-push", daemon=True)
@@ -89,7 +89,7 @@ class HolderLink:
         self._waiting[number] = answer, in_order and threading.current_thread() is not self._pusher
         try:
             self.check_open()  # it may have ended just now, and looked before this one waited
-            header = {"ask": what, "id": number, "left": self.clock.left(deadline), "with": _values(arguments)}
+            header = {"ask": what, "id": number, "left": self.clock.remaining(deadline), "with": _values(arguments)}
             self.wire.put(encode(header, pieces))
             return (yield from answer.wait_in_steps(deadline, f"the {what} request to the process that holds the store"))
         finally:
@@ -103,14 +103,14 @@ class HolderLink:
             self.closed = True
             return
         self.closed = True
-        self.wire.end(self.clock.left(deadline))
+        self.wire.end(self.clock.remaining(deadline))
         self._end_pushing()
         if threading.current_thread() is not self._pusher:
-            self._pusher.join(self.clock.left(deadline))
+            self._pusher.join(self.clock.remaining(deadline))
 
     def _end_pushing(self) -> None:
         self._ending = True
-        self._bell.ring()
+        self._wakeup.wake()
 
     def ended(self, error: Exception | None) -> None:
         """The wire has ended; on the reading thread."""
@@ -150,7 +150,7 @@ class HolderLink:
         if "error" in header:
             give = partial(answer.fail, error_from_json(header["error"]))
         else:
-            give = partial(answer.give, from_json(header["value"]))
+            give = partial(answer.set_result, from_json(header["value"]))
         if in_order:
             self._later(give)
         else:
@@ -158,7 +158,7 @@ class HolderLink:
 
     def _later(self, push: Callable[[], None]) -> None:
         self._pushes.append(push)
-        self._bell.ring()
+        self._wakeup.wake()
 
     def _push_all(self) -> None:
         while True:
@@ -170,7 +170,7 @@ class HolderLink:
                     _logger.exception("a receiver failed to accept a delivery")
             if self._ending:
                 return
-            self._bell.wait()
+            self._wakeup.wait()
 
 
 def _values(arguments: Mapping[str, Any]) -> dict[str, Any]:

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from jmsclient.clock import SystemBell
+from jmsclient.clock import SystemWakeup
 from jmsclient.errors import ConnectionLostError, StoreInUseError
 from jmsclient.system.sockets import connect_privately
 from jmsclient.transport.contract import Endpoint, Transport, TransportListener
@@ -40,7 +40,7 @@ def open_or_attach(
     parameters = parse_parameters(endpoint.parameters)
     if not parameters.attach or parameters.store is None:
         return open_here()
-    left = endpoint.clock.left(deadline)
+    left = endpoint.clock.remaining(deadline)
     end = time.monotonic() + (PATIENCE if left is None else min(PATIENCE, left))
     while True:
         try:
@@ -54,7 +54,7 @@ def open_or_attach(
                 raise _unreachable(in_use, parameters.store, error) from error
         except OSError as error:
             raise _unreachable(in_use, parameters.store, error) from error
-        SystemBell().wait(_LOOK_INTERVAL)
+        SystemWakeup().wait(_LOOK_INTERVAL)
 
 
 def attach(store: Path, endpoint: Endpoint, listener: TransportListener) -> RemoteTransport:

@@ -10,7 +10,7 @@ import itertools
 from collections.abc import Iterator, Sequence
 from typing import Any, Literal
 
-from jmsclient.concurrency.waits import WaitSteps, later, waits
+from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
 from jmsclient.destination import Destination
 from jmsclient.errors import (
     ConnectionLostError,
@@ -106,7 +106,7 @@ class RemoteSession(TransportSession):
 
     @waits
     def flush(self, deadline: float | None) -> WaitSteps[None]:
-        yield from later(self._ask, "flush", deadline)
+        yield from as_steps(self._ask, "flush", deadline)
 
     @waits
     def commit(self, deadline: float | None) -> WaitSteps[None]:
@@ -114,13 +114,13 @@ class RemoteSession(TransportSession):
             raise TransactionRolledBackError(f"nothing was committed: {self._link.error}") from self._link.error
         self._check_open()
         try:
-            yield from later(self._ask, "commit", deadline)
+            yield from as_steps(self._ask, "commit", deadline)
         except (ConnectionLostError, RequestTimeoutError) as error:
             raise TransactionInDoubtError(f"it may have been committed: {error}") from error
 
     @waits
     def rollback(self, *, redelivery_delay: float, deadline: float | None) -> WaitSteps[None]:
-        yield from later(self._ask, "rollback", deadline, redelivery_delay=redelivery_delay)
+        yield from as_steps(self._ask, "rollback", deadline, redelivery_delay=redelivery_delay)
 
     def unsubscribe(self, name: str, deadline: float | None) -> None:
         self._ask("unsubscribe", deadline, name=name)
@@ -146,7 +146,7 @@ class RemoteSession(TransportSession):
     @waits
     def _ask(self, what: str, deadline: float | None, **arguments: Any) -> WaitSteps[Any]:
         self._check_open()
-        return (yield from later(self._link.ask, what, deadline, session=self._number, **arguments))
+        return (yield from as_steps(self._link.ask, what, deadline, session=self._number, **arguments))
 
     def _check_open(self) -> None:
         self._link.check_open()
@@ -183,12 +183,12 @@ class RemoteSender(Sender):
         self, pieces: list[bytes], ids: list[str], room_deadline: float | None, confirm_timeout: float | None
     ) -> WaitSteps[list[Receipt]]:
         link = self._link
-        room = link.clock.left(room_deadline)
+        room = link.clock.remaining(room_deadline)
         deadline = None
         if room is not None and confirm_timeout is not None:
             deadline = link.clock.deadline(room + confirm_timeout + SEND_GRACE)
         try:
-            sent = yield from later(
+            sent = yield from as_steps(
                 link.ask, "send", deadline, pieces=pieces, sender=self._number, room=room, confirm=confirm_timeout
             )
         except (ConnectionLostError, RequestTimeoutError) as error:

@@ -11,7 +11,7 @@ import logging
 from collections.abc import Sequence
 from typing import Any
 
-from jmsclient.concurrency.waits import WaitSteps, later, waits
+from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
 from jmsclient.errors import JmsClientError
 from jmsclient.events import emit
 from jmsclient.message import envelope
@@ -93,7 +93,7 @@ class RemoteReceiver(Receiver):
         if tags and not self._link.dead:
             deadline = self._link.clock.deadline(HAND_OVER_TIMEOUT)
             try:
-                yield from later(self._link.ask, "handing_over", deadline, receiver=self.number, tags=tags)
+                yield from as_steps(self._link.ask, "handing_over", deadline, receiver=self.number, tags=tags)
             except BaseException:  # struck or refused: the application does not see them after all
                 self._link.tell("seen", receiver=self.number, tags=tags, seen=False)
                 raise
@@ -105,7 +105,7 @@ class RemoteReceiver(Receiver):
 
     @waits
     def drain(self, deadline: float | None) -> WaitSteps[None]:
-        yield from later(self._link.ask, "drain", deadline, in_order=True, receiver=self.number)
+        yield from as_steps(self._link.ask, "drain", deadline, in_order=True, receiver=self.number)
 
     def withdraw(self) -> int:
         return self.refuse(()) or 0

@@ -13,7 +13,7 @@ import socket
 from collections.abc import Callable
 from typing import Any
 
-from jmsclient.clock import Clock, SystemBell
+from jmsclient.clock import Clock, SystemWakeup
 from jmsclient.concurrency.thread_pool import ThreadPool
 from jmsclient.errors import JmsClientError
 from jmsclient.events import emit, logger_of
@@ -51,7 +51,7 @@ class Client:
         self._welcome = welcome
         self._gone = gone
         self._lose: Lose | None = None
-        self._lost = SystemBell()
+        self._lost = SystemWakeup()
         self._asked: Asked
         self._calls = ThreadPool(f"{name}-call")
         self._sends = ThreadPool(f"{name}-call-send")  # they may all wait for room that only another call can make
@@ -94,7 +94,7 @@ class Client:
         elif len(self._calls) + len(self._sends) >= MAX_WAITING:
             raise ProtocolError(f"too many pending requests (the limit is {MAX_WAITING})")
         else:
-            (self._sends if header["ask"] == "send" else self._calls).make(lambda: self._answer(frame))
+            (self._sends if header["ask"] == "send" else self._calls).submit(lambda: self._answer(frame))
 
     def _greet(self, hello: dict[str, Any]) -> None:
         if "hello" not in hello:
@@ -120,7 +120,7 @@ class Client:
                 self._lose()
         finally:
             self._gone(self)
-            self._lost.ring()
+            self._lost.wake()
             self._calls.end(CALLS_TIMEOUT)
             self._sends.end(CALLS_TIMEOUT)
 
@@ -161,7 +161,7 @@ class Client:
         return ServedReceiver(number, self.wire.put, lambda: next(self._tags), self._close_failed)
 
     def _close_failed(self, served: ServedReceiver) -> None:
-        self._calls.make(lambda: served.receiver.close(None))
+        self._calls.submit(lambda: served.receiver.close(None))
 
 
 _AT_ONCE = ("handing_over", "refuse")

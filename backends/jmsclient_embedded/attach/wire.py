@@ -13,7 +13,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 
-from jmsclient.clock import SystemBell
+from jmsclient.clock import SystemWakeup
 from jmsclient.events import logger_of
 from jmsclient.system.fork import disown_after_fork
 from jmsclient_embedded.attach.frames import Frame, FrameReader, ProtocolError
@@ -49,7 +49,7 @@ class Wire:
         self._on_frame = on_frame
         self._on_end = on_end
         self._outgoing: deque[Outgoing] = deque()
-        self._bell = SystemBell()
+        self._wakeup = SystemWakeup()
         self._ending = False
         self._running = _THREADS
         self._lock = threading.Lock()  # guards `_running` only
@@ -66,12 +66,12 @@ class Wire:
         """Have it written after what was put before; a call is made by the writing thread and gives the bytes. Never blocks, never
         raises; on a wire that has ended it does nothing."""
         self._outgoing.append(item)
-        self._bell.ring()
+        self._wakeup.wake()
 
     def finish(self) -> None:
         """Write what was put and then no more; what the other side says is still read. Any thread; does not wait."""
         self._ending = True
-        self._bell.ring()
+        self._wakeup.wake()
 
     def end(self, timeout: float | None) -> None:
         """Write what was put, then close; what cannot be written within `timeout` seconds (None: FLUSH_TIMEOUT) is not. Joins the
@@ -108,7 +108,7 @@ class Wire:
                 elif self._ending:
                     break
                 else:
-                    self._bell.wait()
+                    self._wakeup.wait()
         except OSError:  # the other side takes no more; what it has said is still read to its end
             self._ending = True
         except Exception:  # a fault of ours: the other side sees that nothing more comes, and ends it

@@ -129,12 +129,12 @@ class OngoingSend:
     def _stop_waiting(self) -> None:
         if self.room is not None:
             self._admission.waits_no_more(self)
-            self.room.give()
+            self.room.set_result()
         self._finish()
 
     def _finish(self) -> None:
         if not self._writes and (self._given_up or self.entered == len(self.contents)):
-            self.answer.give()
+            self.answer.set_result()
 
 
 class Admission:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from threading import get_ident
 
 from jmsclient.clock import Clock, Wakeup
-from jmsclient.concurrency.waits import WaitSteps, later
+from jmsclient.concurrency.waits import WaitSteps, as_steps
 from jmsclient.errors import ConnectionLostError
 from jmsclient.events import emit, logger_of
 from jmsclient.message import Content, Texts
@@ -178,8 +178,8 @@ class Broker:
         many entered, and why those are not stored, if they are not. Raises DestinationPausedError, ResourceAllocationError,
         and RequestTimeoutError: unknown whether they are stored.
         """
-        answer: StepAnswer[None] = StepAnswer(self.clock, self._deferred.ring)
-        left = self.clock.left(room_deadline)
+        answer: StepAnswer[None] = StepAnswer(self.clock, self._deferred.add_wakeup)
+        left = self.clock.remaining(room_deadline)
         may_wait = left is None or left > 0
         started: list[OngoingSend] = []
 
@@ -195,9 +195,9 @@ class Broker:
 
         try:
             sending = yield from self.executor.ask_in_steps(begin)
-            if sending.room is not None and not (yield from later(sending.room.wait_until, room_deadline)):
+            if sending.room is not None and not (yield from as_steps(sending.room.wait_until, room_deadline)):
                 yield from self.executor.ask_in_steps(give_up)
-            if not answer.given:
+            if not answer.done:
                 yield from answer.wait_in_steps(self.clock.deadline(confirm_timeout), "a confirmation")
         except BaseException:
             self.executor.tell(give_up)  # an exception of a signal handler: what did not enter yet never does
@@ -238,7 +238,7 @@ class Broker:
 
     def ask_later(self, step: Callable[[StepAnswer[None]], None]) -> StepAnswer[None]:
         """Have a step done that answers when it likes; returns what to wait for."""
-        answer: StepAnswer[None] = StepAnswer(self.clock, self._deferred.ring)
+        answer: StepAnswer[None] = StepAnswer(self.clock, self._deferred.add_wakeup)
 
         def begun() -> None:
             try:
@@ -253,7 +253,7 @@ class Broker:
     def close(self, deadline: float | None) -> None:
         """Write what waits, close the store, end the thread. What cannot be written in time is written later, or comes back."""
         self.executor.end()
-        if not self.executor.join(self.clock.left(deadline)):
+        if not self.executor.join(self.clock.remaining(deadline)):
             emit("embedded", "close_slow", f"broker {self.name!r} is still closing its store", level=logging.WARNING)
 
     @property
@@ -406,21 +406,21 @@ class Broker:
         """Wake, tell and push. A loop, not a recursion: what a push sets free is pushed by the same thread. Whoever was answered
         hears of it when what there is to push now is pushed: to ring may let go of the interpreter."""
         first = len(pushes)
-        bells: list[Wakeup] = []
+        wakeups: list[Wakeup] = []
         try:
             while True:
                 if others is not None:
-                    bells += others.bells
+                    wakeups += others.wakeups
                     self._do(others)
-                if first <= 0 and bells:
-                    _ring(bells)
+                if first <= 0 and wakeups:
+                    _wake_all(wakeups)
                 first -= 1
                 if not pushes:
                     return
                 others, more = self._push(*pushes.pop(0))
                 pushes += more  # behind the others: one busy receiver does not keep them waiting
         finally:
-            _ring(bells)
+            _wake_all(wakeups)
 
     def _push(
         self, consumer: BrokerConsumer, batch: list[Arrival]
@@ -442,9 +442,9 @@ class Broker:
 
     def _do(self, todo: DeferredActions) -> None:
         if todo.wake:
-            self.executor.bell.ring()
+            self.executor.wakeup.wake()
         if todo.write:
-            self.store_writer.ring()
+            self.store_writer.wake()
         if todo.events:
             tell_events(todo.events)
         for consumer in todo.recalls:
@@ -470,7 +470,7 @@ class Broker:
         return self.executor.perform(self._wait)
 
 
-def _ring(bells: list[Wakeup]) -> None:
-    for bell in bells:
-        bell.ring()
-    bells.clear()
+def _wake_all(wakeups: list[Wakeup]) -> None:
+    for wakeup in wakeups:
+        wakeup.wake()
+    wakeups.clear()

@@ -32,7 +32,7 @@ class DeferredActions:
     """Something waits for a time."""
     write: bool = False
     """Something waits to be written."""
-    bells: list[Wakeup] = field(default_factory=list)
+    wakeups: list[Wakeup] = field(default_factory=list)
     """The bells of those who wait for an answer that was given."""
 
     def tell(self, name: str, text: str, *, level: int = logging.INFO, **fields: Any) -> None:
@@ -43,17 +43,17 @@ class DeferredActions:
         """Have it told what became of these messages, each by its id: see `emit_messages`."""
         self.events.append((name, text, level, fields, entries))
 
-    def ring(self, bell: Wakeup) -> None:
+    def add_wakeup(self, wakeup: Wakeup) -> None:
         """Have it rung: whom that wakes finds the lock free."""
-        self.bells.append(bell)
+        self.wakeups.append(wakeup)
 
     def take(self) -> tuple[DeferredActions | None, list[tuple[BrokerConsumer, list[Arrival]]]]:
         """All but the pushes, where there is something, and the pushes: nearly every step leaves at most one. Nothing is left."""
         pushes, self.pushes = self.pushes, []
-        if not (self.write or self.bells or self.wake or self.events or self.recalls or self.closures):
+        if not (self.write or self.wakeups or self.wake or self.events or self.recalls or self.closures):
             return None, pushes
-        taken = DeferredActions([], self.recalls, self.closures, self.events, self.wake, self.write, self.bells)
-        self.recalls, self.closures, self.events, self.wake, self.write, self.bells = [], [], [], False, False, []
+        taken = DeferredActions([], self.recalls, self.closures, self.events, self.wake, self.write, self.wakeups)
+        self.recalls, self.closures, self.events, self.wake, self.write, self.wakeups = [], [], [], False, False, []
         return taken, pushes
 
 

@@ -20,7 +20,7 @@ from jmsclient.clock import Clock, Wakeup
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.concurrency.waits import WaitSteps
 from jmsclient.events import logger_of
-from jmsclient.system.wakeup import own_bell
+from jmsclient.system.wakeup import thread_wakeup
 
 T = TypeVar("T")
 _logger = logger_of("embedded")
@@ -31,28 +31,28 @@ _STEPS_A_TURN = 256  # steps that the broker's thread takes under one hold of th
 class StepAnswer(SignalSafeFuture[T]):
     """What a step that someone waits for comes to. Its waiter is the thread that makes it.
 
-    `ring` is called under the broker's lock with a bell that is to be rung when that is free; None: it is rung at once."""
+    `defer_wake` is called under the broker's lock with a bell that is to be rung when that is free; None: it is rung at once."""
 
-    __slots__ = ("_own", "_ring", "_waiter")
+    __slots__ = ("_defer_wake", "_own", "_waiter")
 
-    def __init__(self, clock: Clock, ring: Callable[[Wakeup], None] | None = None) -> None:
-        super().__init__(clock, own_bell(clock))
-        self._ring = ring
-        self._waiter, self._own = get_ident(), self.bell
+    def __init__(self, clock: Clock, defer_wake: Callable[[Wakeup], None] | None = None) -> None:
+        super().__init__(clock, thread_wakeup(clock))
+        self._defer_wake = defer_wake
+        self._waiter, self._own = get_ident(), self.wakeup
 
     def another(self) -> StepAnswer[T]:
         """One more for the same waiter, on the same clock."""
-        made: StepAnswer[T] = StepAnswer(self._clock, self._ring)
-        made.bell, made._waiter, made._own = self.bell, self._waiter, self._own
+        made: StepAnswer[T] = StepAnswer(self._clock, self._defer_wake)
+        made.wakeup, made._waiter, made._own = self.wakeup, self._waiter, self._own
         return made
 
     def _wake(self) -> None:
-        if self._waiter == get_ident() and self.bell is self._own:
+        if self._waiter == get_ident() and self.wakeup is self._own:
             return  # a thread looks before it waits; a loop, which has brought its own bell, makes other steps while it waits
-        if self._ring is None:
-            self.bell.ring()
+        if self._defer_wake is None:
+            self.wakeup.wake()
         else:
-            self._ring(self.bell)
+            self._defer_wake(self.wakeup)
 
 
 def _nothing() -> None:
@@ -85,7 +85,7 @@ class BrokerExecutor:
         self._gathered: deque[Any] = deque() if gathered is None else gathered
         self._carry_out = carry_out
         self.clock = clock
-        self.bell = clock.bell()
+        self.wakeup = clock.wakeup()
         self._after = after
         self._serve = serve
         self._last = ended
@@ -134,7 +134,7 @@ class BrokerExecutor:
 
         def answered() -> None:
             try:
-                answer.give(step())
+                answer.set_result(step())
             except Exception as error:  # noqa: BLE001  raised again in the waiter
                 answer.fail(error)
 
@@ -144,7 +144,7 @@ class BrokerExecutor:
     def call(self, action: Callable[[], None]) -> None:
         """Have `action` called on the broker's thread, outside the lock; returns at once."""
         self._calls.append(action)
-        self.bell.ring()
+        self.wakeup.wake()
 
     def perform(self, step: Callable[[], T]) -> T:
         """Make the step on this thread, which must not be the main one."""
@@ -177,7 +177,7 @@ class BrokerExecutor:
     def end(self) -> None:
         """Have the thread end after it served once more; what comes later is done by its caller."""
         self._ending = True
-        self.bell.ring()
+        self.wakeup.wake()
 
     def join(self, timeout: float | None) -> bool:
         """Wait until the thread has ended (seconds of real time)."""
@@ -192,7 +192,7 @@ class BrokerExecutor:
         if self.ended:
             self._empty_inbox()
         else:
-            self.bell.ring()
+            self.wakeup.wake()
 
     def _run(self) -> None:
         while True:
@@ -204,7 +204,7 @@ class BrokerExecutor:
             if ending:
                 break
             if not self._inbox and not self._calls:
-                self.bell.wait(wait)
+                self.wakeup.wait(wait)
         try:
             self._last()
         finally:

@@ -126,7 +126,7 @@ class GroupCommit:
         elif self.running is not None:
             self.running.waiters.append(answer)
         else:
-            answer.give()
+            answer.set_result()
 
     def succeeded(self) -> None:
         """`running` is written."""

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from jmsclient.clock import Clock
 from jmsclient.errors import JmsClientError, StoreError, TransactionRolledBackError
 from jmsclient.events import emit
-from jmsclient.system.wakeup import new_bell
+from jmsclient.system.wakeup import new_wakeup
 from jmsclient_embedded.broker.deferred_actions import DeferredActions
 from jmsclient_embedded.broker.executor import BrokerExecutor, StepAnswer
 from jmsclient_embedded.broker.group_commit import GroupCommit, PendingCommit, PendingSend, PendingTexts, WriteBatch
@@ -39,7 +39,7 @@ class StoreWriter:
         self._shown = shown
         self._commits = GroupCommit()
         self._failing = False
-        self._bell = new_bell(clock)
+        self._wakeup = new_wakeup(clock)
         self._ending = False
         self.over = False
         """The store is closed: nothing can be written any more."""
@@ -55,14 +55,14 @@ class StoreWriter:
             )
             self._thread.start()
 
-    def ring(self) -> None:
+    def wake(self) -> None:
         """Something waits to be written."""
-        self._bell.ring()
+        self._wakeup.wake()
 
     def end(self) -> None:
         """Write what waits and close the store; returns when that is done. Not under the lock."""
         self._ending = True
-        self._bell.ring()
+        self._wakeup.wake()
         if self._thread is not None:
             self._thread.join()
 
@@ -102,7 +102,7 @@ class StoreWriter:
         deletes = commit.deleted() if self.store is not None else set()
         if self.store is None or not (deletes or commit.inserted()):
             commit.end(True)
-            commit.answer.give()
+            commit.answer.set_result()
             return
         batch = self._commits.next
         for part in commit.sent:
@@ -176,7 +176,7 @@ class StoreWriter:
                 wait = self._write(store, executor, at_once=ending)
                 if ending:
                     break
-                self._bell.wait(wait)
+                self._wakeup.wait(wait)
         finally:
             executor.perform(self._close)
             store.close()
@@ -246,9 +246,9 @@ class StoreWriter:
                 send.done(None)
         for commit in batch.commits:
             commit.end(True)
-            commit.answer.give()
+            commit.answer.set_result()
         for waiter in batch.waiters:
-            waiter.give()
+            waiter.set_result()
 
     def _failed(self, batch: WriteBatch, error: StoreError) -> None:
         failed = self._commits.failed(batch, self._clock.monotonic())

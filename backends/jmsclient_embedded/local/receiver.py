@@ -131,7 +131,7 @@ class EmbeddedReceiver(Receiver):
         self._session.check_open()
 
         def drain(answer: StepAnswer[None]) -> None:
-            broker.dispatcher.stop_demand(self.consumer, answer.give)
+            broker.dispatcher.stop_demand(self.consumer, answer.set_result)
 
         yield from broker.ask_later(drain).wait_in_steps(deadline, "draining a receiver")
 
@@ -149,6 +149,6 @@ class EmbeddedReceiver(Receiver):
             return
 
         def close(answer: StepAnswer[None]) -> None:
-            broker.closing.close_consumer(self.consumer, answer.give)
+            broker.closing.close_consumer(self.consumer, answer.set_result)
 
         broker.ask_later(close).wait(deadline, "closing a receiver")

@@ -6,7 +6,7 @@ import uuid
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from jmsclient.concurrency.waits import WaitSteps, steps_of, wait_here
+from jmsclient.concurrency.waits import WaitSteps, run_blocking, steps_of
 from jmsclient.destination import Destination, Topic
 from jmsclient.errors import RequestTimeoutError, ResourceAllocationError, SendError, StoreError
 from jmsclient.message import PlainContent, Texts
@@ -49,7 +49,7 @@ class EmbeddedSender(Sender):
             if line is not None and line.plain and not stored and broker.put(line, messages):
                 return receipts
         ids = messages.ids if type(messages) is Texts else [one.message_id for one in receipts]
-        wait_here(self._send(messages, ids, persistent, room_deadline, confirm_timeout))
+        run_blocking(self._send(messages, ids, persistent, room_deadline, confirm_timeout))
         return receipts
 
     @steps_of(send)

@@ -113,7 +113,7 @@ class EmbeddedSession(TransportSession):
             return
 
         def close(answer: StepAnswer[None]) -> None:
-            self.broker.closing.close_group(self.group, answer.give)
+            self.broker.closing.close_group(self.group, answer.set_result)
 
         self.broker.ask_later(close).wait(deadline, "closing a session")
         self._closed = True

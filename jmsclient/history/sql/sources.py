@@ -132,7 +132,7 @@ class SqlSource(ABC):
             except BaseException as error:  # noqa: BLE001  passed to the caller
                 attempt.set_exception(error)
 
-        self._connectors.make(connect)
+        self._connectors.submit(connect)
         try:
             return attempt.result(self._limit)
         except BaseException as error:

@@ -473,7 +473,7 @@ class SqlHistory(DocumentHistory):
             with self._within(writes=False) as connection:
                 return not tables.missing(connection)
 
-        call_on_daemon("jmsclient-history-look", look, found.give, found.fail).join()
+        call_on_daemon("jmsclient-history-look", look, found.set_result, found.fail).join()
         return found.wait(None)
 
     @contextmanager

@@ -25,7 +25,7 @@ class Watchdog:
     """Runs timers on a thread that exists while any is set. Thread-safe."""
 
     def __init__(self) -> None:
-        self._bell = SYSTEM_CLOCK.bell()
+        self._wakeup = SYSTEM_CLOCK.wakeup()
         self._numbers = itertools.count()
         self._lock = threading.RLock()  # guards the fields below; held while an action runs, so that `cancel` waits for it
         self._timers: dict[int, tuple[float, Callable[[], object]]] = {}
@@ -63,13 +63,13 @@ class Watchdog:
         with self._lock:
             thread = None if self._timers else self._thread
         if thread is not None and thread is not threading.current_thread():
-            self._bell.ring()
+            self._wakeup.wake()
             thread.join(timeout=TICK)
 
     def _run(self) -> None:
         pause = TICK
         while True:
-            self._bell.wait(pause)
+            self._wakeup.wait(pause)
             with self._lock:
                 now = time.monotonic()
                 for number in [number for number, (due, _) in self._timers.items() if due <= now]:

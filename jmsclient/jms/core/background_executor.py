@@ -37,7 +37,7 @@ def _run(call: Callable[[], Any], answer: SignalSafeFuture[Any] | None) -> None:
             answer.fail(error)
     else:
         if answer is not None:
-            answer.give(result)
+            answer.set_result(result)
 
 
 class BackgroundExecutor:
@@ -48,7 +48,7 @@ class BackgroundExecutor:
         self._timed: list[tuple[float, int, Callable[[], object]]] = []  # a heap, touched in the background only
         self._numbered = 0
         self._clock = clock
-        self._bell = clock.bell()
+        self._wakeup = clock.wakeup()
         self._stopping = False
         self._thread = threading.Thread(target=self._run, name=f"jmsclient-{name}-background", daemon=True)
         self._thread.start()
@@ -56,7 +56,7 @@ class BackgroundExecutor:
     def note(self, call: Callable[[], Any]) -> None:
         """Have a call made soon. From anywhere, signal handlers and finalizers included; never blocks."""
         self._tasks.append((call, None))
-        self._bell.ring()
+        self._wakeup.wake()
 
     def at(self, due: float, call: Callable[[], object]) -> None:
         """Have a call made at `due` (monotonic) or soon after; never where the background executor ends before. From anywhere;
@@ -74,12 +74,12 @@ class BackgroundExecutor:
             return call()
         answer: SignalSafeFuture[T] = SignalSafeFuture(SYSTEM_CLOCK)
         self._tasks.append((call, answer))
-        self._bell.ring()
+        self._wakeup.wake()
         deadline = SYSTEM_CLOCK.deadline(timeout)
         while not answer.wait_until(earlier(deadline, SYSTEM_CLOCK.deadline(LOOK_INTERVAL))):
             if not self._thread.is_alive():
                 return call()  # the background executor ended in between (a closed connection): do it here
-            if SYSTEM_CLOCK.left(deadline) == 0.0:
+            if SYSTEM_CLOCK.remaining(deadline) == 0.0:
                 raise RequestTimeoutError("an earlier request is still pending because the broker is not responding")
         return answer.wait(None)
 
@@ -95,7 +95,7 @@ class BackgroundExecutor:
     def stop(self) -> None:
         """End the thread after the notes that are there; waits for it unless it is the caller."""
         self._stopping = True
-        self._bell.ring()
+        self._wakeup.wake()
         if threading.get_ident() != self._thread.ident:
             self._thread.join(5.0)
 
@@ -114,8 +114,8 @@ class BackgroundExecutor:
     def _wait_or_run_due(self) -> None:
         timed = self._timed
         if not timed:
-            self._bell.wait()
+            self._wakeup.wait()
         elif timed[0][0] > (now := self._clock.monotonic()):
-            self._bell.wait(timed[0][0] - now)
+            self._wakeup.wait(timed[0][0] - now)
         else:
             _run(heapq.heappop(timed)[2], None)

@@ -44,7 +44,7 @@ class CloseLimit:
     def is_over(self, delivered: Callable[[], int]) -> bool:
         """Whether to wait for listeners no longer. `delivered` says how many messages they were given: whoever gets another has
         finished the one before. It is asked after the clock, so that no message between the two looks is missed."""
-        late = self._clock.left(self.deadline) == 0.0
+        late = self._clock.remaining(self.deadline) == 0.0
         now = delivered()
         if now != self._delivered:
             self._delivered = now
@@ -60,7 +60,7 @@ class CloseLimit:
     @property
     def left(self) -> Timeout:
         """The `timeout` for closing something that is a part of what closes here."""
-        return PER_CALL if self._per_call else self._clock.left(self.deadline)
+        return PER_CALL if self._per_call else self._clock.remaining(self.deadline)
 
 
 def close_in_thread(call: Callable[[], object]) -> None:

@@ -6,7 +6,7 @@ import logging
 from functools import partial
 from typing import Literal
 
-from jmsclient.concurrency.waits import WaitSteps, later, wait_here, waits
+from jmsclient.concurrency.waits import WaitSteps, as_steps, run_blocking, waits
 from jmsclient.errors import IllegalStateError
 from jmsclient.events import emit
 from jmsclient.instrumentation import instruments
@@ -82,7 +82,7 @@ class SessionAcknowledger:
         session = self._session
         if session.lingering:
             yield partial(session.background.call, session.close_lingering)
-        yield from later(session.transport_session.flush, session.request_deadline())
+        yield from as_steps(session.transport_session.flush, session.request_deadline())
 
     # -- recovering -------------------------------------------------------------------------------------------------
 
@@ -97,7 +97,7 @@ class SessionAcknowledger:
         session, consumers = self._session, self._consumers
         delay = session.redelivery_delay
         with consumers.demand_suspended():
-            wait_here(consumers.cancel_demand())
+            run_blocking(consumers.cancel_demand())
             arrivals = session.unacknowledged.all()
             for consumer in consumers:
                 arrivals += consumer.recover_current(delay)

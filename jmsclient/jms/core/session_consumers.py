@@ -6,7 +6,7 @@ import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from jmsclient.concurrency.waits import WaitSteps, later
+from jmsclient.concurrency.waits import WaitSteps, as_steps
 from jmsclient.jms.core.session_resources import SessionResources
 from jmsclient.jms.receiving.consumer_core import ConsumerCore
 
@@ -60,7 +60,7 @@ class SessionConsumers:
         for consumer in self:
             consumer.feed.restore_pending()
             consumer.feed.flush_acknowledgements()
-            yield from later(consumer.intake.call_off, self._session.request_deadline())
+            yield from as_steps(consumer.intake.call_off, self._session.request_deadline())
             consumer.feed.drop_enlisted()
 
     def release_buffered(self) -> None:

@@ -164,14 +164,14 @@ class SessionCore(ConsumerOwner):
         """Stop fetching and wait for the running listener, because the connection has stopped (Jakarta Messaging 6.1.4)."""
         # Delivery has stopped even after a timeout, and fetching stops when the background executor gets to it.
         with suppress(RequestTimeoutError):
-            self._background.call(self._update_delivery, self.context.clock.left(deadline))
+            self._background.call(self._update_delivery, self.context.clock.remaining(deadline))
         self._dispatcher.wait_for_listener(deadline)
 
     def lost(self, error: Exception) -> None:
         """End the consumers' waits with `error`, because the connection has failed permanently."""
         for consumer in self.consumers:
             consumer.intake.closed(error)
-        self.resources.wakeup.ring()
+        self.resources.wakeup.wake()
 
     def after_fork(self) -> None:
         """Mark the session closed in a forked child, which has none of its threads."""
@@ -239,7 +239,7 @@ class SessionCore(ConsumerOwner):
                     emit("session", "close_failed", f"closing a session: {error}", level=logging.WARNING)
         self.guard.closed = True
         self.context.session_closed(self)
-        self.resources.wakeup.ring()
+        self.resources.wakeup.wake()
 
     def __repr__(self) -> str:
         return f"<Session {self.acknowledge_mode.name}{' closed' if self.guard.closed else ''}>"

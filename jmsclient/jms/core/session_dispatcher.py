@@ -9,7 +9,7 @@ import logging
 import threading
 from _thread import get_ident
 
-from jmsclient.clock import SystemBell, Wakeup
+from jmsclient.clock import SystemWakeup, Wakeup
 from jmsclient.errors import CloseTimeout, JmsClientError
 from jmsclient.events import emit
 from jmsclient.jms.core.closing import POLL_INTERVAL
@@ -32,7 +32,7 @@ class SessionDispatcher:
         """Start the thread, unless it was started before. It keeps the session's `core` from being collected."""
         guard = self._guard
         if guard.dispatcher is None and not guard.closed:
-            self._session.wakeup.listening = wakeup = self._session.clock.bell()
+            self._session.wakeup.listening = wakeup = self._session.clock.wakeup()
             thread = threading.Thread(target=self._run, args=(wakeup, core), name=f"jmsclient-listener-{id(core):x}", daemon=True)
             guard.dispatcher = thread  # before it starts, because a listener may call `is_dispatcher` at once
             thread.start()
@@ -41,16 +41,16 @@ class SessionDispatcher:
         """Reserve the session for the dispatcher, or return it to the application."""
         guard = self._guard
         guard.owner = guard.dispatcher.ident or 0 if owns and guard.dispatcher is not None else 0
-        self._session.wakeup.ring()
-        pause = SystemBell()
+        self._session.wakeup.wake()
+        pause = SystemWakeup()
         while guard.dispatcher_taking and not guard.owner:  # the application must not find the try-lock held
             pause.wait(POLL_INTERVAL)
 
     def wait_for_listener(self, deadline: float | None) -> None:
         """Wait for the running listener call, unless that is the caller. Raises CloseTimeout at the deadline."""
-        guard, pause = self._guard, SystemBell()
+        guard, pause = self._guard, SystemWakeup()
         while guard.serving is not None and not guard.is_dispatcher(get_ident()):
-            left = self._session.clock.left(deadline)
+            left = self._session.clock.remaining(deadline)
             if left is not None and left <= 0:
                 raise CloseTimeout("stop: a listener is still running", listener_running=True)
             pause.wait(POLL_INTERVAL)
@@ -58,11 +58,11 @@ class SessionDispatcher:
     def join(self, deadline: float | None) -> None:
         """Wait until the thread of a closed session has ended, or until the deadline."""
         if self._guard.dispatcher is not None:
-            self._guard.dispatcher.join(self._session.clock.left(deadline))
+            self._guard.dispatcher.join(self._session.clock.remaining(deadline))
 
     def _run(self, wakeup: Wakeup, _core: object) -> None:
         guard, context = self._guard, self._session.context
-        pause = SystemBell()
+        pause = SystemWakeup()
         me = get_ident()
         while not guard.closed:
             if not context.started or guard.owner != me:

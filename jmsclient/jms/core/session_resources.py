@@ -30,14 +30,14 @@ class SessionWakeup(Wakeup):
     __slots__ = ("_receiving", "listening")
 
     def __init__(self, clock: Clock) -> None:
-        self._receiving = clock.bell()
+        self._receiving = clock.wakeup()
         self.listening: Wakeup | None = None
         """The wakeup of the dispatcher, once there is one, or of the tasks of `jmsclient.aio`."""
 
-    def ring(self) -> None:
-        self._receiving.ring()
+    def wake(self) -> None:
+        self._receiving.wake()
         if self.listening is not None:
-            self.listening.ring()
+            self.listening.wake()
 
     def wait(self, timeout: float | None = None) -> bool:
         return self._receiving.wait(timeout)
@@ -112,7 +112,7 @@ class SessionResources:
 
         The step observes the deadline itself, but the tasks queued before it may not.
         """
-        left = self.clock.left(deadline)
+        left = self.clock.remaining(deadline)
         try:
             self.background.call(call, None if left is None else left + CLOSE_SLACK)
         except RequestTimeoutError as error:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from jmsclient.concurrency.waits import WaitSteps, apart, later, waits
+from jmsclient.concurrency.waits import WaitSteps, as_steps, run_uninterrupted, waits
 from jmsclient.errors import (
     ConnectionLostError,
     IllegalStateError,
@@ -40,7 +40,7 @@ class TransactionController:
         """Return the steps of `commit`."""
         self._check_commit()
         self._guard.check_open()
-        yield from later(self._commit)
+        yield from as_steps(self._commit)
         yield from self._close_lingering()
 
     def rollback(self) -> None:
@@ -52,7 +52,7 @@ class TransactionController:
         """Return the steps of `rollback`."""
         if self._needs_rollback():
             self._guard.check_open()
-            yield from later(self._rollback)
+            yield from as_steps(self._rollback)
 
     def force_rollback(self) -> None:
         """Roll back without the try-lock, for a caller that has already locked all other threads out."""
@@ -72,18 +72,18 @@ class TransactionController:
         for consumer in self._consumers:
             consumer.feed.restore_pending()
         if session.rollback_only:
-            yield from apart(background.call, later(self._rollback))
+            yield from run_uninterrupted(background.call, as_steps(self._rollback))
             raise TransactionRolledBackError(
                 "an exception interrupted a receive, so this transaction may hold an unseen message; "
                 "all its messages will be redelivered"
             )
         try:
             if background.exposed():
-                yield from apart(background.call, self._send_commit())
+                yield from run_uninterrupted(background.call, self._send_commit())
             else:
-                yield from later(session.transport_session.commit, session.request_deadline())
+                yield from as_steps(session.transport_session.commit, session.request_deadline())
         except (TransactionRolledBackError, ConnectionLostError) as error:
-            yield from apart(background.call, self._after_broker_rollback())
+            yield from run_uninterrupted(background.call, self._after_broker_rollback())
             if isinstance(error, TransactionRolledBackError):
                 raise
             raise TransactionRolledBackError(f"the connection was lost before the commit: {error}") from error
@@ -94,7 +94,7 @@ class TransactionController:
 
     def _send_commit(self) -> WaitSteps[None]:
         """Start the timeout at the first step, which may have had to wait for the background executor."""
-        yield from later(self._session.transport_session.commit, self._session.request_deadline())
+        yield from as_steps(self._session.transport_session.commit, self._session.request_deadline())
 
     def _needs_rollback(self) -> bool:
         self._check_transacted("rollback", "; use recover()")
@@ -111,7 +111,7 @@ class TransactionController:
             consumers.release_buffered()  # first, because a broker's rollback may take back every message of the session
             can_delay = session.context.capabilities.delayed_release  # may have changed in a failover
             delay = session.redelivery_delay if can_delay else 0.0
-            yield from later(session.transport_session.rollback, redelivery_delay=delay, deadline=session.request_deadline())
+            yield from as_steps(session.transport_session.rollback, redelivery_delay=delay, deadline=session.request_deadline())
             session.rollback_only = False
             self._ended()
         yield from self._close_lingering()

@@ -13,7 +13,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Literal
 
-from jmsclient.clock import SystemBell, earlier
+from jmsclient.clock import SystemWakeup, earlier
 from jmsclient.destination import ReadAheadClosePolicy
 from jmsclient.errors import CloseTimeout, IllegalStateError, JmsClientError
 from jmsclient.events import emit
@@ -130,7 +130,7 @@ class ConsumerCore:
         self.feed.check_open()
         self.feed.demand.quiesced = True
         self._session.background.call(self._stop_fetching)
-        self._session.wakeup.ring()
+        self._session.wakeup.wake()
         return self.intake.buffered
 
     def _stop_fetching(self) -> None:
@@ -148,7 +148,7 @@ class ConsumerCore:
             self.feed.demand.drain()
         except JmsClientError as error:
             emit("consumer", "drain_failed", f"{self!r}: {error}", level=logging.WARNING)
-        self._session.wakeup.ring()  # a receive that has begun meanwhile must request again
+        self._session.wakeup.wake()  # a receive that has begun meanwhile must request again
 
     # -- listening --------------------------------------------------------------------------------------------------
 
@@ -288,7 +288,7 @@ class ConsumerCore:
 
     def _wait_for_calls(self, limit: CloseLimit) -> None:
         """Wait until no call is using the consumer and the listener has had the remaining messages (RA-18)."""
-        pause = SystemBell()
+        pause = SystemWakeup()
         while True:
             running = self._being_served
             if not running and self._delivering_rest and not (self._context.started and self.listener_delivery.listener):

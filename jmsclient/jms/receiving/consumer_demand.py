@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from jmsclient.concurrency.waits import WaitSteps, later, waits
+from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
 from jmsclient.errors import RequestTimeoutError
 from jmsclient.jms.core.session_resources import SessionResources
 from jmsclient.prefetch.intake import Intake
@@ -38,18 +38,18 @@ class ConsumerDemand:
         and the next receive that has to wait finishes the drain.
         """
         if not self._buffer.window:
-            yield from later(self.drain_fully)
+            yield from as_steps(self.drain_fully)
             return
         session = self._session
         try:
-            yield from later(self._intake.end_demand, session.clock.deadline(min(session.request_timeout, DRAIN_TIME)))
+            yield from as_steps(self._intake.end_demand, session.clock.deadline(min(session.request_timeout, DRAIN_TIME)))
         except RequestTimeoutError:
             pass  # the demand is unknown until the next drain
 
     @waits
     def drain_fully(self) -> WaitSteps[None]:
         """Drain, and raise RequestTimeoutError if the broker does not respond."""
-        yield from later(self._intake.end_demand, self._session.request_deadline())
+        yield from as_steps(self._intake.end_demand, self._session.request_deadline())
 
     def wait_time(self, timeout: float | None) -> float | None:
         """Return the seconds that a receive waits: `timeout`, but at least `MIN_WAIT` if the broker cannot drain."""

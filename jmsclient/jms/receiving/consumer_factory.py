@@ -241,7 +241,7 @@ def _attach(session: SessionCore, request: ConsumerRequest) -> ConsumerCore:
         sent_settled=spec.pre_settled or spec.takes_all,
         on_demand=True,
         clock=session.context.clock,
-        on_arrival=session.resources.wakeup.ring,
+        on_arrival=session.resources.wakeup.wake,
         on_gone=loss_emitter("consumer", spec.destination.address),
     )
     receiver = session.transport_session.open_receiver(spec, intake, session.request_deadline())

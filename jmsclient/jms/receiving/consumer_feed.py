@@ -207,7 +207,7 @@ class ConsumerFeed:
     def mark_closing(self) -> None:
         """Deliver no more, and make a waiting receive return None. Safe in a signal handler."""
         self.closing = True
-        self.session.wakeup.ring()
+        self.session.wakeup.wake()
 
     def check_open(self) -> None:
         """Raise IllegalStateError if the consumer is closed or closing."""

@@ -130,7 +130,7 @@ class BlockingReader(ConsumerReader):
                 feed.demand.request()
             if started and feed.queue:
                 return True
-            left = session.clock.left(deadline)
+            left = session.clock.remaining(deadline)
             feed.flush_acknowledgements()
             if left is None or left > 0:
                 if feed.intake.unsure:  # repeat the unfinished drain soon
@@ -153,7 +153,7 @@ class BlockingReader(ConsumerReader):
         finally:
             if not feed.buffer.window:  # prefetched messages stay for the next receive, in order
                 feed.intake.release_buffered()
-            self._session.wakeup.ring()  # a receive that has begun meanwhile must request again
+            self._session.wakeup.wake()  # a receive that has begun meanwhile must request again
 
     # -- iterating --------------------------------------------------------------------------------------------------
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from jmsclient.concurrency.waits import WaitSteps, later
+from jmsclient.concurrency.waits import WaitSteps, as_steps
 from jmsclient.errors import ConnectionLostError
 from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import Arrival
@@ -48,7 +48,7 @@ class DeliveryRecorder:
         self.retract()
         self._announce_error = None
         try:
-            yield from later(arrival.receiver.handing_over, (arrival,))
+            yield from as_steps(arrival.receiver.handing_over, (arrival,))
         except ConnectionLostError as error:
             self._announce_error = error
         else:

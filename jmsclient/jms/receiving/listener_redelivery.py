@@ -62,4 +62,4 @@ class ListenerRedelivery:
             self._session.wait_for_requeue()
             self.keeping_order = False
             self._update_delivery()
-        self._session.wakeup.ring()
+        self._session.wakeup.wake()

@@ -12,7 +12,7 @@ from functools import partial
 from itertools import chain, islice
 
 from jmsclient.clock import SYSTEM_CLOCK
-from jmsclient.concurrency.waits import WaitSteps, later
+from jmsclient.concurrency.waits import WaitSteps, as_steps
 from jmsclient.destination import Destination, Queue, parse_destination
 from jmsclient.errors import ConfigurationError, IllegalStateError, UnsupportedFeatureError
 from jmsclient.instrumentation import MessageTracer, SendSpan, instruments
@@ -311,12 +311,12 @@ class ProducerCore:
             raise _closed_error()
         sender = self._senders.get(destination.route)
         if sender is None:
-            remaining = self._clock.left(room_deadline)
-            yield from later(self._context.transport.ready, ready_deadline)
-            sender = yield from later(self._open_sender, destination)
+            remaining = self._clock.remaining(room_deadline)
+            yield from as_steps(self._context.transport.ready, ready_deadline)
+            sender = yield from as_steps(self._open_sender, destination)
             room_deadline = self._clock.deadline(remaining)  # opening does not count towards `send_timeout`
         timeout = self._context.request_timeout
-        return ids_of((yield from later(sender.send, messages, room_deadline=room_deadline, confirm_timeout=timeout)))
+        return ids_of((yield from as_steps(sender.send, messages, room_deadline=room_deadline, confirm_timeout=timeout)))
 
     # -- senders ----------------------------------------------------------------------------------------------------
 

@@ -181,7 +181,7 @@ class ScriptedSender(Sender):
         self, messages: Sequence[PlainContent], *, room_deadline: float | None, confirm_timeout: float | None
     ) -> list[Receipt]:
         transport, state = self._transport, self._transport.state
-        confirmation = Confirmation(transport.clock.bell())
+        confirmation = Confirmation(transport.clock.wakeup())
         with state.lock:
             transport.check_alive()
             if not self._session.open:
@@ -197,7 +197,7 @@ class ScriptedSender(Sender):
             transport.confirm()
         else:
             transport.post(transport.confirm)
-        if not confirmation.bell.wait(confirm_timeout):
+        if not confirmation.wakeup.wait(confirm_timeout):
             raise SendError("not confirmed in time", in_doubt=ids)
         if confirmation.error is not None:
             raise SendError("the link was lost before the confirmation", in_doubt=ids) from confirmation.error

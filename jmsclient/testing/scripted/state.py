@@ -137,10 +137,10 @@ class DeadLetter:
 class Confirmation:
     """A send that was written and waits to be confirmed; `error` says that its link died first."""
 
-    __slots__ = ("bell", "error")
+    __slots__ = ("error", "wakeup")
 
-    def __init__(self, bell: Wakeup) -> None:
-        self.bell = bell
+    def __init__(self, wakeup: Wakeup) -> None:
+        self.wakeup = wakeup
         self.error: Exception | None = None
 
 

@@ -50,31 +50,31 @@ class ScriptedTransport(Transport):
         self._jobs: deque[Callable[[], None]] = deque()
         self._over = False  # no further job will come; set under the state's lock
         self._ended = False  # the thread takes no further job; set under the state's lock
-        self._bell = self.clock.bell()
+        self._wakeup = self.clock.wakeup()
         self._thread = threading.Thread(target=self._run, name="jmsclient-scripted", daemon=True)
         self._thread.start()
 
     # -- the thread -------------------------------------------------------------------------------------------------
 
     def wake(self) -> None:
-        self._bell.ring()
+        self._wakeup.wake()
 
     def post(self, job: Callable[[], None]) -> None:
         """Have the thread do something next."""
         with self.state.lock:
             self._jobs.append(job)
-        self._bell.ring()
+        self._wakeup.wake()
 
     def call(self, job: Callable[[], None], deadline: float | None) -> None:
         """Have the thread do it and wait for that; done at once by a caller who is the thread, or where the thread is over."""
         if threading.current_thread() is self._thread:
             job()
             return
-        done = self.clock.bell()
+        done = self.clock.wakeup()
 
         def and_tell() -> None:
             job()
-            done.ring()
+            done.wake()
 
         with self.state.lock:
             ended = self._ended
@@ -83,8 +83,8 @@ class ScriptedTransport(Transport):
         if ended:
             job()
             return
-        self._bell.ring()
-        if not done.wait(self.clock.left(deadline)):
+        self._wakeup.wake()
+        if not done.wait(self.clock.remaining(deadline)):
             raise RequestTimeoutError("the scripted backend did not answer before the deadline")
 
     def _run(self) -> None:
@@ -97,7 +97,7 @@ class ScriptedTransport(Transport):
                     return
                 due = self.state.queues.next_due(self.clock.monotonic())
             if not self._push():
-                self._bell.wait(None if due is None else max(0.0, due - self.clock.monotonic()))
+                self._wakeup.wait(None if due is None else max(0.0, due - self.clock.monotonic()))
 
     def _push(self) -> bool:
         """Push to each receiver what it has asked for; True if anything was pushed."""
@@ -129,7 +129,7 @@ class ScriptedTransport(Transport):
             self._over = True
             self.dead = self.dead or ConnectionLostError("this transport is closed")
             self._fail_unconfirmed(self.dead)
-        self._bell.ring()
+        self._wakeup.wake()
         self.wake_all()
         if threading.current_thread() is not self._thread:
             self._thread.join(JOIN_TIMEOUT)
@@ -156,12 +156,12 @@ class ScriptedTransport(Transport):
             self._fail_unconfirmed(error)
             self._over = True
             self._jobs.append(lambda: self._listener.lost(error))
-        self._bell.ring()
+        self._wakeup.wake()
 
     def _fail_unconfirmed(self, error: Exception) -> None:
         for confirmation in self.unconfirmed:
             confirmation.error = error
-            confirmation.bell.ring()
+            confirmation.wakeup.wake()
         self.unconfirmed.clear()
 
     def confirm(self) -> None:
@@ -171,7 +171,7 @@ class ScriptedTransport(Transport):
                 return
             confirmed, self.unconfirmed = self.unconfirmed, []
         for confirmation in confirmed:
-            confirmation.bell.ring()
+            confirmation.wakeup.wake()
 
     @property
     def on_thread(self) -> bool:

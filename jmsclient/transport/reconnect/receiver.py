@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Protocol, cast
 
-from jmsclient.concurrency.waits import WaitSteps, later, waits
+from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
 from jmsclient.errors import ConnectionLostError
 from jmsclient.events import emit
 from jmsclient.transport.contract import Arrival, Outcome, Receiver, ReceiverSpec, Sink, TransportSession
@@ -182,7 +182,7 @@ class ReconnectingReceiver(Receiver):
     def drain(self, deadline: float | None) -> WaitSteps[None]:
         inner, link = self.inner, self._session.link
         if inner is not None:
-            yield from later(inner.drain, deadline)
+            yield from as_steps(inner.drain, deadline)
         elif link.over is not None:
             raise link.over_error()
 

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from jmsclient.concurrency.waits import WaitSteps, later, waits
+from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
 from jmsclient.destination import Destination
 from jmsclient.errors import ConnectionLostError, SendError, TransactionRolledBackError
 from jmsclient.message import PlainContent
@@ -42,7 +42,7 @@ class ReconnectingSender(Sender):
     def send(
         self, messages: Sequence[PlainContent], *, room_deadline: float | None, confirm_timeout: float | None
     ) -> WaitSteps[list[Receipt]]:
-        return (yield from later(self.send_begun, messages, None, room_deadline=room_deadline, confirm_timeout=confirm_timeout))
+        return (yield from as_steps(self.send_begun, messages, None, room_deadline=room_deadline, confirm_timeout=confirm_timeout))
 
     @property
     def most_ahead(self) -> int:  # type: ignore[override]  # the contract has an attribute; here it changes with the link
@@ -80,8 +80,8 @@ class ReconnectingSender(Sender):
             first, session.used = not session.used, True
             try:
                 if inner is not None:
-                    return (yield from later(inner.finish, room_deadline=room_deadline, confirm_timeout=confirm_timeout))
-                return (yield from later(made[1].send, messages, room_deadline=room_deadline, confirm_timeout=confirm_timeout))
+                    return (yield from as_steps(inner.finish, room_deadline=room_deadline, confirm_timeout=confirm_timeout))
+                return (yield from as_steps(made[1].send, messages, room_deadline=room_deadline, confirm_timeout=confirm_timeout))
             except ConnectionLostError as error:  # nothing was written
                 if not (yield from self._lost(made, room_deadline)):
                     if self._made is made:
@@ -102,15 +102,15 @@ class ReconnectingSender(Sender):
 
     def _lost(self, made: Made, deadline: float | None) -> WaitSteps[bool]:
         """Whether the link of that one is lost, once whoever lost it has told."""
-        return (yield from later(self._session.changes, made[0], deadline))
+        return (yield from as_steps(self._session.changes, made[0], deadline))
 
     def _undone(self, error: Exception) -> TransactionRolledBackError:
         return TransactionRolledBackError(f"{self._destination.address}: {error}; the transaction was lost with its connection")
 
     def _reopened(self, messages: Sequence[PlainContent], deadline: float | None) -> WaitSteps[Made]:
         try:
-            yield from later(self._session.awaited, deadline)  # a loop leaves the opening to a thread, but not the outage
-            return (yield from later(self.open, deadline))
+            yield from as_steps(self._session.awaited, deadline)  # a loop leaves the opening to a thread, but not the outage
+            return (yield from as_steps(self.open, deadline))
         except ConnectionLostError as error:
             if self._session.link.over is not None or self._session.closed:
                 raise

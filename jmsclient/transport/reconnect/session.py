@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
-from jmsclient.concurrency.waits import WaitSteps, later, waits
+from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
 from jmsclient.destination import Destination
 from jmsclient.errors import (
     ConfigurationError,
@@ -150,13 +150,13 @@ class ReconnectingSession(TransportSession):
     @waits
     def changes(self, inner: TransportSession | None, deadline: float | None) -> WaitSteps[bool]:
         """Whether another one stands in its place, or none, within the time in which a loss is told."""
-        return (yield from later(self.link.wait, lambda: self.inner is not inner, self.link.noticed(deadline)))
+        return (yield from as_steps(self.link.wait, lambda: self.inner is not inner, self.link.noticed(deadline)))
 
     @waits
     def awaited(self, deadline: float | None) -> WaitSteps[TransportSession]:
         """The backend's session that this one stands for at present; waits for it during an outage."""
         link = self.link
-        in_time = yield from later(
+        in_time = yield from as_steps(
             link.wait, lambda: self.inner is not None or self.refused or self.closed or link.over is not None, deadline
         )
         if self.closed:
@@ -222,7 +222,7 @@ class ReconnectingSession(TransportSession):
     def flush(self, deadline: float | None) -> WaitSteps[None]:
         inner = self.inner
         if inner is not None:
-            yield from later(inner.flush, deadline)
+            yield from as_steps(inner.flush, deadline)
 
     @waits
     def commit(self, deadline: float | None) -> WaitSteps[None]:
@@ -233,7 +233,7 @@ class ReconnectingSession(TransportSession):
             raise TransactionRolledBackError(f"{what} before the commit, so part of the transaction was lost")
         try:
             if inner is not None:
-                yield from later(inner.commit, deadline)
+                yield from as_steps(inner.commit, deadline)
             elif self.refused is not None:
                 raise type(self.refused)(str(self.refused))
         finally:
@@ -249,7 +249,7 @@ class ReconnectingSession(TransportSession):
         try:
             if inner is not None:
                 with suppress(ConnectionLostError):
-                    yield from later(inner.rollback, redelivery_delay=redelivery_delay, deadline=deadline)
+                    yield from as_steps(inner.rollback, redelivery_delay=redelivery_delay, deadline=deadline)
         finally:
             self.begin()
 

@@ -14,7 +14,7 @@ from itertools import chain
 from typing import Any
 
 from jmsclient.clock import Clock, Wakeup
-from jmsclient.concurrency.waits import Rung, WaitSteps, later, waits
+from jmsclient.concurrency.waits import WaitForWakeup, WaitSteps, as_steps, waits
 from jmsclient.destination import Destination
 from jmsclient.errors import ConnectionLostError, IllegalStateError, JmsClientError
 from jmsclient.events import emit
@@ -66,8 +66,8 @@ class _Listener:
 class _Sleeper:
     """Somebody who waits for a change of the link."""
 
-    def __init__(self, bell: Wakeup) -> None:
-        self.bell = bell
+    def __init__(self, wakeup: Wakeup) -> None:
+        self.wakeup = wakeup
 
 
 class ReconnectingTransport(Transport):
@@ -92,7 +92,7 @@ class ReconnectingTransport(Transport):
         self._heard: _Listener | None = None  # of the present transport
         self._sessions: dict[ReconnectingSession, None] = {}
         self._waiting: dict[_Sleeper, None] = {}  # oldest first; changed and copied by single calls, which need no lock
-        self._retry = self.clock.bell()
+        self._retry = self.clock.wakeup()
         self._thread: threading.Thread | None = None
 
     def pauses(self, tries: ReconnectPolicy | None = None) -> Backoff:
@@ -115,7 +115,7 @@ class ReconnectingTransport(Transport):
 
     def _share(self, deadline: float | None, places: int) -> float | None:
         """Until when the first of `places` may take, so that the others have a chance as well."""
-        left = self.clock.left(deadline)
+        left = self.clock.remaining(deadline)
         return None if left is None else self.clock.deadline(left / places)
 
     # -- waiting ----------------------------------------------------------------------------------------------------
@@ -125,14 +125,14 @@ class ReconnectingTransport(Transport):
         """Wait until `condition` holds: True; False where the deadline comes first."""
         if condition():
             return True
-        sleeper = _Sleeper(self.clock.bell())
+        sleeper = _Sleeper(self.clock.wakeup())
         self._waiting[sleeper] = None
         try:
             while not condition():
-                left = self.clock.left(deadline)
+                left = self.clock.remaining(deadline)
                 if left is not None and left <= 0:
                     return False
-                yield Rung(sleeper, left)
+                yield WaitForWakeup(sleeper, left)
             return True
         finally:
             self._waiting.pop(sleeper, None)
@@ -140,7 +140,7 @@ class ReconnectingTransport(Transport):
     def changed(self) -> None:
         """Have those who wait look again."""
         for sleeper in self._waiting.copy():
-            sleeper.bell.ring()
+            sleeper.wakeup.wake()
 
     def over_error(self) -> JmsClientError:
         """A fresh error: why there is no link, nor will be."""
@@ -347,7 +347,7 @@ class ReconnectingTransport(Transport):
 
     @waits
     def _awaited(self, deadline: float | None) -> WaitSteps[Transport]:
-        yield from later(self.wait, lambda: self.present is not None or self.over is not None, deadline)
+        yield from as_steps(self.wait, lambda: self.present is not None or self.over is not None, deadline)
         present = self.present
         if present is not None:
             return present
@@ -365,7 +365,7 @@ class ReconnectingTransport(Transport):
 
     @waits
     def ready(self, deadline: float | None) -> WaitSteps[None]:
-        yield from later(self._awaited, deadline)
+        yield from as_steps(self._awaited, deadline)
 
     def reconnect_failure(self) -> str | None:
         return self._failures.reason if self.present is None else None
@@ -400,7 +400,7 @@ class ReconnectingTransport(Transport):
         with self.lock:
             if self.present is None and self.over is None:
                 self.over = IllegalStateError("this connection is closed")
-                self._retry.ring()
+                self._retry.wake()
         self.changed()
 
     def close(self, deadline: float | None) -> None:
@@ -408,7 +408,7 @@ class ReconnectingTransport(Transport):
             transport, self.present, self._heard = self.present, None, None
             thread = self._thread
             self.over = self.over or IllegalStateError("this transport is closed")
-        self._retry.ring()
+        self._retry.wake()
         self.changed()
         try:
             if transport is not None:

@@ -58,13 +58,13 @@ class Copy:
 
 
 class DeadLetters:
-    """`send_copy` sends one copy, on the thread of the copies; `ring` wakes the pipeline."""
+    """`send_copy` sends one copy, on the thread of the copies; `wake` wakes the pipeline."""
 
-    def __init__(self, name: str, clock: Clock, send_copy: SendCopy, ring: Callable[[], None]) -> None:
+    def __init__(self, name: str, clock: Clock, send_copy: SendCopy, wake: Callable[[], None]) -> None:
         self._name = name
         self._clock = clock
         self._send_copy = send_copy
-        self._ring = ring
+        self._wake = wake
         self._lock = threading.Lock()  # guards the next two, held for that only
         self._waiting: deque[Copy] = deque()
         self._sending = False
@@ -110,7 +110,7 @@ class DeadLetters:
             except BaseException as failure:  # noqa: BLE001  the pipeline says what becomes of it
                 error = failure
             self._answers.append((copy, error))
-            self._ring()
+            self._wake()
 
 
 def _sent_to(message: Message) -> str | None:

@@ -65,7 +65,7 @@ class HandlerExecutor:
         call: Call,
         prepare: Prepare,
         send: Send,
-        bell: Wakeup,
+        wakeup: Wakeup,
         transaction: HandlerTransaction | None = None,
         *,
         peer: Callable[[], Peer],
@@ -82,7 +82,7 @@ class HandlerExecutor:
         self._call: Any = call
         self._prepare = with_send_middleware(prepare, declaration.middleware)
         self._send = send
-        self._bell = bell
+        self._wakeup = wakeup
         self._reply_rule = reply_rule
         self._handler_is_async = is_async(declaration.function)
         self._wraps_async = wraps_async(declaration.function)
@@ -103,7 +103,9 @@ class HandlerExecutor:
         execute = self._execute if self._function is None else self._execute_with_message
         self._chain = chain = CallChain(declaration, execute, self._execute_async, peer=peer, timeout=timeout)
         is_adaptive = may_be_inline and not self._handler_is_async and declaration.resolver is None
-        self._threads = HandlerThreads(name, number if on_threads else 0, chain, self.finished, bell.ring, is_adaptive=is_adaptive)
+        self._threads = HandlerThreads(
+            name, number if on_threads else 0, chain, self.finished, wakeup.wake, is_adaptive=is_adaptive
+        )
         on_loop = self._handler_is_async or self._resolver_is_async or self._wraps_async
         self._loop = HandlerLoop(name, number, chain, self._done, declaration.loop) if on_loop else None
         self._stopped = False
@@ -205,7 +207,7 @@ class HandlerExecutor:
 
     def _done(self, item: Item) -> None:
         self.finished.append(item)
-        self._bell.ring()
+        self._wakeup.wake()
 
     def _execute_with_message(self, work: Any) -> None:
         """`_execute` for a handler that takes nothing but the message or its body. Hot path: it looks itself for a child that

@@ -13,7 +13,7 @@ from contextvars import ContextVar
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
-from jmsclient.clock import SystemBell
+from jmsclient.clock import SystemWakeup
 from jmsclient.destination import Destination, parse_destination
 from jmsclient.errors import IllegalStateError
 from jmsclient.jms.connection import Connection
@@ -98,8 +98,8 @@ class SessionLoan:
     def take_back(self, deadline: float | None) -> None:
         """Refuse further calls, and wait until `deadline` for a running one."""
         self.guard.revoke()
-        pause = SystemBell()
-        while self.guard.active_thread and self.core.context.clock.left(deadline) != 0.0:
+        pause = SystemWakeup()
+        while self.guard.active_thread and self.core.context.clock.remaining(deadline) != 0.0:
             pause.wait(POLL_INTERVAL)
 
     def request_rollback(self) -> None:

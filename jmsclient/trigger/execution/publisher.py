@@ -115,9 +115,9 @@ class Publisher:
         if call.is_sequel:  # the transaction has ended
             self.send_later(call, works)
             return
-        publication, done = self._publication(call), self._clock.bell()
+        publication, done = self._publication(call), self._clock.wakeup()
         call.advance(SENDING)
-        self.queue.submit([publication], lambda _: done.ring())
+        self.queue.submit([publication], lambda _: done.wake())
         confirmed = 0
         while not done.wait(SEND_TIMEOUT):
             if publication.confirmed == confirmed:
@@ -157,7 +157,7 @@ class Publisher:
                 if not delay:
                     self.queue.warn_of_delay(part.destination, error)
             delay = next_delay(delay, FIRST_DELAY, MAX_DELAY)
-            self._clock.bell().wait(delay)
+            self._clock.wakeup().wait(delay)
 
     def _find_refused(self, senders: SenderCache, part: PublicationPart) -> dict[str, BaseException] | None:
         """Repeat a refused send for one received message at a time, and return the errors by token.

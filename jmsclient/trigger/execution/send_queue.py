@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
-from jmsclient.clock import Clock, SystemBell, Wakeup
+from jmsclient.clock import Clock, SystemWakeup, Wakeup
 from jmsclient.concurrency.backoff import next_delay
 from jmsclient.destination import Destination
 from jmsclient.errors import JmsClientError, RequestTimeoutError, SendError
@@ -112,14 +112,14 @@ class SendQueue:
             left = tuple(one for backlog in self._backlogs.values() for one in (*backlog.sending, *backlog.waiting))
             idle, self._idle = self._idle, []
         for wakeup in idle:
-            wakeup.ring()
+            wakeup.wake()
         self.withdraw(left, force=True)
         if not left:
             for thread in self._threads:
                 thread.join(ROOM_TIMEOUT)
 
     def _run(self) -> None:
-        timer, rest = self._clock.bell(), SystemBell()  # idleness is real time, so a test's clock sees no waiter
+        timer, rest = self._clock.wakeup(), SystemWakeup()  # idleness is real time, so a test's clock sees no waiter
         wakeup = timer
         while True:
             mode = self._mode()
@@ -129,7 +129,7 @@ class SendQueue:
                 if wakeup in self._idle:
                     self._idle.remove(wakeup)
                 backlog = self._next()
-                delay = None if backlog is None else self._clock.left(backlog.retry_at)
+                delay = None if backlog is None else self._clock.remaining(backlog.retry_at)
                 if backlog is None or delay:
                     backlog, wakeup = None, timer if delay else rest
                     self._idle.append(wakeup)
@@ -186,7 +186,7 @@ class SendQueue:
         if self._closed or self._next() is None:
             return
         if self._idle:
-            self._idle.pop().ring()
+            self._idle.pop().wake()
         elif len(self._threads) < min(MAX_THREADS, len(self._backlogs)):
             name = f"jmsclient-{self._trigger}-publisher-{len(self._threads) + 1}"
             self._threads.append(threading.Thread(target=self._run, name=name, daemon=True))

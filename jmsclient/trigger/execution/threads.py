@@ -114,7 +114,7 @@ class Call(Enum):
 
 
 class HandlerThreads:
-    """Up to `number` threads take work off one queue, run it, put it into `finished` and `ring`.
+    """Up to `number` threads take work off one queue, run it, put it into `finished` and `wake`.
 
     A thread starts when work finds none free, and ends after `IDLE_TIMEOUT` seconds without work.
 
@@ -131,13 +131,13 @@ class HandlerThreads:
         number: int,
         chain: CallChain,
         finished: deque[Item],
-        ring: Callable[[], None],
+        wake: Callable[[], None],
         *,
         is_adaptive: bool = False,
     ) -> None:
         self._chain = chain
         self._finished = finished
-        self._ring = ring
+        self._wake_pipeline = wake
         self._is_adaptive = is_adaptive and number > 1
         self.inline_mode = InlineMode()
         self._works: deque[Item] = deque()  # append and popleft are atomic: no lock
@@ -194,7 +194,7 @@ class HandlerThreads:
             execute(item)
             finished.append(item)
             if quick.inside != this:  # whoever has the pipeline now may wait for it
-                self._ring()
+                self._wake_pipeline()
         return quick.leave()
 
     def stop(self, timeout: float | None) -> None:
@@ -281,7 +281,7 @@ class HandlerThreads:
                 self._wake()
             self._chain.execute(item)
             self._finished.append(item)
-            self._ring()
+            self._wake_pipeline()
 
     def _share(self) -> None:
         """What the thread whose place was taken has not begun is for whoever is free."""

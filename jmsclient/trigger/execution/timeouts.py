@@ -96,14 +96,14 @@ class HandlerTimeout:
         if isinstance(item, ResolverCall):
             execute(item)
             return
-        done = self._clock.bell()
+        done = self._clock.wakeup()
 
         def call() -> None:
             try:
                 execute(item)
             except BaseException as error:  # noqa: BLE001  the waiting thread must not take this for a success
                 item.call.fail(error)
-            done.ring()
+            done.wake()
 
         thread = self._idle_thread()
         if thread is None:
@@ -112,7 +112,7 @@ class HandlerTimeout:
         deadline = self._stuck.deadlines[item] = self._clock.monotonic() + self._seconds
         thread.calls.put(call)
         try:
-            if not done.wait(self._clock.left(deadline)):
+            if not done.wait(self._clock.remaining(deadline)):
                 error = HandlerAbandonedError(self._text).with_traceback(_traceback_of(thread))
                 if item.call.fail(error, state=ABANDONED):
                     self._stuck.abandoned[thread] = item.works

@@ -22,11 +22,11 @@ is not known."""
 
 
 class InlineWatchdog:
-    """A worker's watchdog, with a thread from the first `add` to `stop`. Thread-safe; `ring` also from signal handlers."""
+    """A worker's watchdog, with a thread from the first `add` to `stop`. Thread-safe; `wake` also from signal handlers."""
 
     def __init__(self, name: str, clock: Clock) -> None:
         self._name = name
-        self._bell = clock.bell()
+        self._wakeup = clock.wakeup()
         self._turns: tuple[TakeTurn, ...] = ()
         self._interval = LONGEST_PAUSE
         self._lock = threading.Lock()  # guards the start of the thread and the list, held for that only
@@ -41,21 +41,21 @@ class InlineWatchdog:
             if self._thread is None:
                 self._thread = threading.Thread(target=self._run, name=f"jmsclient-{self._name}-watchdog", daemon=True)
                 self._thread.start()
-        self._bell.ring()
+        self._wakeup.wake()
 
     def remove(self, turn: TakeTurn) -> None:
         """Watch this pipeline no longer: it has ended."""
         with self._lock:
             self._turns = tuple(one for one in self._turns if one != turn)
 
-    def ring(self) -> None:
+    def wake(self) -> None:
         """Something was asked of a pipeline: look at once."""
-        self._bell.ring()
+        self._wakeup.wake()
 
     def stop(self) -> None:
         """End the thread."""
         self._stopping = True
-        self._bell.ring()
+        self._wakeup.wake()
         with self._lock:
             thread = self._thread
         if thread is not None and thread is not threading.current_thread():
@@ -64,7 +64,7 @@ class InlineWatchdog:
     def _run(self) -> None:
         pause = self._interval
         while True:
-            self._bell.wait(pause)
+            self._wakeup.wait(pause)
             if self._stopping:
                 return
             due = [left for turn in self._turns if (left := turn()) is not None]

@@ -28,14 +28,14 @@ class Deferred:
     """
 
     def __init__(
-        self, context: TriggerContext, in_flight: InFlight, ring: Callable[[], None], hold_limit: float | None = None
+        self, context: TriggerContext, in_flight: InFlight, wake: Callable[[], None], hold_limit: float | None = None
     ) -> None:
-        """`ring` wakes the pipeline."""
+        """`wake` wakes the pipeline."""
         self._in_flight = in_flight
         self._clock = context.clock
         self._declaration = context.declaration
         self._intake = in_flight.intake
-        self._ring = ring
+        self._wake = wake
         self._most = max(1, context.declaration.window // 2)
         self._hold = math.inf if hold_limit is None else hold_limit / 2
         self._withholds = False  # demand: for too many are held
@@ -173,7 +173,7 @@ class Deferred:
     def _has_left(self, key: Key) -> None:
         """A message with this id has left the trigger; called on the thread of whichever lane had it."""
         self._left.append(key)
-        self._ring()
+        self._wake()
 
     def _advance(self, now: float) -> None:
         """Copies whose originals have left the trigger need not wait any longer."""

@@ -98,7 +98,7 @@ class Pipeline:
         self._requests: deque[Callable[[], None]] = deque()
         self._lock = threading.Lock()  # the pipeline lock: held by the loop, or by the watchdog while an inline handler runs
         self._is_finished = False
-        self._finished = context.clock.bell()
+        self._finished = context.clock.wakeup()
         self._thread = threading.Thread(target=self._run, name=f"jmsclient-{self.declaration.name}-pipeline", daemon=True)
 
     # -- status, from any thread ------------------------------------------------------------------------------------
@@ -222,7 +222,7 @@ class Pipeline:
         """Wait until the pipeline has stopped."""
         if self._thread.ident is not None:
             self._finished.wait()
-            self._finished.ring()  # for any other waiting thread
+            self._finished.wake()  # for any other waiting thread
         if not self._parts.in_flight.running:
             self._thread.join()
         return self._parts.shutdown.report()
@@ -404,7 +404,7 @@ class Pipeline:
         if parts.waker.watchdog is not None:
             parts.waker.watchdog.remove(self._watchdog_step)
         parts.executor.stop(0.0 if parts.in_flight.running or parts.executor.busy else 1.0)
-        parts.shutdown.gone.ring()
+        parts.shutdown.gone.wake()
         if self.error is not None:
             parts.lane_group.failed()
-        self._finished.ring()
+        self._finished.wake()

@@ -98,7 +98,7 @@ class Shutdown:
         self._asked_at = 0.0
         self.asked = False
         """Somebody wants the trigger to stop; `InFlight.stopping` follows with the next turn, or after the wind-down."""
-        self.gone = context.clock.bell()
+        self.gone = context.clock.wakeup()
         """Rung when the provider has everything back, though a handler may still run."""
         self._deadline: float | None = None
         self._patient = False
@@ -126,7 +126,7 @@ class Shutdown:
     def wait_until_gone(self) -> None:
         """Until the provider has everything back."""
         self.gone.wait()
-        self.gone.ring()  # for whoever else waits
+        self.gone.wake()  # for whoever else waits
 
     def report(self) -> TriggerReport:
         """What became of it all. Closes the receiver, if that is not done yet."""
@@ -297,7 +297,7 @@ class Shutdown:
         self._in_flight.settle()
         self._close_intake()
         self._in_flight.detached = True
-        self.gone.ring()
+        self.gone.wake()
 
     def _close_intake(self) -> None:
         report = self._intake.close(self._clock.monotonic() + CLOSE_TIMEOUT)
@@ -306,7 +306,7 @@ class Shutdown:
 
     def _tell_left(self, left: int) -> None:
         name = self._declaration.name
-        seconds = self._clock.left(self._deadline)
+        seconds = self._clock.remaining(self._deadline)
         end = "a second signal, or request_stop(0), drops them"
         if not self._patient and seconds is not None:
             end = f"any left after {seconds:.0f} s are dropped"

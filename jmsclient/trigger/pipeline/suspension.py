@@ -122,7 +122,7 @@ class Monitor:
         context: TriggerContext,
         in_flight: InFlight,
         suspension: Suspension,
-        bell: Wakeup,
+        wakeup: Wakeup,
         *,
         recovered: Callable[[], None],
         asks: bool,
@@ -133,7 +133,7 @@ class Monitor:
         self._name = context.declaration.name
         self._in_flight = in_flight
         self._suspension = suspension
-        self._bell = bell
+        self._wakeup = wakeup
         self._recovered = recovered
         self._ask_at: float | None = None
         self._asked = 0
@@ -189,4 +189,4 @@ class Monitor:
 
     def _answered(self, answer: bool) -> None:
         self._answer = answer
-        self._bell.ring()
+        self._wakeup.wake()

@@ -17,6 +17,6 @@ class Waker:
 
     def wake(self) -> None:
         """Have the next loop iteration run at once."""
-        self.wakeup.ring()
+        self.wakeup.wake()
         if self.in_handler and self.watchdog is not None:
-            self.watchdog.ring()
+            self.watchdog.wake()

@@ -127,7 +127,7 @@ def test_who_asks_as_the_thread_ends_is_told_and_not_left_to_wait(pair: tuple[so
     assert owner.over.wait(TIMEOUT)
     loop.join()
     if isinstance(waiting, SendBatch):
-        assert waiting.bell.wait(0)
+        assert waiting.wakeup.wait(0)
         assert waiting.over
         assert waiting.error is loop.error
     else:

@@ -130,12 +130,12 @@ def test_do_1_a_listener_that_raises_has_each_once(connection: jmsclient.Connect
     sent = [str(number) for number in range(10)]
     session.create_producer(queue).send_many(sent)
     heard: list[str | None] = []
-    last = jmsclient.clock.SYSTEM_CLOCK.bell()
+    last = jmsclient.clock.SYSTEM_CLOCK.wakeup()
 
     def listen(message: Message) -> None:
         heard.append(message.text)
         if len(heard) == len(sent):
-            last.ring()
+            last.wake()
         raise ValueError("no")
 
     consumer = session.create_consumer(queue, at_most_once=True, default_outcome="released", listener=listen)

@@ -892,7 +892,7 @@ def test_credit_follows_what_is_given_back(peer: Peer, connect: Callable[..., Cl
     def give_back_and_ask(answer: Any, _: Any) -> None:
         receiver.settle(arrivals, RETRY)
         receiver.request(1)
-        answer.give(None)
+        answer.set_result(None)
 
     client.transport.context.loop.ask(give_back_and_ask, None, "both in one turn")
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from jmsclient import connect as connect_publicly
-from jmsclient.clock import SystemBell, SystemClock
+from jmsclient.clock import SystemClock, SystemWakeup
 from jmsclient.destination import Queue
 from jmsclient.errors import (
     ConnectionLostError,
@@ -312,15 +312,15 @@ def on_receiver(name: str, *, first: bool) -> Strike:
     return strike
 
 
-def on_bell(consumer: Any, patch: pytest.MonkeyPatch) -> None:
+def on_wakeup(consumer: Any, patch: pytest.MonkeyPatch) -> None:
     """The wait itself raises."""
 
-    class StruckBell(SystemBell):
+    class InterruptedWakeup(SystemWakeup):
         def wait(self, timeout: float | None = None) -> bool:
             patch.undo()
             raise Struck
 
-    patch.setattr(consumer._core.owner.resources, "wakeup", StruckBell())
+    patch.setattr(consumer._core.owner.resources, "wakeup", InterruptedWakeup())
 
 
 def on_timer(consumer: Any, patch: pytest.MonkeyPatch) -> None:
@@ -330,12 +330,12 @@ def on_timer(consumer: Any, patch: pytest.MonkeyPatch) -> None:
         patch.undo()
         raise Struck
 
-    patch.setattr(SystemClock, "left", struck)
+    patch.setattr(SystemClock, "remaining", struck)
 
 
 STRIKES: dict[str, Strike] = {
     "arming the timer": on_timer,
-    "the wait": on_bell,
+    "the wait": on_wakeup,
     "before the request": on_receiver("request", first=True),
     "after the request": on_receiver("request", first=False),
     "before the drain": on_receiver("drain", first=True),

@@ -81,7 +81,7 @@ class Link:
         self._unanswered.append(answer)
         self.tell(what, lambda: self._answer(call, answer), *words)
         try:
-            result = answer.get(SYSTEM_CLOCK.left(deadline))
+            result = answer.get(SYSTEM_CLOCK.remaining(deadline))
         except queue.Empty:
             result = RequestTimeoutError(f"no answer to {what}")
         self._unanswered.remove(answer)

@@ -396,16 +396,16 @@ def sent() -> Sent:
 
 @pytest.mark.rule("TR-45")
 def test_those_behind_a_blocked_one_wait_no_longer_than_it_and_answers_come_in_order(sent: Sent, clock: ManualClock) -> None:
-    rings: list[int] = []
+    wakes: list[int] = []
     answers: list[tuple[str, bool]] = []
-    copies = DeadLetters("t", clock, sent, lambda: rings.append(1))
+    copies = DeadLetters("t", clock, sent, lambda: wakes.append(1))
     for body in ("a", "b", "c"):
         copies.send(parse_destination(ERRORS), [Message(body)], {}, lambda error, body=body: answers.append((body, error is None)))
     clock.advance(20.0)
     copies.send(parse_destination(ERRORS), [Message("d"), Message("e")], {}, lambda error: answers.append(("d, e", error is None)))
     sent.error = ResourceAllocationError("full")
     sent.may.set()
-    wait_until(lambda: len(rings) == 4)
+    wait_until(lambda: len(wakes) == 4)
     assert answers == [], "nothing is carried out but by whoever has the turn"
     copies.watch()
     assert answers == [("a", False), ("b", False), ("c", False), ("d, e", False)]
@@ -415,30 +415,30 @@ def test_those_behind_a_blocked_one_wait_no_longer_than_it_and_answers_come_in_o
     wait_until(lambda: not any(thread.name == "jmsclient-t-copies" for thread in threading.enumerate()))
     sent.error = None
     copies.send(parse_destination(ERRORS), [Message("f")], {}, lambda error: answers.append(("f", error is None)))
-    wait_until(lambda: len(rings) == 5)
+    wait_until(lambda: len(wakes) == 5)
     copies.watch()
     assert answers[-1] == ("f", True)
 
 
 @pytest.mark.rule("TR-66")
 def test_what_is_no_error_of_a_send_ends_the_pipeline_and_not_a_thread_unseen(sent: Sent, clock: ManualClock) -> None:
-    rings: list[int] = []
-    copies = DeadLetters("t", clock, sent, lambda: rings.append(1))
+    wakes: list[int] = []
+    copies = DeadLetters("t", clock, sent, lambda: wakes.append(1))
     sent.error = TypeError("a fault of ours")
     sent.may.set()
     copies.send(parse_destination(ERRORS), [Message("a")], {}, lambda error: pytest.fail("it has no answer"))
-    wait_until(lambda: rings)
+    wait_until(lambda: wakes)
     with pytest.raises(TypeError, match="a fault of ours"):
         copies.watch()
 
 
 def test_a_stopped_trigger_begins_with_no_further_copy(sent: Sent, clock: ManualClock) -> None:
-    rings: list[int] = []
-    copies = DeadLetters("t", clock, sent, lambda: rings.append(1))
+    wakes: list[int] = []
+    copies = DeadLetters("t", clock, sent, lambda: wakes.append(1))
     for body in ("a", "b"):
         copies.send(parse_destination(ERRORS), [Message(body)], {}, lambda error: None)
     wait_until(lambda: len(copies._waiting) == 1)
     copies.stop()
     sent.may.set()
     wait_until(lambda: not any(thread.name == "jmsclient-t-copies" for thread in threading.enumerate()))
-    assert (sent.bodies, rings) == (["a"], [1])
+    assert (sent.bodies, wakes) == (["a"], [1])

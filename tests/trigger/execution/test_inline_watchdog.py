@@ -125,7 +125,7 @@ def test_the_stand_in_looks_when_rung_and_when_something_is_due() -> None:
 
     watchdog = InlineWatchdog("test", SYSTEM_CLOCK)
     watchdog.add(turn, 60.0)
-    watchdog.ring()
+    watchdog.wake()
     assert enough.wait(30)
     watchdog.remove(turn)
     watchdog.stop()

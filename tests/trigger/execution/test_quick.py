@@ -236,7 +236,7 @@ def test_a_handler_thread_that_has_not_looked_since_its_last_call_takes_nothing_
         with lock:
             inside[0] -= 1
 
-    def rung() -> None:
+    def woken() -> None:
         if threading.current_thread().name.startswith("jmsclient-") and not late.is_set():
             came_back.release()
             _waited(late)  # where a thread may be for any time: its work is back, and it has not looked for the next
@@ -247,7 +247,7 @@ def test_a_handler_thread_that_has_not_looked_since_its_last_call_takes_nothing_
         threads.stop(0.0)
         return True
 
-    threads = HandlerThreads("test", number, chain_of(), finished, rung, is_adaptive=True)
+    threads = HandlerThreads("test", number, chain_of(), finished, woken, is_adaptive=True)
     meet = threading.Barrier(2, timeout=LONG)
     threads.start([lambda: bool(meet.wait())] * 2)  # type: ignore[list-item]
     for _ in range(number):
@@ -362,15 +362,15 @@ def test_the_pipeline_is_taken_over_once_and_by_nobody_while_no_group_runs() -> 
 
 
 def test_whoever_has_the_pipeline_hears_of_a_call_that_a_thread_ends_which_had_it_before() -> None:
-    rings: list[bool] = []
+    wakes: list[bool] = []
 
     def another_runs_a_group(_: Any) -> None:
         threads.inline_mode.take_over()
         threads.inline_mode.inside = -1
 
-    threads = HandlerThreads("test", 2, chain_of(another_runs_a_group), deque(), lambda: rings.append(True), is_adaptive=True)
+    threads = HandlerThreads("test", 2, chain_of(another_runs_a_group), deque(), lambda: wakes.append(True), is_adaptive=True)
     assert not threads.run_here([cast(Any, "one")], lambda: True)
-    assert rings == [True]
+    assert wakes == [True]
 
 
 # -- in a trigger -----------------------------------------------------------------------------------------------------------

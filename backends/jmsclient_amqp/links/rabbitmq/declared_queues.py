@@ -112,7 +112,7 @@ class DeclaredQueues:
             try:
                 self._catch_up(name, destination, assumed)
             except BlockedError:
-                self._context.clock.bell().wait(_ALARM_INTERVAL)
+                self._context.clock.wakeup().wait(_ALARM_INTERVAL)
                 continue
             except JmsClientError as error:
                 if not self._context.dead:
@@ -156,7 +156,7 @@ class DeclaredQueues:
         clock = self._context.clock
         last = clock.monotonic() + _ELECTION
         while queue.get("type") == "quorum" and "leader" not in queue and clock.monotonic() < last:
-            clock.bell().wait(_LOOK_INTERVAL)
+            clock.wakeup().wait(_LOOK_INTERVAL)
             queue = self.look(queue["name"], deadline) or queue
         return queue
 
@@ -253,7 +253,7 @@ class DeclaredQueues:
         while (self.look(name, deadline) or {}).get("consumer_count"):
             if clock.monotonic() >= last:
                 raise IllegalStateError(f"subscription {subscription!r}: a consumer is open on it")
-            clock.bell().wait(_LOOK_INTERVAL)
+            clock.wakeup().wait(_LOOK_INTERVAL)
 
     def delete(self, name: str, deadline: float | None) -> None:
         """Delete a queue, or nothing where it is gone, without asking whether anybody uses it."""

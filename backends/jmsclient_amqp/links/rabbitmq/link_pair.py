@@ -98,7 +98,7 @@ class LinkPair(RequestChannel[RabbitMqRequest, RabbitMqReply]):
             raise MessageFormatError("a management response has no status or no correlation id")
         status, correlation_id = properties[3], properties[5]
         if isinstance(correlation_id, str) and (future := self.pop_future(correlation_id)) is not None:
-            future.give(RabbitMqReply(int(status), read(message, sections.body)[0] if sections.body else None))
+            future.set_result(RabbitMqReply(int(status), read(message, sections.body)[0] if sections.body else None))
 
     def refusal(self, condition: Condition | None) -> RefusedError:
         return RefusedError(condition)
