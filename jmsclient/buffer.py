@@ -1,5 +1,11 @@
 """Re-exports `jmsclient.prefetch.buffer` under its released import path."""
 
-from jmsclient.prefetch.buffer import FIRST_SIZE, NOW, Buffer, BufferCounters
+from typing import TYPE_CHECKING
 
-__all__ = ["Buffer", "BufferCounters", "FIRST_SIZE", "NOW"]
+from jmsclient.deprecated import forward_deprecated_names
+from jmsclient.prefetch.buffer import Buffer, BufferCounters
+
+__all__ = ["Buffer", "BufferCounters"]
+
+if not TYPE_CHECKING:
+    __getattr__ = forward_deprecated_names(__name__)

@@ -77,7 +77,7 @@ FORWARDERS: dict[str, dict[str, str]] = {
         "in_thread": "_close_in_thread",
         "inside": "_core.guard.active_thread",
         "is_dispatcher": "_core.guard.is_dispatcher",
-        "longest_hold": "_core.longest_hold",
+        "longest_hold": "_core.limit_hold_time",
         "lost": "_core.lost",
         "owner": "_core.guard.owner",
         "producer_closed": "_core.remove_producer",
@@ -119,7 +119,37 @@ FORWARDERS: dict[str, dict[str, str]] = {
     },
     "jmsclient.jms.browser.QueueBrowser": {"check": "_core.check"},
     # jms: producer
+    # prefetch
+    "jmsclient.buffer": {
+        "FIRST_SIZE": "jmsclient.prefetch.buffer:ASSUMED_MESSAGE_SIZE",
+        "NOW": "jmsclient.prefetch.buffer:GAUGE_NAMES",
+    },
+    "jmsclient.prefetch.buffer.Buffer": {
+        "aged": "older_than",
+        "ahead": "max_prefetched",
+        "crowded": "may_overflow",
+        "cut": "remove_surplus",
+        "drained": "record_drain",
+        "flooded": "over_requested",
+        "mark": "refill_mark",
+        "older_than(least)": "min_age",
+        "out": "checked_out",
+        "plan": "plan_request",
+        "remove(which)": "predicate",
+        "take_these": "take_selected",
+        "want_one": "plan_single_request",
+        "withdrawn": "record_withdrawal",
+    },
     # aio: connection and producer
+    "jmsclient.aio.sending.Sending": {
+        "batch_end": "_batch_done",
+        "content": "_content",
+        "error": "_error",
+        "held": "_held_callback",
+        "held_context": "_held_context",
+        "on_task": "_on_task",
+        "trace": "_trace",
+    },
     # worker
     "jmsclient.worker.worker.Worker": {
         "connect_beside": "_config.connect",

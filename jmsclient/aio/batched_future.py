@@ -18,20 +18,20 @@ class BatchedFuture(asyncio.Future[T]):
     """Keeps its last callback from asyncio, unless that comes with a context, as the one that wakes a task does. Whoever makes one
     sets `held` to None, and whoever gives it a result or an error then schedules `call_back`."""
 
-    __slots__ = ("held", "held_context")
+    __slots__ = ("_held_callback", "_held_context")
 
-    held: Callable[[Any], object] | None
-    held_context: Context
+    _held_callback: Callable[[Any], object] | None
+    _held_context: Context
 
     def add_done_callback(self, callback: Callable[[Any], object], /, *, context: Context | None = None) -> None:
-        if self.held is not None:
+        if self._held_callback is not None:
             self._leave_to_asyncio()
         if context is not None:
             super().add_done_callback(callback, context=context)
         elif self.done():
             super().add_done_callback(callback)
         else:
-            self.held, self.held_context = callback, copy_context()
+            self._held_callback, self._held_context = callback, copy_context()
 
     def remove_done_callback(self, callback: Callable[[Any], object], /) -> int:
         self._leave_to_asyncio()
@@ -42,18 +42,18 @@ class BatchedFuture(asyncio.Future[T]):
         return super().cancel(msg)
 
     def _leave_to_asyncio(self) -> None:
-        held, self.held = self.held, None
+        held, self._held_callback = self._held_callback, None
         if held is not None:
-            super().add_done_callback(held, context=self.held_context)
+            super().add_done_callback(held, context=self._held_context)
 
 
 def call_back(futures: Iterator[BatchedFuture[Any]]) -> None:
     """Call the callbacks that these futures hold. Where one raises, the loop reports it, and the rest follow in its next turn."""
     try:
         for future in futures:
-            held, future.held = future.held, None
+            held, future._held_callback = future._held_callback, None
             if held is not None:
-                future.held_context.run(held, future)
+                future._held_context.run(held, future)
     except BaseException:
         asyncio.get_running_loop().call_soon(call_back, futures)
         raise

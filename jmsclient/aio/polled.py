@@ -114,7 +114,7 @@ class PolledReader(ConsumerReader):
             feed.accept(arrival)
         elif not self._session.guard.closed:
             feed.intake.settle((arrival,), RETRY if failed else ACCEPT)
-            self._session.background.note(self._session.close_lingering)
+            self._session.background.post(self._session.close_lingering)
 
     def leave_to_session(self, slot: LoopSlot) -> None:
         """Keep the receiver of a closing consumer open until a running loop has settled its message (IF-27)."""

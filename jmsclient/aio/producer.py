@@ -22,7 +22,7 @@ from jmsclient.destination import Destination
 from jmsclient.instrumentation import MessageTracer, SendSpan, instruments
 from jmsclient.jms.core.closing import PER_CALL
 from jmsclient.jms.sending.outgoing import SendOptions, mark_as_sent, with_content_headers
-from jmsclient.jms.sending.producer_core import SEND_BATCH, ProducerCore
+from jmsclient.jms.sending.producer_core import SEND_BATCH_SIZE, ProducerCore
 from jmsclient.message import Message, MessageKind, PlainContent, PropertyValue
 
 Parts = Iterable[Sequence[PlainContent]]
@@ -48,13 +48,13 @@ class SendBatches(Batches[Sending]):
     def _call_for(self, batch: list[Sending]) -> WaitSteps[None]:
         end, in_doubt = asyncio.Event(), SendFate.IN_DOUBT
         for sending in batch:
-            sending.fate, sending.batch_end = in_doubt, end
+            sending.fate, sending._batch_done = in_doubt, end
         return send_batch(batch, self.transmitter())
 
     def _answer(self, batch: list[Sending], error: Exception | None) -> None:
         answer_batch(batch, error)
-        assert batch[0].batch_end is not None
-        batch[0].batch_end.set()
+        assert batch[0]._batch_done is not None
+        batch[0]._batch_done.set()
 
 
 class MessageProducer:
@@ -162,13 +162,13 @@ class MessageProducer:
         if isinstance(body, Message):
             mark_as_sent(body, content)
         sending = Sending(loop=session.calls.loop)
-        sending.content, sending.fate = content, _UNSENT
-        sending.error = sending.batch_end = sending.held = None
+        sending._content, sending.fate = content, _UNSENT
+        sending._error = sending._batch_done = sending._held_callback = None
         if session.core.transacted:
             self._join(asyncio.current_task())
             session.enlist(sending)
         if (tracer := instruments.tracer) is not None:
-            sending.trace(tracer.sending(session.core.context.transport.peer, options.destination))
+            sending._trace(tracer.sending(session.core.context.transport.peer, options.destination))
         (self._batches.get(options.route) or self._batches_for(options)).add(sending)
         return sending
 
@@ -198,7 +198,7 @@ class MessageProducer:
         if content_type is not None or content_encoding is not None:
             bodies = (with_content_headers(body, content_type, content_encoding) for body in bodies)
         tracer = instruments.tracer
-        parts = self._core.batches(bodies, 2 * SEND_BATCH, traced=tracer is not None)
+        parts = self._core.batches(bodies, 2 * SEND_BATCH_SIZE, traced=tracer is not None)
         return self._send_many(asyncio.current_task(), list(parts) if is_collection else parts, tracer)
 
     async def _send_many(self, task: asyncio.Task[Any] | None, parts: Parts, tracer: MessageTracer | None) -> list[str]:

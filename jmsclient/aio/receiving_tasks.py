@@ -15,7 +15,7 @@ from jmsclient.aio.polled import LoopSlot, PolledReader
 from jmsclient.aio.session_state import SessionState, ended_badly
 from jmsclient.aio.waiters import Waiters
 
-GIVE_BACK_DELAY = 0.5
+RELEASE_DELAY = 0.5
 """Seconds that a consumer keeps its buffer for the next task, after one has ended or its receive was cancelled."""
 
 
@@ -72,11 +72,11 @@ class ReceivingTasks:
             self._timer.cancel()
         if self._gives_back:
             delivered = self._reader.feed.intake.buffer.delivered
-            self._timer = self._session.calls.loop.call_later(GIVE_BACK_DELAY, self._on_time, delivered)
+            self._timer = self._session.calls.loop.call_later(RELEASE_DELAY, self._on_time, delivered)
 
     def _give_back(self, delivered: int) -> None:
         intake = self._reader.feed.intake
-        if intake.buffer.delivered == delivered and intake.holds:
+        if intake.buffer.delivered == delivered and intake.holds_messages:
             # Where a release counts as a delivery, a task for each message would soon have the others dead-lettered unseen.
             self._waiters.withdraw(release=self._session.core.context.capabilities.release_without_count)
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from jmsclient.aio.batched_future import BatchedFuture, call_back
 from jmsclient.concurrency.waits import WaitSteps
+from jmsclient.deprecated import forward_deprecated_members
 from jmsclient.errors import JmsClientError, MessageFormatError, ResourceAllocationError, SendError
 from jmsclient.instrumentation import SendSpan
 from jmsclient.message import PlainContent
@@ -42,25 +43,26 @@ class SendFate(StrEnum):
     """The broker has the message."""
 
 
+@forward_deprecated_members
 class Sending(_SendFuture):
     """The future of a message id that `MessageProducer.send` returns. `create_task` and `TaskGroup` also accept it.
 
     Cancelling it, or the task that awaits it, prevents a send that has not started. A started send continues; see `fate`.
     """
 
-    __slots__ = ("batch_end", "content", "error", "fate")  # filled by `send`: an `__init__` would cost each send a call more
+    __slots__ = ("_batch_done", "_content", "_error", "fate")  # filled by `send`: an `__init__` would cost each send a call more
 
     fate: SendFate
     """The current state of the send."""
-    content: PlainContent
-    error: Exception | None  # why it is not confirmed
-    batch_end: asyncio.Event | None  # once it is on its way
-    on_task: Callable[[Sending], None] | None = None  # called in the task that `create_task` has made of it
+    _content: PlainContent
+    _error: Exception | None  # why it is not confirmed
+    _batch_done: asyncio.Event | None  # once it is on its way
+    _on_task: Callable[[Sending], None] | None = None  # called in the task that `create_task` has made of it
 
     @property
     def message_id(self) -> str:
         """The id of the message, which is known before it is sent."""
-        return cast(str, self.content.message_id)
+        return cast(str, self._content.message_id)
 
     async def final_fate(self) -> SendFate:
         """Wait until the send has ended, without raising its error.
@@ -72,18 +74,18 @@ class Sending(_SendFuture):
             done = asyncio.Event()
             self.add_done_callback(lambda _: done.set())
             await done.wait()
-        if self.batch_end is not None:
-            await self.batch_end.wait()
+        if self._batch_done is not None:
+            await self._batch_done.wait()
         return self.fate
 
-    def trace(self, span: SendSpan) -> None:
+    def _trace(self, span: SendSpan) -> None:
         """Have the message carry the context of `span`, which ends with this future (not for applications)."""
-        span.inject((self.content,))
-        self.add_done_callback(lambda _: span.end(asyncio.CancelledError() if self.cancelled() else self.error))
+        span.inject((self._content,))
+        self.add_done_callback(lambda _: span.end(asyncio.CancelledError() if self.cancelled() else self._error))
 
     def send(self, value: Any, /) -> Any:
-        if self.on_task is not None:
-            self.on_task(self)
+        if self._on_task is not None:
+            self._on_task(self)
         return next(self.__await__())
 
     def throw(self, *error: Any) -> Any:
@@ -102,30 +104,30 @@ def send_batch(batch: list[Sending], transmit: Transmit) -> WaitSteps[None]:
     if (yield from _send_together(batch, transmit)) or len(batch) == 1:
         return
     too_large = inf
-    for sending in [sending for sending in batch if sending.error is not None]:
-        size = sending.content.size
-        if isinstance(sending.error, ResourceAllocationError | MessageFormatError) and size < too_large:
+    for sending in [sending for sending in batch if sending._error is not None]:
+        size = sending._content.size
+        if isinstance(sending._error, ResourceAllocationError | MessageFormatError) and size < too_large:
             yield from _send_together([sending], transmit)
-            if isinstance(sending.error, ResourceAllocationError):
+            if isinstance(sending._error, ResourceAllocationError):
                 too_large = size
 
 
 def _send_together(batch: list[Sending], transmit: Transmit) -> WaitSteps[bool]:
     """Whether all are confirmed. The fates of the others stay IN_DOUBT: a message that was refused may be tried once more."""
     try:
-        ids = yield from transmit([sending.content for sending in batch])
+        ids = yield from transmit([sending._content for sending in batch])
     except JmsClientError as error:
         confirmed, in_doubt = ({*error.confirmed}, {*error.in_doubt}) if isinstance(error, SendError) else (set(), set())
         for sending in batch:
             if sending.message_id in confirmed:
                 sending.fate = SendFate.CONFIRMED
             else:
-                sending.error = _own_error(error, sending.message_id, in_doubt=sending.message_id in in_doubt)
+                sending._error = _own_error(error, sending.message_id, in_doubt=sending.message_id in in_doubt)
         return False
     fate = SendFate.CONFIRMED
     for sending, message_id in zip(batch, ids, strict=True):
-        sending.content.message_id = message_id
-        sending.fate, sending.error = fate, None
+        sending._content.message_id = message_id
+        sending.fate, sending._error = fate, None
     return True
 
 
@@ -148,13 +150,13 @@ def answer_batch(batch: list[Sending], unexpected: Exception | None) -> None:
     """Tell each task what `send_batch` has noted. Where that raised, what is not confirmed stays in doubt."""
     confirmed = SendFate.CONFIRMED
     for sending in batch:
-        error = None if sending.fate is confirmed else unexpected or sending.error
+        error = None if sending.fate is confirmed else unexpected or sending._error
         if error is not None and unexpected is None and not (isinstance(error, SendError) and error.in_doubt):
             sending.fate = SendFate.UNSENT
         if sending.done():
             continue
         if error is None:
-            sending.set_result(sending.content.message_id or "")
+            sending.set_result(sending._content.message_id or "")
         else:
             sending.set_exception(error)
     batch[0].get_loop().call_soon(call_back, iter(batch))

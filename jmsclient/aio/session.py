@@ -379,7 +379,7 @@ class Session:
         for sending in unanswered:
             if sending.fate is not SendFate.CONFIRMED:
                 yield from self._core.transaction.rollback_in_steps()
-                raise TransactionRolledBackError(f"a send of this transaction failed: {sending.error}") from sending.error
+                raise TransactionRolledBackError(f"a send of this transaction failed: {sending._error}") from sending._error
         yield from self._core.transaction.commit_in_steps()
 
     # -- the end ----------------------------------------------------------------------------------------------------

@@ -102,8 +102,8 @@ class SessionState:
     def enlist(self, sending: Sending) -> None:
         """TRANSACTED: remember a send until it is confirmed, or the transaction ends."""
         self._unconfirmed[sending] = sending
-        sending.on_task = self._follow_task
-        sending.add_done_callback(lambda _: self._unconfirmed.pop(sending, None) if sending.error is None else None)
+        sending._on_task = self._follow_task
+        sending.add_done_callback(lambda _: self._unconfirmed.pop(sending, None) if sending._error is None else None)
 
     def _follow_task(self, sending: Sending) -> None:
         """`create_task(producer.send(…))` retrieves the error of the send, but the application may never look at that task."""

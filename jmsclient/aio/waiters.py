@@ -120,7 +120,7 @@ class Waiters:
     async def _ask(self, waiter: WaitingReceive) -> None:
         """Ask for messages and wait for a change; past the deadline, have the provider say whether it has any (IF-18)."""
         reader, now, started = self._reader, monotonic(), self._session.core.context.started
-        unsure = started and self._consumer.intake.unsure
+        unsure = started and self._consumer.intake.demand_unknown
         if unsure and now >= self._called_at + DRAIN_TIME:
             self._call(reader.withdraw(release=False), [waiter])
             return

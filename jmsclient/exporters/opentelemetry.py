@@ -33,7 +33,7 @@ from jmsclient.exporters.totals import (
     totals,
 )
 from jmsclient.instrumentation import instruments
-from jmsclient.prefetch.buffer import NOW
+from jmsclient.prefetch.buffer import GAUGE_NAMES
 
 BUCKETS = (0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10)
 MAX_PENDING_FAILURES = 10_000
@@ -176,7 +176,7 @@ class OpenTelemetryExporter:
         for name in BUFFER_COUNTERS:
             metric, callbacks = f"jmsclient.buffer.{name}", [partial(observed, buffers, name)]
             unit, what = "By" if name.endswith("_bytes") else "1", BUFFER_DESCRIPTIONS[name]
-            if name in NOW:
+            if name in GAUGE_NAMES:
                 meter.create_observable_gauge(metric, callbacks=callbacks, unit=unit, description=what)
             else:
                 meter.create_observable_counter(metric, callbacks=callbacks, unit=unit, description=what)

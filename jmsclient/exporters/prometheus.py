@@ -30,7 +30,7 @@ from jmsclient.exporters.totals import (
     standstills,
     totals,
 )
-from jmsclient.prefetch.buffer import NOW
+from jmsclient.prefetch.buffer import GAUGE_NAMES
 
 DECISIONS = ("new", "duplicate", "in_doubt", "in_progress")
 OUTCOMES = ("completed", "acknowledged", "given_back", "parked", "retrying")
@@ -166,5 +166,5 @@ def _family(name: str) -> CounterMetricFamily:
 
 
 def _buffer_family(name: str) -> CounterMetricFamily | GaugeMetricFamily:
-    family = GaugeMetricFamily if name in NOW else CounterMetricFamily
+    family = GaugeMetricFamily if name in GAUGE_NAMES else CounterMetricFamily
     return family(f"jmsclient_buffer_{name}", BUFFER_DESCRIPTIONS[name], labels=["trigger"])

@@ -19,7 +19,7 @@ COUNTERS = (*NAMES, "sweeper_removed")
 
 
 BUFFER_COUNTERS = tuple(one.name for one in fields(BufferCounters))
-"""The names of the counters of a trigger's buffer; those in `jmsclient.prefetch.buffer.NOW` also fall."""
+"""The names of the counters of a trigger's buffer; those in `jmsclient.prefetch.buffer.GAUGE_NAMES` also fall."""
 
 
 DESCRIPTIONS = {

@@ -134,7 +134,7 @@ class DeadLetterQueue:
     def close(self) -> None:
         """What is left goes back, uncounted where the provider can do that. Idempotent."""
         left, self._looked_at = [one for one in self._looked_at if not one.settled], []
-        self._intake.call_off(self._deadline())  # or what goes back would come again, and be counted twice
+        self._intake.stop_and_drain(self._deadline())  # or what goes back would come again, and be counted twice
         self._intake.settle(left, RELEASE)
         self._intake.close(self._deadline())
         self._session.close(self._deadline())
@@ -191,11 +191,11 @@ class DeadLetterQueue:
                 self._session.flush(self._deadline())
 
         try:
-            self._core.background.shielded(carry_out)
+            self._core.background.call_shielded(carry_out)
         except JmsClientError as error:
             if self._by_id and self._transacted:  # or the received messages would block the next commit
-                self._intake.call_off(self._deadline())
-                self._intake.settle([*self._intake.buffer.out.values(), *self._intake.queue], RELEASE)
+                self._intake.stop_and_drain(self._deadline())
+                self._intake.settle([*self._intake.buffer.checked_out.values(), *self._intake.queue], RELEASE)
             if self._transacted and not isinstance(error, ConnectionLostError):  # or the next commit would include its sends
                 self._session.rollback(redelivery_delay=0.0, deadline=self._deadline())
             raise

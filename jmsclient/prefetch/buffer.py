@@ -16,9 +16,10 @@ from itertools import filterfalse
 from operator import attrgetter
 from typing import Literal
 
+from jmsclient.deprecated import forward_deprecated_members
 from jmsclient.transport.contract import Arrival
 
-FIRST_SIZE = 65536
+ASSUMED_MESSAGE_SIZE = 65536
 """Bytes a message is taken to have before the first one arrived: bounds what the first request can flood."""
 _size, _persistent = attrgetter("size"), attrgetter("persistent")
 
@@ -52,10 +53,11 @@ class BufferCounters:
     """Messages requested from the broker that have not arrived yet."""
 
 
-NOW = ("buffered", "buffered_taken", "buffered_bytes", "held", "granted")
+GAUGE_NAMES = ("buffered", "buffered_taken", "buffered_bytes", "held", "granted")
 """Counters that say how it is at the moment; the others only rise."""
 
 
+@forward_deprecated_members
 class Buffer:
     """One consumer's or trigger's buffer (RA-8). `window` in messages, `window_bytes` in bytes, `refill` in percent."""
 
@@ -67,17 +69,17 @@ class Buffer:
         "_recent_size",
         "_share",
         "_window_bytes",
-        "ahead",
-        "crowded",
+        "checked_out",
         "delivered",
         "discarded",
         "expired",
         "fetched",
         "granted",
-        "mark",
-        "out",
+        "max_prefetched",
+        "may_overflow",
         "purged",
         "queue",
+        "refill_mark",
         "refused",
         "released",
         "requests_sent",
@@ -90,11 +92,11 @@ class Buffer:
         self.queue: deque[Arrival] = deque()
         self.granted = 0
         """Requested and not yet arrived."""
-        self.out: dict[int, Arrival] = {}
+        self.checked_out: dict[int, Arrival] = {}
         """Handed out by `take` and not settled, by identity."""
-        self.crowded = False
+        self.may_overflow = False
         """The last batch may have been too large for the window in bytes, or what is asked for is: worth to be looked at."""
-        self.mark = -1
+        self.refill_mark = -1
         """While more messages than this are buffered, `plan` would ask for none."""
         self.fetched = self.delivered = self.released = self.discarded = self.expired = self.purged = self.refused = 0
         self.requests_sent = self.taken = 0
@@ -109,20 +111,20 @@ class Buffer:
     def set_window(self, window: int) -> None:
         """Set the window in messages; before anything was requested."""
         self.window = window
-        self.ahead = window
+        self.max_prefetched = window
         """How many messages of the window may wait in the buffer or be on their way."""
         self._low = min(window - 1, window * self._share // 100)
         self._set_mark()
 
     # -- demand -----------------------------------------------------------------------------------------------------
 
-    def plan(self) -> int:
+    def plan_request(self) -> int:
         """How many to request now, counted as granted; 0 while more than the refill share is left. One answer above 0 for
         each crossing of that share (RA-10), and never more than fits into the window (IF-17)."""
         ahead = self.granted + len(self.queue)
-        used = ahead + (len(self.out) if self._counts_unsettled else 0)
-        room = max(0, min(self.window - used, self.ahead - ahead)) if used <= self._low else 0
-        size = self._recent_size or FIRST_SIZE
+        used = ahead + (len(self.checked_out) if self._counts_unsettled else 0)
+        room = max(0, min(self.window - used, self.max_prefetched - ahead)) if used <= self._low else 0
+        size = self._recent_size or ASSUMED_MESSAGE_SIZE
         later = None
         if room > 0 and size * self.window > self._window_bytes:
             waiting = self.queue.copy()
@@ -139,10 +141,10 @@ class Buffer:
             self.requests_sent += 1
         self._set_mark()
         if later is not None:
-            self.mark = min(self.mark, later)
+            self.refill_mark = min(self.refill_mark, later)
         return room
 
-    def want_one(self) -> bool:
+    def plan_single_request(self) -> bool:
         """Without a window: ask for one message, unless one is asked for or here already (IF-17)."""
         if self.granted > 0 or self.queue:
             return False
@@ -151,12 +153,12 @@ class Buffer:
         return True
 
     @property
-    def flooded(self) -> bool:
+    def over_requested(self) -> bool:
         """Messages turned out so large that what is granted is twice what the window in bytes allows. Twice, so that a small
         difference in size costs nothing."""
         return self.granted * self._recent_size > 2 * self._window_bytes
 
-    def cut(self, count: int) -> list[Arrival]:
+    def remove_surplus(self, count: int) -> list[Arrival]:
         """Take out those of the last `count` messages for which the window in bytes has no room, from the first that does not fit
         on, as if they had not come. One always fits where nothing else waits (RA-9)."""
         waiting = self.queue.copy()  # some may leave at the head meanwhile
@@ -184,18 +186,18 @@ class Buffer:
         self.fetched += more
         self._arrived[-1] = (self.fetched, self._arrived[-1][1])
 
-    def withdrawn(self, count: int) -> None:
+    def record_withdrawal(self, count: int) -> None:
         """The provider has taken back the demand for `count` messages: so many fewer are expected."""
         self.granted -= min(count, self.granted)
         self._set_mark()
 
-    def drained(self) -> None:
+    def record_drain(self) -> None:
         """All demand was taken back."""
         self.granted = 0
         self._set_mark()
 
     def _set_mark(self) -> None:
-        self.mark = self._low - self.granted - (len(self.out) if self._counts_unsettled else 0)
+        self.refill_mark = self._low - self.granted - (len(self.checked_out) if self._counts_unsettled else 0)
 
     # -- messages ---------------------------------------------------------------------------------------------------
 
@@ -210,8 +212,8 @@ class Buffer:
         finally:  # plain stores: an exception from a signal handler that strikes after `extend` still finds them done
             self.fetched += count
             self.granted -= asked
-            self.mark += asked
-        self.crowded = (self.granted + len(self.queue)) * largest > self._window_bytes
+            self.refill_mark += asked
+        self.may_overflow = (self.granted + len(self.queue)) * largest > self._window_bytes
         arrived, gone = self._arrived, self.fetched - len(self.queue)
         while arrived and arrived[0][0] <= gone:
             arrived.popleft()
@@ -222,7 +224,7 @@ class Buffer:
         """Up to `limit` from the head, and those that had expired by `wall` (seconds since 1970; RA-11)."""
         taken: list[Arrival] = []
         expired: list[Arrival] = []
-        queue, out = self.queue, self.out
+        queue, out = self.queue, self.checked_out
         while queue and len(taken) < limit:
             arrival = queue.popleft()
             expires_at = arrival.expires_at
@@ -235,7 +237,7 @@ class Buffer:
         self._set_mark()
         return taken, expired
 
-    def take_these(self, chosen: Iterable[Arrival], wall: float) -> tuple[list[Arrival], list[Arrival]]:
+    def take_selected(self, chosen: Iterable[Arrival], wall: float) -> tuple[list[Arrival], list[Arrival]]:
         """As `take`, but only these, wherever they wait; the others stay in order."""
         identities = set(map(id, chosen))
         taken: list[Arrival] = []
@@ -243,7 +245,7 @@ class Buffer:
         for arrival in self.remove(lambda arrival: id(arrival) in identities):
             over = arrival.expires_at is not None and arrival.expires_at <= wall
             (expired if over else taken).append(arrival)
-        self.out.update((id(arrival), arrival) for arrival in taken)
+        self.checked_out.update((id(arrival), arrival) for arrival in taken)
         self.expired += len(expired)
         self._set_mark()
         return taken, expired
@@ -251,21 +253,21 @@ class Buffer:
     def put_back(self, arrivals: Iterable[Arrival]) -> None:
         """Put arrivals back at the head, in the order given, as if nobody had seen them."""
         for arrival in reversed(list(arrivals)):
-            out = self.out.pop(id(arrival), None)
+            out = self.checked_out.pop(id(arrival), None)
             if out is not None and arrival.handed_over:
                 self.delivered -= 1
                 arrival.handed_over = False
             self.queue.appendleft(arrival)
         self._set_mark()
 
-    def remove(self, which: Callable[[Arrival], bool]) -> list[Arrival]:
+    def remove(self, predicate: Callable[[Arrival], bool]) -> list[Arrival]:
         """Take out those that `which` names, in order; the others stay in order."""
         gone: list[Arrival] = []
         stay: list[Arrival] = []
         try:
             while True:
                 arrival = self.queue.pop()
-                (gone if which(arrival) else stay).append(arrival)
+                (gone if predicate(arrival) else stay).append(arrival)
         except IndexError:
             pass
         self.queue.extend(reversed(stay))
@@ -273,9 +275,9 @@ class Buffer:
         self._set_mark()
         return gone
 
-    def release(self, which: Callable[[Arrival], bool]) -> list[Arrival]:
-        """Remove the messages that `which` selects, and count them as released."""
-        released = self.remove(which)
+    def release(self, predicate: Callable[[Arrival], bool]) -> list[Arrival]:
+        """Remove the messages that `predicate` selects, and count them as released."""
+        released = self.remove(predicate)
         self.released += len(released)
         return released
 
@@ -292,14 +294,14 @@ class Buffer:
         self.delivered += len(interrupted)
         return discarded, interrupted
 
-    def aged(self, now: float, least: float) -> dict[int, float]:
+    def older_than(self, now: float, min_age: float) -> dict[int, float]:
         """Seconds that each message at the head has waited which waited at least `least`, by identity (RA-11). By batches; where
         messages left from the middle, some are found later than they could be, never earlier."""
         waiting = list(self.queue.copy())
         found: dict[int, float] = {}
         position = 0
         for last, at in self._arrived.copy():
-            if now - at < least:
+            if now - at < min_age:
                 break
             end = len(waiting) - (self.fetched - last)
             for arrival in waiting[position : max(position, end)]:
@@ -311,7 +313,7 @@ class Buffer:
         """Forget arrivals that are settled. Returns how many of them were out, and how many of those nobody had seen."""
         known = unseen = 0
         for arrival in arrivals:
-            if self.out.pop(id(arrival), None) is not None:
+            if self.checked_out.pop(id(arrival), None) is not None:
                 known += 1
                 unseen += not arrival.handed_over
         self._set_mark()
@@ -339,7 +341,7 @@ class Buffer:
             buffered=len(waiting),
             buffered_taken=sum(arrival.settled for arrival in waiting),
             buffered_bytes=sum(map(_size, waiting)),
-            held=sum(not arrival.handed_over for arrival in tuple(self.out.values())),
+            held=sum(not arrival.handed_over for arrival in tuple(self.checked_out.values())),
             released=self.released,
             purged=self.purged,
             expired=self.expired,

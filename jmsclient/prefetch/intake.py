@@ -48,15 +48,18 @@ def _ignore(*_: object) -> None:
 
 
 class Intake:
-    """See the module. `window` in messages (0: demand only through `want_one`), `window_bytes` in bytes, `refill` in percent.
+    """See the module. `window` in messages (0: demand only through `request_one`), `window_bytes` in bytes, `refill` in percent.
 
-    `takes`: non-persistent arrivals are settled ACCEPT on arrival, one call a batch. `counts_unsettled`: the window bounds what
+    `take_on_arrival`: non-persistent arrivals are settled ACCEPT on arrival, one call a batch.
+    `counts_unsettled`: the window bounds what
     is granted, buffered and taken out but unsettled (triggers, IF-17); otherwise what is granted and buffered.
     `records_hand_over`: the capability of that name. `sent_settled`: the provider may settle when it sends, whatever the message,
     so that a persistent one can be lost like any other. `on_demand`: nothing is asked for before
-    `asked`. `passing`: messages may be taken past others that wait, so `on_arrival` is called for every batch; else after a batch
+    `asked`. `wake_on_every_batch`: messages may be taken past others that wait, so `on_arrival` is called for every batch;
+    else after a batch
     that a waiter may be waiting for. That is on the backend's thread, and must be cheap. `on_closed` is called when the receiver is
-    gone without our doing; `on_gone` with the ids of messages that nobody will handle, and why: `unread` (taken ones, at the end),
+    gone without our doing; `on_discard` with the ids of messages that nobody will handle, and why:
+    `unread` (taken ones, at the end),
     `failed` (taken ones) or `expired`.
     """
 
@@ -66,40 +69,40 @@ class Intake:
         window: int,
         window_bytes: int = 8 << 20,
         refill: int | Literal["empty"] = 75,
-        takes: bool = False,
+        take_on_arrival: bool = False,
         counts_unsettled: bool = False,
         records_hand_over: bool = False,
         sent_settled: bool = False,
         on_demand: bool = False,
-        passing: bool = False,
+        wake_on_every_batch: bool = False,
         clock: Clock,
         on_arrival: Callable[[], None],
         on_closed: Callable[[Exception | None], None] = _ignore,
-        on_gone: LossCallback = _ignore,
+        on_discard: LossCallback = _ignore,
         on_lost: Callable[[Sequence[Arrival]], None] = _ignore,
         on_batch: Callable[[Sequence[Arrival]], None] | None = None,
     ) -> None:
         self.buffer = Buffer(window=window, window_bytes=window_bytes, refill=refill, counts_unsettled=counts_unsettled)
         self.queue = self.buffer.queue
-        self.unsure = False
+        self.demand_unknown = False
         self.closed_error: Exception | None = None
         self.idle = on_demand
         """The application does not ask for messages: there is no demand until it does (RA-13)."""
-        self.held_off = False
+        self.demand_suspended = False
         """Messages are going back: nothing is asked for, even if another thread calls `start` meanwhile."""
         self.ended = False
         """No message will arrive any more: closed by us, by the peer, or lost."""
-        self.takes = takes
+        self.take_on_arrival = take_on_arrival
         """Non-persistent arrivals are acknowledged when they come."""
         self.records_hand_over = records_hand_over
         """The present provider has to be told before the application sees a persistent message (IF-11)."""
         self._asks_records: Callable[[], bool] | None = None
         self._sent_settled = sent_settled
-        self._passing = passing
+        self._wake_on_every_batch = wake_on_every_batch
         self._clock = clock
         self._on_arrival = on_arrival
         self._on_closed = on_closed
-        self.losses = LossReporter(on_gone)
+        self.losses = LossReporter(on_discard)
         self._on_lost = on_lost
         """Called with what was kept here when its link was lost, where the provider may count what it sent; on the backend's
         thread."""
@@ -114,11 +117,11 @@ class Intake:
 
     # -- demand -----------------------------------------------------------------------------------------------------
 
-    def set_window(self, window: int, *, takes: bool) -> None:
+    def set_window(self, window: int, *, take_on_arrival: bool) -> None:
         """Decide anew how much to ask for and whether to take, once the receiver said what the provider's default is (RA-1);
         before `start`."""
         self.buffer.set_window(window)
-        self.takes = takes
+        self.take_on_arrival = take_on_arrival
 
     def attach(self, receiver: Receiver, records_hand_over: Callable[[], bool] | None = None) -> None:
         """The receiver to ask and to settle on; no demand yet. `records_hand_over` is asked again after each outage, for the next
@@ -137,9 +140,9 @@ class Intake:
             if present is self._present or self.ended:
                 return
             self._present = present
-            self.buffer.drained()
+            self.buffer.record_drain()
             lost = self.buffer.release(lambda arrival: not arrival.settled and arrival.receiver is not present)
-            self.unsure = False
+            self.demand_unknown = False
             counts_sent = not self.records_hand_over
             if present is not None and self._asks_records is not None:
                 self.records_hand_over = self._asks_records()
@@ -158,7 +161,7 @@ class Intake:
         self._running = False
 
     @waits
-    def call_off(self, deadline: float | None) -> WaitSteps[None]:
+    def stop_and_drain(self, deadline: float | None) -> WaitSteps[None]:
         """Stop demand and take back what is granted, having received what was on its way. A provider that does not answer in time
         is told as an event."""
         self.stop()
@@ -168,7 +171,7 @@ class Intake:
             emit("intake", "drain_failed", f"releasing messages without a drain: {error}", level=logging.WARNING)
 
     def _may_ask(self) -> bool:
-        return self._running and not self._draining and not self.ended and not self.idle and not self.held_off
+        return self._running and not self._draining and not self.ended and not self.idle and not self.demand_suspended
 
     def top_up(self) -> None:
         """Request what the window has room for, if the refill share is reached (RA-10)."""
@@ -176,20 +179,20 @@ class Intake:
             while self._may_ask():
                 with self._lock:  # who is asked for what is decided at once: a lost receiver owes nothing
                     receiver = self._present
-                    count = 0 if receiver is None else self.buffer.plan()
+                    count = 0 if receiver is None else self.buffer.plan_request()
                 if not count or receiver is None:
                     return
                 receiver.request(count)
-                if len(self.queue) > self.buffer.mark:  # what came at once is enough: no second plan
+                if len(self.queue) > self.buffer.refill_mark:  # what came at once is enough: no second plan
                     return
         except BaseException:
-            self.unsure = True
+            self.demand_unknown = True
             raise
 
-    def asked(self) -> None:
+    def request_window(self) -> None:
         """The application asks for messages: the window, from now on (RA-13)."""
         self.idle = False
-        if len(self.queue) <= self.buffer.mark:
+        if len(self.queue) <= self.buffer.refill_mark:
             self.top_up()
 
     @waits
@@ -197,28 +200,28 @@ class Intake:
         """The application asks no more: take all demand back, having received what was on its way, until it asks again (RA-13,
         IF-18). Where the provider cannot drain, demand is lowered, and something may come yet. Raises as `drain`."""
         self.idle = True
-        if (self.buffer.granted or self.unsure) and not (yield from as_steps(self.drain, deadline)):
+        if (self.buffer.granted or self.demand_unknown) and not (yield from as_steps(self.drain, deadline)):
             receiver = self._present
             count = 0 if receiver is None else (yield from as_steps(receiver.withdraw))
             with self._lock:
                 if receiver is self._present:
-                    self.buffer.withdrawn(count)
+                    self.buffer.record_withdrawal(count)
             self.top_up()  # asked for meanwhile
 
     @property
-    def asks(self) -> bool:
+    def running(self) -> bool:
         """Demand is allowed: `start` was called, and no `stop` since."""
         return self._running
 
     @property
-    def holds(self) -> bool:
+    def holds_messages(self) -> bool:
         """Others may miss something: kept messages wait here, or some are asked for."""
         return not self.ended and (self.buffer.granted > 0 or not all(map(_settled, self.queue.copy())))
 
-    def give_back_idle(self, deadline: float | None) -> int | None:
+    def release_idle(self, deadline: float | None) -> int | None:
         """The application takes nothing: take demand back and release what is kept; taken ones stay (RA-13). How many went back;
         None where nothing was to be taken back. In the background. Raises as `drain`."""
-        if not self.holds:
+        if not self.holds_messages:
             return None
         try:
             self.end_demand(deadline)
@@ -234,7 +237,7 @@ class Intake:
         kept (RA-11). Asks for nothing: the next receive does."""
         now = self._clock.monotonic()
         with self._lock:
-            ages = self.buffer.aged(now, age)
+            ages = self.buffer.older_than(now, age)
             if not ages:
                 return []
             gone = self.buffer.remove(lambda arrival: id(arrival) in ages and (arrival.settled or releasable))
@@ -249,7 +252,7 @@ class Intake:
         which they are. Asks for nothing: the next receive does."""
         now = self._clock.monotonic()
         with self._lock:
-            ages = self.buffer.aged(now, age)
+            ages = self.buffer.older_than(now, age)
             if not ages:
                 return []
             held = self.buffer.release(lambda arrival: id(arrival) in ages and not arrival.settled)
@@ -257,18 +260,18 @@ class Intake:
         self._on_arrival()
         return held
 
-    def want_one(self) -> None:
+    def request_one(self) -> None:
         """Demand for one message, while a receive waits or a listener is idle, where there is no window (IF-17)."""
         self.idle = False  # the application asks again (RA-13)
         try:
             if self._may_ask():
                 with self._lock:
                     receiver = self._present
-                    wanted = receiver is not None and self.buffer.want_one()
+                    wanted = receiver is not None and self.buffer.plan_single_request()
                 if wanted and receiver is not None:
                     receiver.request(1)
         except BaseException:
-            self.unsure = True
+            self.demand_unknown = True
             raise
 
     @waits
@@ -285,7 +288,7 @@ class Intake:
         try:
             with self._lock:
                 self._draining += 1
-            self.unsure = True
+            self.demand_unknown = True
             yield from as_steps(receiver.drain, deadline)
             self._drained(receiver)
         except ConnectionLostError:
@@ -293,7 +296,7 @@ class Intake:
                 raise
             self._drained(receiver)  # a lost link owes nothing
         except UnsupportedFeatureError:
-            self.unsure = False
+            self.demand_unknown = False
             return False
         finally:
             with self._lock:
@@ -304,8 +307,8 @@ class Intake:
     def _drained(self, receiver: Receiver) -> None:
         with self._lock:
             if receiver is self._present:  # else what is asked for since is another's
-                self.buffer.drained()
-        self.unsure = False
+                self.buffer.record_drain()
+        self.demand_unknown = False
 
     # -- what a receiver pushes -------------------------------------------------------------------------------------
 
@@ -317,19 +320,19 @@ class Intake:
         with self._lock:
             gone = self._is_gone(batch[0].receiver)
             wake = None if gone else self.buffer.add(batch, now)
-            crowded = self.buffer.crowded
-            surplus = self.buffer.cut(len(batch)) if crowded and not gone else []
+            crowded = self.buffer.may_overflow
+            surplus = self.buffer.remove_surplus(len(batch)) if crowded and not gone else []
         if wake is None:
             self._send_back(batch)
             return
         if crowded:
             self._make_room(batch[0].receiver, surplus)
-        if self.takes:
+        if self.take_on_arrival:
             taken = [arrival for arrival in batch if not (arrival.persistent or arrival.settled)]
             if taken:
                 taken[0].receiver.settle(taken, ACCEPT)  # a batch comes from one
                 self.buffer.taken += len(taken)
-        if wake or self._passing:
+        if wake or self._wake_on_every_batch:
             self._on_arrival()
 
     def _is_gone(self, receiver: Receiver) -> bool:
@@ -349,12 +352,12 @@ class Intake:
         if count is None:
             if surplus:
                 self._keep(receiver, surplus)
-            count = receiver.withdraw() if self.buffer.flooded else 0
+            count = receiver.withdraw() if self.buffer.over_requested else 0
             if not count:
                 return
         with self._lock:
             if receiver is self._present or not self._lasts:
-                self.buffer.withdrawn(count)
+                self.buffer.record_withdrawal(count)
         self.top_up()
 
     def _keep(self, receiver: Receiver, surplus: list[Arrival]) -> None:
@@ -396,10 +399,10 @@ class Intake:
         self._have_taken(expired)
         return arrivals
 
-    def take_these(self, chosen: Sequence[Arrival]) -> list[Arrival]:
+    def take_selected(self, chosen: Sequence[Arrival]) -> list[Arrival]:
         """As `take`, but only these, wherever they wait; without those that are gone meanwhile."""
         with self._lock:
-            arrivals, expired = self.buffer.take_these(chosen, self._clock.wall())
+            arrivals, expired = self.buffer.take_selected(chosen, self._clock.wall())
         self._have_taken(expired)
         return arrivals
 
@@ -407,7 +410,7 @@ class Intake:
         if expired:
             settle_all(expired, EXPIRE)
             self.losses.report("expired", expired)
-        if len(self.queue) <= self.buffer.mark:
+        if len(self.queue) <= self.buffer.refill_mark:
             self.top_up()
 
     def put_back(self, arrivals: Sequence[Arrival]) -> None:
@@ -416,7 +419,7 @@ class Intake:
             self.buffer.put_back(arrivals)
         self._on_arrival()
 
-    def hand_over_again(self, arrival: Arrival) -> None:
+    def redeliver_taken(self, arrival: Arrival) -> None:
         """One that was taken and handed over is to come again: the provider has it no more, so it waits at the head, as if it had
         arrived a second time, counted (IF-39). Any thread."""
         if arrival.delivery_count > 0:
@@ -473,7 +476,7 @@ class Intake:
                 self.buffer.released += unseen
             else:
                 self.buffer.delivered += unseen
-        if len(self.queue) <= self.buffer.mark:
+        if len(self.queue) <= self.buffer.refill_mark:
             self.top_up()
 
     def release_counts(self, capabilities: Capabilities) -> bool:
@@ -541,7 +544,7 @@ class Intake:
         return len(self.queue)
 
     @property
-    def taken_left(self) -> int:
+    def buffered_taken(self) -> int:
         """How many messages wait in the buffer that the provider does not have any more."""
         return sum(arrival.settled for arrival in self.queue.copy())
 

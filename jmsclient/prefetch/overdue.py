@@ -14,11 +14,11 @@ from jmsclient.events import emit
 from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.capabilities import Capabilities
 
-MIN_DELAY = 0.001
+MIN_CHECK_INTERVAL = 0.001
 """Seconds between two checks at least, so that rounding cannot cause a busy loop."""
 
 
-class Overdue:
+class OverdueReleaser:
     """Of one buffer. `limits` in seconds are what its owner looks after, 0 for never; `area` and `fields` are those of the events,
     and `owner` says whose buffer it is. It keeps nothing alive but the intake."""
 
@@ -37,18 +37,18 @@ class Overdue:
         self._owner = owner
         self._fields = fields
         self._limits = limits
-        due = [limit for limit in (*limits, self.hold) if limit]
+        due = [limit for limit in (*limits, self.max_hold_time) if limit]
         self.interval = min(due) / 4 if due else 0.0
         """The most seconds between two checks; 0 if there is no limit."""
 
     def next_check(self, now: float) -> float:
         """Return when to check again: after `interval`, or as soon as the oldest message reaches a limit."""
         age = self._intake.buffer.oldest_age(now)
-        remaining = [limit - age for limit in (*self._limits, self.hold) if limit > age]
-        return now + max(min([self.interval, *remaining]), MIN_DELAY)
+        remaining = [limit - age for limit in (*self._limits, self.max_hold_time) if limit > age]
+        return now + max(min([self.interval, *remaining]), MIN_CHECK_INTERVAL)
 
     @property
-    def hold(self) -> float:
+    def max_hold_time(self) -> float:
         """Seconds that a message may wait: half of what the present provider allows, which after a failover may be another one. 0:
         as long as it likes."""
         limit = self._capabilities().hold_limit
@@ -56,7 +56,7 @@ class Overdue:
 
     def release_held(self) -> None:
         """Give back what has waited as long as it may, before the provider takes it back (RA-15)."""
-        hold = self.hold
+        hold = self.max_hold_time
         released = len(self._intake.release_held(hold)) if hold else 0
         if released:
             self._tell(
@@ -66,10 +66,10 @@ class Overdue:
                 released,
             )
 
-    def give_back(self, deadline: float | None, why: str, *, name: str = "idle") -> None:
+    def release_all(self, deadline: float | None, why: str, *, name: str = "idle") -> None:
         """Nobody will take what is here in time: demand and all that is kept go back (RA-13). `name` is the event's."""
         try:
-            released = self._intake.give_back_idle(deadline)
+            released = self._intake.release_idle(deadline)
         except JmsClientError as error:
             emit(self._area, "drain_failed", f"{self._owner}: {error}", level=logging.WARNING, **self._fields)
             return

@@ -96,12 +96,12 @@ class Lane:
             clock=clock,
             on_arrival=wakeup.wake,
             on_closed=lambda _: wakeup.wake(),
-            on_gone=loss_emitter("trigger", declaration.destination.address),
+            on_discard=loss_emitter("trigger", declaration.destination.address),
             on_lost=unseen.lost,
             on_batch=partial(_tell_buffered, declaration.name) if is_journaled else None,
             records_hand_over=capabilities.records_hand_over,
             sent_settled=takes_all,
-            passing=declaration.order_key is not None or declaration.batch_wait > 0,
+            wake_on_every_batch=declaration.order_key is not None or declaration.batch_wait > 0,
         )
         kind: SubscriptionKind = "topic" if isinstance(declaration.destination, Topic) else "queue"
         spec = ReceiverSpec(
@@ -123,7 +123,7 @@ class Lane:
         self.read_ahead = ReadAhead(decision, intake)
         self._intake = intake
         if decision.used:
-            intake.set_window(options.read_ahead_messages, takes=True)
+            intake.set_window(options.read_ahead_messages, take_on_arrival=True)
         context = TriggerContext.create(
             declaration, clock, counters, worker=worker, rate_limiter=lane_group.rate_limiter, stuck_calls=lane_group.stuck_calls
         )

@@ -19,7 +19,7 @@ from jmsclient.errors import ConfigurationError, IllegalStateError, UnsupportedF
 from jmsclient.events import emit
 from jmsclient.jms.read_ahead import ReadAhead
 from jmsclient.options import DefaultReadAhead, seconds
-from jmsclient.prefetch.buffer import NOW
+from jmsclient.prefetch.buffer import GAUGE_NAMES
 from jmsclient.transport.contract import Transport
 from jmsclient.trigger.declaration.rates import parse_rate
 from jmsclient.trigger.declaration.spec import GROUP_ID, Declaration
@@ -406,7 +406,7 @@ class RunningTrigger:
                     lane.join()
             raise
         before = self.buffer
-        self._buffers_before = {name: 0 if name in NOW else value for name, value in before.items()}
+        self._buffers_before = {name: 0 if name in GAUGE_NAMES else value for name, value in before.items()}
         self._pools = pools
 
     def _freeze(self) -> None:

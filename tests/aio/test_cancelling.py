@@ -20,7 +20,7 @@ from tests.support.waiting import TIMEOUT, async_wait_until
 
 @pytest.fixture(autouse=True)
 def _soon(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(receiving_tasks, "GIVE_BACK_DELAY", 0.01)
+    monkeypatch.setattr(receiving_tasks, "RELEASE_DELAY", 0.01)
 
 
 class Storm:

@@ -11,7 +11,7 @@ import pytest
 
 import jmsclient
 from jmsclient import Connection, MessageConsumer
-from jmsclient.jms.receiving.browser_core import FIRST_PAGE, PAGE
+from jmsclient.jms.receiving.browser_core import FIRST_PAGE_SIZE, MAX_PAGE_SIZE
 from jmsclient_amqp.engine.connection import INCOMING_FRAMES
 from jmsclient_amqp.primitives import NULL, binary, described, text, uint
 from tests.support.amqp.peer import BEGIN, FALSE, FLOW, TRANSFER, TRUE, Conversation, Frame, Link, Peer
@@ -89,7 +89,7 @@ def receive_all(consumer: MessageConsumer, count: int) -> int:
 
 def settled_down(consumer: MessageConsumer) -> int:
     """It asks for its window, as whoever receives does: the bytes that wait when nothing more comes for a while."""
-    consumer._core.intake.asked()
+    consumer._core.intake.request_window()
     end, last, since = time.monotonic() + TIMEOUT, -1, time.monotonic()
     while time.monotonic() < end:
         now = consumer.read_ahead.fetched
@@ -116,7 +116,7 @@ def test_ra_9_a_peer_that_sends_all_it_may(peer: Peer, taken: bool, sizes: list[
         assert max(flood.on_its_way) <= ON_ITS_WAY + max(sizes)
 
 
-SMALL_PAGES = [100] * (FIRST_PAGE + 2 * PAGE)
+SMALL_PAGES = [100] * (FIRST_PAGE_SIZE + 2 * MAX_PAGE_SIZE)
 
 
 def most_held(browser: jmsclient.QueueBrowser, count: int) -> int:
@@ -190,7 +190,7 @@ def test_ra_9_a_browser_of_large_messages_after_small_ones_on_a_broker(connectio
     queue = f"queue:///live.flood.{secrets.token_hex(4)}"
     session = connection.create_session()
     producer = session.create_producer(queue, persistent=False)
-    small = FIRST_PAGE + PAGE
+    small = FIRST_PAGE_SIZE + MAX_PAGE_SIZE
     bodies = [f"{number}:" for number in range(small)]
     bodies += [f"{number}:" + "x" * MIB for number in range(small, small + 70)]
     bodies += [f"{number}:" for number in range(small + 70, 400)]

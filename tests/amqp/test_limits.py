@@ -45,7 +45,7 @@ def test_where_a_broker_allows_one_session_all_share_it(single: Peer) -> None:
         for session in sessions:
             session.create_producer("queue:///out").send("a")
         for number, consumer in enumerate(consumers):
-            consumer._core.intake.asked()  # as whoever receives does
+            consumer._core.intake.request_window()  # as whoever receives does
             link = single.last.wait_for(lambda name=f"q{number}": link_from(single.last, name), "no credit")
             single.last.transfer(link, described(0x77, text(str(number))))
             message = consumer.receive(TIMEOUT)

@@ -81,7 +81,7 @@ def test_no_more_bytes_wait_than_the_window_allows(
     """Of large messages behind small ones, 200 MiB came where 1 MiB was allowed: as many as there would be room for if they were
     small. One may always be larger, where nothing else waits."""
     send(session, sizes, where=where, persistent=not takes)
-    intake = consume(takes=takes)
+    intake = consume(take_on_arrival=takes)
     intake.start()
     seen: list[str] = []
     while len(seen) < len(sizes):

@@ -10,7 +10,7 @@ import pytest
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.errors import ConfigurationError, IllegalStateError, UnsupportedFeatureError
 from jmsclient.jms.receiving.ack_batcher import AckBatcher
-from jmsclient.jms.receiving.acknowledgement import PRUNE_FROM, Unacknowledged, checked_mode, when_asked
+from jmsclient.jms.receiving.acknowledgement import PRUNE_THRESHOLD, UnacknowledgedMessages, acknowledge_scope, checked_mode
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.options import AcknowledgeMode
 from jmsclient.transport.contract import Arrival, Outcome
@@ -33,14 +33,14 @@ DUPS_OK, INDIVIDUAL = AcknowledgeMode.DUPS_OK, AcknowledgeMode.INDIVIDUAL
     ],
 )
 def test_when_asked(mode: AcknowledgeMode, closed: bool, settled: bool, answer: str) -> None:
-    assert when_asked(mode, closed=closed, settled=settled) == answer
+    assert acknowledge_scope(mode, closed=closed, settled=settled) == answer
 
 
 @pytest.mark.parametrize("mode", [CLIENT, INDIVIDUAL])
 @pytest.mark.parametrize("settled", [True, False])
 def test_on_a_closed_session_it_raises(mode: AcknowledgeMode, settled: bool) -> None:
     with pytest.raises(IllegalStateError):
-        when_asked(mode, closed=True, settled=settled)
+        acknowledge_scope(mode, closed=True, settled=settled)
 
 
 @pytest.mark.parametrize("mode", list(AcknowledgeMode))
@@ -63,7 +63,7 @@ def test_unacknowledged_keeps_order_and_forgets_by_identity() -> None:
     receivers: list[Any] = [object(), object()]
     content = PlainContent(kind=MessageKind.TEXT, body="x")
     arrivals = [Arrival(receivers[number % 2], number, content, delivery_count=1, persistent=True, size=1) for number in range(4)]
-    kept = Unacknowledged()
+    kept = UnacknowledgedMessages()
     for arrival in arrivals:
         kept.append(arrival)
     kept.undo(arrivals[0])
@@ -71,7 +71,7 @@ def test_unacknowledged_keeps_order_and_forgets_by_identity() -> None:
     kept.undo(arrivals[3])
     kept.forget([arrivals[1]])
     assert kept.all() == [arrivals[0], arrivals[2]]
-    assert (kept.any_of(receivers[0]), kept.any_of(receivers[1]), len(kept)) == (True, False, 2)
+    assert (kept.has_unsettled_from(receivers[0]), kept.has_unsettled_from(receivers[1]), len(kept)) == (True, False, 2)
 
 
 @pytest.mark.rule("IF-39")
@@ -79,12 +79,12 @@ def test_what_any_thread_acknowledged_is_forgotten_in_time() -> None:
     """IF-39: in INDIVIDUAL the list stays small though nobody but the session's thread changes it."""
     receiver: Any = object()
     content = PlainContent(kind=MessageKind.TEXT, body="x")
-    kept = Unacknowledged()
-    for number in range(3 * PRUNE_FROM):
+    kept = UnacknowledgedMessages()
+    for number in range(3 * PRUNE_THRESHOLD):
         arrival = Arrival(receiver, number, content, delivery_count=1, persistent=True, size=1)
         kept.append(arrival)
         arrival.settled = True
-    assert (len(kept) <= PRUNE_FROM, kept.all(), kept.any_of(receiver)) == (True, [], False)
+    assert (len(kept) <= PRUNE_THRESHOLD, kept.all(), kept.has_unsettled_from(receiver)) == (True, [], False)
 
 
 class SlowReceiver:

@@ -37,9 +37,9 @@ def test_a_call_from_its_own_thread_does_not_wait_for_itself(background: Backgro
 
 
 def test_shielded_moves_only_the_main_threads_work(background: BackgroundExecutor) -> None:
-    assert background.shielded(threading.get_ident) != threading.get_ident()
+    assert background.call_shielded(threading.get_ident) != threading.get_ident()
     found: list[bool] = []
-    thread = threading.Thread(target=lambda: found.append(background.shielded(threading.get_ident) == threading.get_ident()))
+    thread = threading.Thread(target=lambda: found.append(background.call_shielded(threading.get_ident) == threading.get_ident()))
     thread.start()
     thread.join()
     assert found == [True]
@@ -49,8 +49,8 @@ def test_a_note_that_fails_is_told_and_the_next_is_done(background: BackgroundEx
     events: list[Event] = []
     unsubscribe = subscribe(events.append)
     done: list[int] = []
-    background.note(lambda: 1 / 0)
-    background.note(lambda: done.append(1))
+    background.post(lambda: 1 / 0)
+    background.post(lambda: done.append(1))
     wait_until(lambda: done)
     unsubscribe()
     assert [event.name for event in events] == ["note_failed"]
@@ -61,8 +61,8 @@ def test_what_is_timed_runs_when_due_in_order() -> None:
     background = BackgroundExecutor("timed", clock)
     done: list[str] = []
     start = clock.monotonic()
-    background.at(start + 2, lambda: done.append("second"))
-    background.at(start + 1, lambda: done.append("first"))
+    background.post_at(start + 2, lambda: done.append("second"))
+    background.post_at(start + 1, lambda: done.append("first"))
     wait_until(lambda: clock.waiters)
     background.call(lambda: None)
     assert done == []
@@ -81,7 +81,7 @@ def test_after_the_end_calls_are_done_by_the_caller() -> None:
 def test_a_call_that_is_not_done_in_time_is_done_all_the_same() -> None:
     background = BackgroundExecutor("test")
     free, done = threading.Event(), threading.Event()
-    background.note(lambda: free.wait(10))
+    background.post(lambda: free.wait(10))
     for timeout in (0.0, 0.05):
         with pytest.raises(RequestTimeoutError):
             background.call(done.set, timeout)

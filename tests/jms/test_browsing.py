@@ -20,7 +20,7 @@ from jmsclient import (
     UnsupportedFeatureError,
     connect,
 )
-from jmsclient.jms.receiving.browser_core import FIRST_PAGE, PAGE
+from jmsclient.jms.receiving.browser_core import FIRST_PAGE_SIZE, MAX_PAGE_SIZE
 from jmsclient.testing import ManualClock
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES, ScriptedBackend
 from jmsclient.testing.scripted.links import ScriptedReceiver
@@ -37,7 +37,7 @@ def session(connection: Connection) -> Session:
 
 
 @pytest.mark.rule("RA-7")
-@pytest.mark.parametrize("number", [0, 1, FIRST_PAGE, FIRST_PAGE + 1, 3 * PAGE])
+@pytest.mark.parametrize("number", [0, 1, FIRST_PAGE_SIZE, FIRST_PAGE_SIZE + 1, 3 * MAX_PAGE_SIZE])
 def test_it_shows_all_in_order_and_changes_no_count(session: Session, put: Put, rest: Rest, number: int) -> None:
     """RA-7: persistent messages are read ahead too, and nothing is lost at close."""
     texts = [str(one) for one in range(number)]
@@ -216,7 +216,7 @@ def lose_on(moment: str, backend: ScriptedBackend, monkeypatch: pytest.MonkeyPat
 def test_a_loop_whose_link_is_lost_never_ends_as_if_the_queue_were_empty(
     moment: str, parameters: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    texts = [str(number) for number in range(FIRST_PAGE + 5)]
+    texts = [str(number) for number in range(FIRST_PAGE_SIZE + 5)]
     with ScriptedBackend() as backend, connect(f"failover:({backend.url})?{parameters}", request_timeout=5.0) as connection:
         connection.create_session().create_producer("Q").send_many(texts)
         browser = connection.create_session().create_browser("Q")
@@ -233,7 +233,7 @@ def test_a_loop_whose_link_is_lost_never_ends_as_if_the_queue_were_empty(
 def test_a_loop_that_the_provider_ends_says_so() -> None:
     with ScriptedBackend() as backend, connect(backend.url, request_timeout=5.0) as connection:
         session = connection.create_session()
-        session.create_producer("Q").send_many(str(number) for number in range(FIRST_PAGE + 5))
+        session.create_producer("Q").send_many(str(number) for number in range(FIRST_PAGE_SIZE + 5))
         loop = iter(session.create_browser("Q"))
         assert next(loop).text == "0"
         backend.close_receivers(None)
@@ -253,9 +253,9 @@ def test_a_loop_that_asks_before_it_is_told_of_the_loss(monkeypatch: pytest.Monk
     monkeypatch.setattr(ReconnectingReceiver, "tell", tell_later)
     with ScriptedBackend() as backend, connect(f"failover:({backend.url})", request_timeout=5.0) as connection:
         session = connection.create_session()
-        session.create_producer("Q").send_many(str(number) for number in range(FIRST_PAGE + 5))
+        session.create_producer("Q").send_many(str(number) for number in range(FIRST_PAGE_SIZE + 5))
         loop = iter(session.create_browser("Q"))
-        assert [next(loop).text for _ in range(FIRST_PAGE)] == [str(number) for number in range(FIRST_PAGE)]
+        assert [next(loop).text for _ in range(FIRST_PAGE_SIZE)] == [str(number) for number in range(FIRST_PAGE_SIZE)]
         backend.lose_link()
         wait_until(lambda: connection._core.transport.present is None)  # type: ignore[attr-defined]
         try:

@@ -103,7 +103,7 @@ def test_a_window_stays_between_receives_and_goes_with_the_listener(connection: 
     consumer.listener = lambda message: heard.append(message.text)
     wait_until(lambda: heard == ["m2"])
     consumer.listener = None
-    wait_until(lambda: not consumer._core.intake.holds)
+    wait_until(lambda: not consumer._core.intake.holds_messages)
     put("m3")
     message = connection.create_session().create_consumer("Q").receive(10)
     assert message is not None

@@ -153,7 +153,7 @@ def test_close_and_stop_are_bounded_though_the_provider_does_not_answer(url: str
     consumer = session.create_consumer("Q")
     fill(consumer, 2)
     answered = threading.Event()
-    own._core.background.note(lambda: answered.wait(60))
+    own._core.background.post(lambda: answered.wait(60))
     target: Any = {"consumer": consumer, "session": session, "connection": own}[what]
     began = time.monotonic()
     own.stop(timeout=0.1)

@@ -340,14 +340,14 @@ def test_a_receive_with_a_window_is_not_kept_by_what_is_still_arriving(monkeypat
         consumer = connection.create_session().create_consumer("Q", prefetch=10)
         assert consumer.receive(0.0) is None
         assert given[0] <= 1.0
-        assert consumer._core.intake.unsure
+        assert consumer._core.intake.demand_unknown
         found: list[str | None] = []
         waiting = threading.Thread(target=lambda: found.extend(one.text for one in [consumer.receive(10.0)] if one is not None))
         waiting.start()
         backend.deliver("Q", "late")
         waiting.join(10.0)
         assert found == ["late"]
-        assert not consumer._core.intake.unsure
+        assert not consumer._core.intake.demand_unknown
         backend.deliver("Q", [str(number) for number in range(30)])
         texts = [consumer.receive(5.0) for _ in range(30)]
         assert [one.text for one in texts if one is not None] == [str(number) for number in range(30)]

@@ -30,19 +30,19 @@ class Box:
         self.message: Any = None
         self.seen: Counter[str] = Counter()
 
-    def note(self) -> None:
+    def post(self) -> None:
         if self.message is not None:
             self.seen[self.message.text] += 1
 
 
 def receive_one(session: Session, consumer: Any, box: Box) -> None:
     box.message = consumer.receive(0.02)
-    box.note()
+    box.post()
 
 
 def iterate_some(session: Session, consumer: Any, box: Box) -> None:
     for box.message in consumer:
-        box.note()
+        box.post()
         if len(box.seen) % 20 == 0:
             return
 
@@ -77,7 +77,7 @@ def one_strike(storm: Lightning, work: Any, session: Session, consumer: Any, box
             work(session, consumer, box)
 
     assert storm.hits(go_on)
-    box.note()
+    box.post()
 
 
 class Supply:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from jmsclient import BufferCounters, Connection
-from jmsclient.jms.receiving.totals import NOTHING, added
+from jmsclient.jms.receiving.totals import ZERO_COUNTERS, sum_counters
 from tests.support.jms import fill
 from tests.support.waiting import wait_until
 
@@ -16,7 +16,7 @@ Put = Callable[..., list[str]]
 
 @pytest.mark.rule("RA-27")
 def test_sums_by_destination_and_in_all(connection: Connection, put: Put) -> None:
-    assert connection.read_ahead.total == NOTHING
+    assert connection.read_ahead.total == ZERO_COUNTERS
     put("a", "b", "c", "d", queue="Q1")
     put("e", queue="Q2")
     session = connection.create_session()
@@ -24,7 +24,7 @@ def test_sums_by_destination_and_in_all(connection: Connection, put: Put) -> Non
     two = session.create_consumer("Q2")
     other = connection.create_session().create_consumer("Q1", prefetch=2)
     for consumer in (one, two, other):
-        consumer._core.intake.asked()
+        consumer._core.intake.request_window()
     wait_until(lambda: connection.read_ahead.total.buffered == 5)
     totals = connection.read_ahead
     assert {address: counters.buffered for address, counters in totals.destinations.items()} == {"queue:///Q1": 4, "queue:///Q2": 1}
@@ -34,7 +34,7 @@ def test_sums_by_destination_and_in_all(connection: Connection, put: Put) -> Non
     totals = connection.read_ahead
     assert totals.destinations["queue:///Q1"].delivered == 1
     assert totals.destinations["queue:///Q2"].released == 1
-    assert totals.total == added(totals.destinations.values())
+    assert totals.total == sum_counters(totals.destinations.values())
 
 
 @pytest.mark.rule("RA-27")
@@ -49,5 +49,5 @@ def test_the_closed_connection_still_says_what_became_of_all(connection: Connect
 
 
 def test_added_of_nothing_is_nothing() -> None:
-    assert added([]) == NOTHING
-    assert isinstance(added([NOTHING]), BufferCounters)
+    assert sum_counters([]) == ZERO_COUNTERS
+    assert isinstance(sum_counters([ZERO_COUNTERS]), BufferCounters)

@@ -35,13 +35,13 @@ def bodies(arrivals: Any) -> list[Any]:
 def test_first_request_is_the_window_and_then_one_a_crossing() -> None:
     """RA-10: with 75 percent, one request each time what is left falls to that share, and it tops up."""
     one = buffer(window=100)
-    assert one.plan() == 100
+    assert one.plan_request() == 100
     one.add([arrival(number) for number in range(100)], 0.0)
     requests = []
     for taken in range(1, 101):
         one.queue.popleft()
-        if len(one.queue) <= one.mark:
-            requests.append((taken, one.plan()))
+        if len(one.queue) <= one.refill_mark:
+            requests.append((taken, one.plan_request()))
     assert requests == [(25, 25), (50, 25), (75, 25), (100, 25)]
     assert one.requests_sent == 5
 
@@ -49,12 +49,12 @@ def test_first_request_is_the_window_and_then_one_a_crossing() -> None:
 @pytest.mark.rule("RA-10")
 def test_empty_asks_when_nothing_is_left() -> None:
     one = buffer(window=4, refill="empty")
-    assert one.plan() == 4
+    assert one.plan_request() == 4
     one.add([arrival(number) for number in range(4)], 0.0)
     answers = []
     for _ in range(4):
         one.queue.popleft()
-        answers.append(one.plan())
+        answers.append(one.plan_request())
     assert answers == [0, 0, 0, 4]
 
 
@@ -62,20 +62,20 @@ def test_empty_asks_when_nothing_is_left() -> None:
 def test_a_message_larger_than_the_bytes_still_arrives() -> None:
     """RA-9: an empty buffer may take one of any size; the next is asked for only when it has gone."""
     one = buffer(window=10, window_bytes=1000)
-    assert one.plan() == 1
+    assert one.plan_request() == 1
     one.add([arrival(size=5000)], 0.0)
-    assert one.plan() == 0
+    assert one.plan_request() == 0
     one.queue.popleft()
-    assert one.plan() == 1
+    assert one.plan_request() == 1
 
 
 @pytest.mark.rule("RA-9")
 def test_requests_follow_recent_sizes() -> None:
     one = buffer(window=100, window_bytes=1000)
-    assert one.plan() == 1
+    assert one.plan_request() == 1
     one.add([arrival(size=100)], 0.0)
     one.queue.popleft()
-    assert one.plan() == 10
+    assert one.plan_request() == 10
     assert one.granted * 100 <= 1000
 
 
@@ -83,26 +83,26 @@ def test_requests_follow_recent_sizes() -> None:
 def test_demand_for_small_messages_is_too_much_for_large_ones() -> None:
     """RA-9: what is granted by the size of small ones is taken back when large ones come, then asked for by their size."""
     one = buffer(window=1000, window_bytes=100_000)
-    one.plan()
+    one.plan_request()
     one.add([arrival(size=50)], 0.0)
     one.queue.popleft()
-    one.plan()
+    one.plan_request()
     assert one.granted == 1000
     one.add([arrival(size=190)], 0.0)
-    assert (one.granted, one.flooded) == (999, False), "up to twice the window in bytes: a small difference costs nothing"
+    assert (one.granted, one.over_requested) == (999, False), "up to twice the window in bytes: a small difference costs nothing"
     one.add([arrival(size=20_000)], 0.0)
-    assert (one.granted, one.flooded) == (998, True)
-    one.withdrawn(998)
-    assert (one.granted, one.flooded) == (0, False)
+    assert (one.granted, one.over_requested) == (998, True)
+    one.record_withdrawal(998)
+    assert (one.granted, one.over_requested) == (0, False)
     one.add([arrival(size=20_000)] * 3, 0.0)
     assert one.granted == 0, "what was on its way was not asked for any more"
     one.queue.clear()
-    assert one.plan() == 5
+    assert one.plan_request() == 5
     one.add([arrival(size=20_000)] * 7, 0.0)
     assert one.granted == 0
     one.queue.clear()
-    assert one.mark >= 0, "nothing is granted, so more is asked for"
-    assert one.plan() == 5
+    assert one.refill_mark >= 0, "nothing is granted, so more is asked for"
+    assert one.plan_request() == 5
 
 
 @pytest.mark.rule("RA-10")
@@ -112,14 +112,14 @@ def test_bytes_are_summed_up_a_few_times_a_request_not_once_a_message() -> None:
     one = buffer(window=1000, window_bytes=8_000_000)
     one.add([arrival(size=10_000)], 0.0)
     one.queue.popleft()
-    assert one.plan() == 800
+    assert one.plan_request() == 800
     one.add([arrival(size=10_000) for _ in range(800)], 0.0)
     plans, requests = 0, []
     for taken in range(1, 801):
         one.queue.popleft()
-        if len(one.queue) <= one.mark:
+        if len(one.queue) <= one.refill_mark:
             plans += 1
-            count = one.plan()
+            count = one.plan_request()
             if count:
                 requests.append((taken, count))
     assert requests == [(200, 200), (400, 200), (600, 200), (800, 200)]
@@ -131,17 +131,17 @@ def test_what_does_not_fit_is_cut_off_as_if_it_had_not_come() -> None:
     """RA-9: from the first that is too much on, so that the order stays; one always fits."""
     one = buffer(window=100, window_bytes=1000)
     one.add([arrival(number, size=100) for number in range(5)], 0.0)
-    assert (one.crowded, one.cut(5)) == (False, [])
+    assert (one.may_overflow, one.remove_surplus(5)) == (False, [])
     later = [arrival(number, size=size) for number, size in ((5, 400), (6, 200), (7, 1), (8, 1))]
     one.add(later, 1.0)
-    assert one.crowded
-    surplus = one.cut(4)
+    assert one.may_overflow
+    surplus = one.remove_surplus(4)
     assert (surplus, one.fetched, len(one.queue)) == (later[1:], 6, 6)
     one.restore(surplus)
     assert (bodies(one.queue), one.fetched) == ([str(number) for number in range(9)], 9)
     one.queue.clear()
     one.add([arrival(size=5000), arrival(size=1)], 2.0)
-    assert len(one.cut(2)) == 1
+    assert len(one.remove_surplus(2)) == 1
 
 
 @pytest.mark.rule("RA-9")
@@ -154,7 +154,7 @@ def test_what_does_not_fit_is_cut_off_as_if_it_had_not_come() -> None:
 def test_whatever_the_sizes_demand_never_dries_up(sizes: list[int], steps: list[bool], window: int, refill: Any) -> None:
     """RA-10: an application that asks only where `mark` says so still gets every message."""
     one = buffer(window=window, window_bytes=100_000, refill=refill)
-    one.plan()
+    one.plan_request()
     coming = [arrival(number, size=size) for number, size in enumerate(sizes)]
     turns = iter(steps)
     while coming:
@@ -165,31 +165,31 @@ def test_whatever_the_sizes_demand_never_dries_up(sizes: list[int], steps: list[
             del coming[:count]
         else:
             one.queue.popleft()
-        if len(one.queue) <= one.mark:
-            one.plan()
+        if len(one.queue) <= one.refill_mark:
+            one.plan_request()
 
 
 @pytest.mark.rule("IF-17")
 def test_unsettled_ones_count_for_a_trigger() -> None:
     one = buffer(window=4, refill=100, counts_unsettled=True)
-    assert one.plan() == 4
+    assert one.plan_request() == 4
     one.add([arrival(number) for number in range(4)], 0.0)
     taken, _ = one.take(3, wall=0.0)
-    assert one.plan() == 0
+    assert one.plan_request() == 0
     assert one.forget(taken) == (3, 3)
-    assert one.plan() == 3
+    assert one.plan_request() == 3
 
 
 @pytest.mark.rule("IF-16")
 def test_without_a_window_one_is_wanted_at_a_time() -> None:
     one = buffer(window=0)
-    assert one.plan() == 0
-    assert one.want_one()
-    assert not one.want_one()
+    assert one.plan_request() == 0
+    assert one.plan_single_request()
+    assert not one.plan_single_request()
     one.add([arrival()], 0.0)
-    assert not one.want_one()
+    assert not one.plan_single_request()
     one.queue.popleft()
-    assert one.want_one()
+    assert one.plan_single_request()
 
 
 @pytest.mark.rule("RA-11")
@@ -206,7 +206,7 @@ def test_put_back_keeps_the_order() -> None:
     taken, _ = one.take(3, wall=0.0)
     one.put_back(taken)
     assert bodies(one.queue) == ["0", "1", "2", "3", "4"]
-    assert not one.out
+    assert not one.checked_out
 
 
 def test_oldest_age_is_that_of_the_head() -> None:
@@ -245,7 +245,7 @@ def test_granted_and_buffered_never_exceed_the_window(refill: Any, steps: list[t
     one = buffer(window=12, refill=refill)
     for step, count in steps:
         if step == "plan":
-            one.plan()
+            one.plan_request()
         elif step == "arrive" and (batch := min(count, one.granted)):
             one.add([arrival() for _ in range(batch)], 0.0)
         elif step == "pop" and one.queue:
@@ -260,13 +260,13 @@ class BufferMachine(RuleBasedStateMachine):
         super().__init__()
         self.buffer = buffer(window=20, refill=50, counts_unsettled=True)
         self.model: list[int] = []
-        self.out: list[Arrival] = []
+        self.checked_out: list[Arrival] = []
         self.next = 0
         self.settled = self.released = 0
 
     @rule(count=st.integers(1, 8))
     def arrive(self, count: int) -> None:
-        self.buffer.plan()
+        self.buffer.plan_request()
         batch = [arrival(self.next + index) for index in range(min(count, self.buffer.granted))]
         if batch:
             self.buffer.add(batch, 0.0)
@@ -278,17 +278,17 @@ class BufferMachine(RuleBasedStateMachine):
         taken, _ = self.buffer.take(limit, wall=0.0)
         assert [one.tag for one in taken] == self.model[:limit]
         del self.model[:limit]
-        self.out += taken
+        self.checked_out += taken
 
     @rule()
     def put_back(self) -> None:
-        self.buffer.put_back(self.out)
-        self.model = [one.tag for one in self.out] + self.model
-        self.out = []
+        self.buffer.put_back(self.checked_out)
+        self.model = [one.tag for one in self.checked_out] + self.model
+        self.checked_out = []
 
     @rule(count=st.integers(1, 5))
     def settle(self, count: int) -> None:
-        done, self.out = self.out[:count], self.out[count:]
+        done, self.checked_out = self.checked_out[:count], self.checked_out[count:]
         assert self.buffer.forget(done) == (len(done), len(done))
         assert self.buffer.forget(done) == (0, 0)
         self.settled += len(done)
@@ -315,17 +315,17 @@ TestBufferMachine = BufferMachine.TestCase
 def test_aged_names_the_head_that_waited_long_enough() -> None:
     """RA-11: by batches, with the age of each; messages that left from the middle never make another look older."""
     one = buffer()
-    one.plan()
+    one.plan_request()
     first, second, third = [[arrival(number), arrival(number + 1)] for number in (1, 3, 5)]
     for at, batch in ((10.0, first), (20.0, second), (30.0, third)):
         one.add(batch, at)
-    assert one.aged(40.0, 31.0) == {}
-    assert one.aged(40.0, 20.0) == {id(each): 30.0 for each in first} | {id(each): 20.0 for each in second}
+    assert one.older_than(40.0, 31.0) == {}
+    assert one.older_than(40.0, 20.0) == {id(each): 30.0 for each in first} | {id(each): 20.0 for each in second}
     one.queue.popleft()
-    assert one.aged(40.0, 30.0) == {id(first[1]): 30.0}
+    assert one.older_than(40.0, 30.0) == {id(first[1]): 30.0}
     one.remove(lambda each: each is second[0])
-    assert set(one.aged(40.0, 20.0)) <= {id(first[1]), id(second[1])}
-    assert len(one.aged(40.0, 10.0)) == 4
+    assert set(one.older_than(40.0, 20.0)) <= {id(first[1]), id(second[1])}
+    assert len(one.older_than(40.0, 10.0)) == 4
 
 
 def test_the_buffer_can_be_read_while_another_thread_pops() -> None:
@@ -344,7 +344,7 @@ def test_the_buffer_can_be_read_while_another_thread_pops() -> None:
         for _ in range(300):
             assert shared.counters().buffered in (499, 500)
             assert shared.bytes in (49_900, 50_000)
-            assert len(shared.aged(1.0, 1.0)) in (499, 500)
+            assert len(shared.older_than(1.0, 1.0)) in (499, 500)
     finally:
         done.set()
         thread.join()

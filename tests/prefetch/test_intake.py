@@ -99,7 +99,7 @@ def test_what_a_provider_does_not_take_back_stays_unless_the_end_came_first(rece
 
 @pytest.mark.rule("RA-5")
 def test_only_non_persistent_messages_are_taken_in_one_call(receiver: Any, attached: Attached) -> None:
-    intake = attached(window=10, takes=True)
+    intake = attached(window=10, take_on_arrival=True)
     for persistent in (False, False, True, False):
         receiver.put(persistent=persistent)
     intake.start()
@@ -189,7 +189,7 @@ def test_expired_ones_are_settled_and_counted_not_handed_out(receiver: Any, atta
 
 @pytest.mark.rule("RA-14")
 def test_buffered_kept_ones_are_released_and_taken_ones_stay(receiver: Any, attached: Attached) -> None:
-    intake = attached(takes=True)
+    intake = attached(take_on_arrival=True)
     intake.start()
     for persistent in (False, True, False, True):
         receiver.put(persistent=persistent)
@@ -203,7 +203,7 @@ def test_buffered_kept_ones_are_released_and_taken_ones_stay(receiver: Any, atta
 def test_close_releases_kept_and_drops_taken_unless_told(
     receiver: Any, attached: Attached, discard: bool, left: int, report: CloseReport
 ) -> None:
-    intake = attached(takes=True)
+    intake = attached(take_on_arrival=True)
     intake.start()
     for persistent in (False, True, False):
         receiver.put(persistent=persistent)
@@ -278,7 +278,7 @@ def test_a_drain_that_is_late_asks_the_link_that_came_meanwhile(receiver: Any) -
     old.drain = outlive
     with pytest.raises(RequestTimeoutError):
         intake.drain(None)
-    assert (old.requests, new.requests, intake.counters.granted, intake.unsure) == ([5], [5], 5, False)
+    assert (old.requests, new.requests, intake.counters.granted, intake.demand_unknown) == ([5], [5], 5, False)
 
 
 @pytest.mark.rule("IF-18")
@@ -296,7 +296,7 @@ def test_a_drain_that_is_late_asks_for_what_was_taken_meanwhile(receiver: Any, a
     receiver.drain = slow
     with pytest.raises(RequestTimeoutError):
         intake.drain(None)
-    assert (receiver.requests, intake.unsure) == ([4, 4], True)
+    assert (receiver.requests, intake.demand_unknown) == ([4, 4], True)
 
 
 @pytest.mark.rule("IF-16")
@@ -304,8 +304,8 @@ def test_without_a_window_demand_exists_only_when_wanted(receiver: Any, attached
     intake = attached(window=0)
     intake.start()
     assert receiver.requests == []
-    intake.want_one()
-    intake.want_one()
+    intake.request_one()
+    intake.request_one()
     assert receiver.demand == 1
     assert intake.drain(None)
     assert (receiver.demand, intake.counters.granted) == (0, 0)
@@ -316,10 +316,10 @@ def test_without_a_window_too_there_is_demand_again_when_the_application_asks(re
     """A listener missed a message for good that came after its demand had been taken back."""
     intake = attached(window=0)
     intake.start()
-    intake.want_one()
+    intake.request_one()
     receiver.put()
-    assert intake.give_back_idle(None) == 1
-    intake.want_one()
+    assert intake.release_idle(None) == 1
+    intake.request_one()
     receiver.put()
     assert bodies(intake.take(5)) == ["2"]
 
@@ -345,9 +345,9 @@ def test_an_exception_in_a_request_leaves_the_demand_to_be_resolved(receiver: An
     receiver.request = struck
     with pytest.raises(KeyboardInterrupt):
         intake.start()
-    assert intake.unsure
+    assert intake.demand_unknown
     intake.drain(None)
-    assert (receiver.demand, intake.counters.granted, intake.unsure) == (3, 3, False)
+    assert (receiver.demand, intake.counters.granted, intake.demand_unknown) == (3, 3, False)
 
 
 def test_rings_once_a_batch_and_only_where_somebody_may_wait(receiver: Any, attached: Attached) -> None:
@@ -365,7 +365,7 @@ def test_rings_once_a_batch_and_only_where_somebody_may_wait(receiver: Any, atta
 
 def test_closed_by_the_peer_releases_what_was_kept_and_tells(receiver: Any, attached: Attached) -> None:
     heard: list[Exception | None] = []
-    intake = attached(takes=True, on_closed=heard.append)
+    intake = attached(take_on_arrival=True, on_closed=heard.append)
     intake.start()
     receiver.put()
     receiver.put(persistent=False)
@@ -380,7 +380,7 @@ def test_closed_by_the_peer_releases_what_was_kept_and_tells(receiver: Any, atta
 def test_what_comes_settled_when_nobody_wants_it_any_more_is_named(receiver: Any, attached: Attached) -> None:
     """A provider that settles what it sends has it no more."""
     gone: list[tuple[str, Sequence[str | None]]] = []
-    intake = attached(on_gone=lambda name, ids: gone.append((name, ids)))
+    intake = attached(on_discard=lambda name, ids: gone.append((name, ids)))
     intake.closed(None)
     late = [receiver.put(), receiver.put()]
     late[0].settled = True

@@ -28,12 +28,12 @@ def test_idle_takes_demand_back_until_asked(receiver: Any, attached: Attached) -
     receiver.put()
     receiver.put()
     wakes.clear()
-    assert intake.give_back_idle(None) == 2
+    assert intake.release_idle(None) == 2
     assert (receiver.demand, receiver.drains, intake.counters.granted, intake.buffered, len(wakes)) == (0, 1, 0, 0, 1)
     intake.top_up()
     assert receiver.demand == 0
-    assert intake.give_back_idle(None) is None
-    intake.asked()
+    assert intake.release_idle(None) is None
+    intake.request_window()
     assert (receiver.demand, intake.idle, balanced(intake)) == (4, False, True)
 
 
@@ -47,12 +47,12 @@ def test_asked_while_it_drains_grants_the_window_afterwards(receiver: Any, attac
 
     def ask_meanwhile(deadline: float | None) -> None:
         before = list(receiver.requests)
-        intake.asked()
+        intake.request_window()
         assert receiver.requests == before
         drain(deadline)
 
     receiver.drain = ask_meanwhile
-    assert intake.give_back_idle(None) == 1
+    assert intake.release_idle(None) == 1
     counters = intake.counters
     assert (counters.granted + counters.buffered, receiver.demand, balanced(intake)) == (4, 4, True)
 
@@ -68,8 +68,8 @@ def test_a_drain_that_fails_still_gives_back(receiver: Any, attached: Attached) 
 
     receiver.drain = fail
     with pytest.raises(RequestTimeoutError):
-        intake.give_back_idle(None)
-    assert (intake.buffered, intake.counters.released, intake.unsure, balanced(intake)) == (0, 1, True, True)
+        intake.release_idle(None)
+    assert (intake.buffered, intake.counters.released, intake.demand_unknown, balanced(intake)) == (0, 1, True, True)
 
 
 @pytest.mark.rule("RA-11")
@@ -77,7 +77,7 @@ def test_a_drain_that_fails_still_gives_back(receiver: Any, attached: Attached) 
 def test_purge(receiver: Any, attached: Attached, releasable: bool) -> None:
     """RA-11: a kept one is released where the provider can, else it stays; taken ones are dropped."""
     clock = ManualClock()
-    intake = attached(window=4, takes=True, clock=clock)
+    intake = attached(window=4, take_on_arrival=True, clock=clock)
     intake.start()
     taken, kept = receiver.put(persistent=False), receiver.put()
     clock.advance(10)

@@ -13,7 +13,7 @@ from tests.support.waiting import wait_until
 def fill(consumer: MessageConsumer, count: int, *, taken: bool = False) -> None:
     """Have it ask for its window, as whoever receives does, until so many wait in its buffer, or so many `taken` ones."""
     shown = consumer.read_ahead
-    consumer._core.intake.asked()
+    consumer._core.intake.request_window()
     wait_until(lambda: (shown.buffered_taken if taken else shown.buffered_messages) == count)
 
 

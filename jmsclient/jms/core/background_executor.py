@@ -53,15 +53,15 @@ class BackgroundExecutor:
         self._thread = threading.Thread(target=self._run, name=f"jmsclient-{name}-background", daemon=True)
         self._thread.start()
 
-    def note(self, call: Callable[[], Any]) -> None:
+    def post(self, call: Callable[[], Any]) -> None:
         """Have a call made soon. From anywhere, signal handlers and finalizers included; never blocks."""
         self._tasks.append((call, None))
         self._wakeup.wake()
 
-    def at(self, due: float, call: Callable[[], object]) -> None:
+    def post_at(self, due: float, call: Callable[[], object]) -> None:
         """Have a call made at `due` (monotonic) or soon after; never where the background executor ends before. From anywhere;
         never blocks."""
-        self.note(lambda: self._remember(due, call))
+        self.post(lambda: self._remember(due, call))
 
     def _remember(self, due: float, call: Callable[[], object]) -> None:
         self._numbered += 1
@@ -83,12 +83,12 @@ class BackgroundExecutor:
                 raise RequestTimeoutError("an earlier request is still pending because the broker is not responding")
         return answer.wait(None)
 
-    def shielded(self, call: Callable[[], T]) -> T:
+    def call_shielded(self, call: Callable[[], T]) -> T:
         """Make a call that no exception from a signal handler may strike: from the main thread by `call`, from any other at once
         and here."""
-        return self.call(call) if self.exposed() else call()
+        return self.call(call) if self.on_main_thread() else call()
 
-    def exposed(self) -> bool:
+    def on_main_thread(self) -> bool:
         """Whether an exception from a signal handler can strike the calling thread."""
         return threading.get_ident() == threading.main_thread().ident
 

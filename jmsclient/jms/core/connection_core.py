@@ -129,7 +129,7 @@ class ConnectionCore(Context):
         connection.urls, connection.destination_settings = urls, settings
         listener = _LossListener(connection)
         try:
-            connection.transport = connection.background.shielded(
+            connection.transport = connection.background.call_shielded(
                 lambda: open_link(urls, listener, deadline=connection._request_deadline(), timeout=request_timeout)
             )
         except BaseException:
@@ -181,7 +181,7 @@ class ConnectionCore(Context):
         """Open and register a session."""
         self.check_open()
         self.transport.ready(self._request_deadline())  # on this thread, so that an outage does not block the background executor
-        return self.background.shielded(lambda: self._open_session(acknowledge, redelivery_delay))
+        return self.background.call_shielded(lambda: self._open_session(acknowledge, redelivery_delay))
 
     def _open_session(self, acknowledge: AcknowledgeMode, redelivery_delay: float) -> SessionCore:
         session = SessionCore(self, acknowledge, redelivery_delay=redelivery_delay)
@@ -210,7 +210,7 @@ class ConnectionCore(Context):
             return
         self.check_open()
         self.transport.ready(self._request_deadline())
-        self.background.shielded(lambda: self._delete_temporary(destination))
+        self.background.call_shielded(lambda: self._delete_temporary(destination))
 
     def _delete_temporary(self, destination: Destination) -> None:
         session = self.transport.open_session(transacted=False, deadline=self._request_deadline())
@@ -290,7 +290,7 @@ class ConnectionCore(Context):
         if interrupted := [session for session in sessions if session.guard.active_thread == thread]:  # this is a signal handler
             for session in interrupted:
                 session.close()  # only schedules the close, and lets a waiting receive return
-            self.background.note(lambda: close_in_thread(lambda: self.close(timeout)))
+            self.background.post(lambda: close_in_thread(lambda: self.close(timeout)))
             return
         if self._owns_transport:
             self.transport.closing()
@@ -322,7 +322,7 @@ class ConnectionCore(Context):
     def __del__(self) -> None:
         """Have the background executor close a forgotten connection (RA-25). A finalizer must not take a lock."""
         if self._owns_transport and not self.closed:
-            self.background.note(self._close_forgotten)
+            self.background.post(self._close_forgotten)
 
     def _close_forgotten(self) -> None:
         self._close_transport(None)
@@ -349,7 +349,7 @@ class ConnectionCore(Context):
         emit("connection", "lost", f"lost {self.urls}: {self.failure}", level=logging.ERROR)
         for session in self.sessions:
             session.lost(self.failure)
-        self.background.note(self._call_exception_listener)
+        self.background.post(self._call_exception_listener)
 
     def _call_exception_listener(self) -> None:
         listener = self.exception_listener

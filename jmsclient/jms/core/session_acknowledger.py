@@ -12,7 +12,7 @@ from jmsclient.events import emit
 from jmsclient.instrumentation import instruments
 from jmsclient.jms.core.session_consumers import SessionConsumers
 from jmsclient.jms.core.session_resources import SessionResources
-from jmsclient.jms.receiving.acknowledgement import BY_APPLICATION, settle_by_receiver, when_asked
+from jmsclient.jms.receiving.acknowledgement import MANUAL_ACKNOWLEDGE_MODES, acknowledge_scope, settle_by_receiver
 from jmsclient.jms.receiving.redelivery_timer import retry_served
 from jmsclient.transport.contract import ACCEPT, RETRY, Arrival, Outcome, Verb
 
@@ -29,13 +29,13 @@ class SessionAcknowledger:
     def acknowledge(self) -> None:
         """Acknowledge all delivered messages and wait for the broker."""
         session = self._session
-        if session.acknowledge_mode not in BY_APPLICATION:
+        if session.acknowledge_mode not in MANUAL_ACKNOWLEDGE_MODES:
             session.guard.check_alive()
             return
         session.guard.run(self._accept_all)
         if session.lingering:
             session.background.call(session.close_lingering)
-        session.background.shielded(self._flush)
+        session.background.call_shielded(self._flush)
 
     def acknowledge_message(self, arrival: Arrival) -> None:
         """Acknowledge the messages that `message.acknowledge()` covers. In INDIVIDUAL mode, any thread may call this."""
@@ -48,8 +48,8 @@ class SessionAcknowledger:
                 self._trace([arrival], ACCEPT)
             arrival.receiver.settle((arrival,), ACCEPT)
             if session.lingering:
-                session.background.note(session.close_lingering)
-            session.background.shielded(self._flush)
+                session.background.post(session.close_lingering)
+            session.background.call_shielded(self._flush)
 
     def _flush(self) -> None:
         self._session.transport_session.flush(self._session.request_deadline())
@@ -63,7 +63,7 @@ class SessionAcknowledger:
         for credit delays no acknowledgement.
         """
         session = self._session
-        if session.acknowledge_mode not in BY_APPLICATION:
+        if session.acknowledge_mode not in MANUAL_ACKNOWLEDGE_MODES:
             session.guard.check_alive()
             return False
         if arrival is None or (scope := self._scope_of(arrival)) == "session":
@@ -114,7 +114,7 @@ class SessionAcknowledger:
 
     def _hold_back(self, arrivals: list[Arrival], delay: float) -> None:
         """Have each open consumer hold its own messages, because the broker would redeliver them at once."""
-        delay = self._consumers.longest_hold(delay)
+        delay = self._consumers.limit_hold_time(delay)
         for consumer in self._consumers:
             present = consumer.receiver.present
             own = [arrival for arrival in arrivals if arrival.receiver is present]
@@ -127,7 +127,7 @@ class SessionAcknowledger:
         session = self._session
         closed = session.guard.closed or session.guard.closing
         settled = arrival.settled or id(arrival) in session.held_back
-        scope = when_asked(session.acknowledge_mode, closed=closed, settled=settled)
+        scope = acknowledge_scope(session.acknowledge_mode, closed=closed, settled=settled)
         if scope != "ignore" and not session.transport_session.serves(arrival.receiver):
             text = (
                 f"{arrival.content.message_id}: the acknowledgement has no effect because the connection was lost; "

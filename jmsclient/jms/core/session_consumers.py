@@ -34,7 +34,7 @@ class SessionConsumers:
         """Remove a consumer, and any that were collected. Runs in the background."""
         self._references = tuple(reference for reference in self._references if reference() not in (None, consumer))
 
-    def longest_hold(self, delay: float) -> float:
+    def limit_hold_time(self, delay: float) -> float:
         """Limit a redelivery delay that the client implements to half the time that the broker lets it hold a message (RA-15)."""
         limit = self._session.context.capabilities.hold_limit
         if limit is None:
@@ -47,11 +47,11 @@ class SessionConsumers:
         consumers = self.snapshot
         try:
             for consumer in consumers:
-                consumer.intake.held_off = True
+                consumer.intake.demand_suspended = True
             yield
         finally:
             for consumer in consumers:
-                consumer.intake.held_off = False
+                consumer.intake.demand_suspended = False
                 if self._session.context.started and not consumer.fetch_suspended:
                     consumer.intake.start()
 
@@ -60,7 +60,7 @@ class SessionConsumers:
         for consumer in self:
             consumer.feed.restore_pending()
             consumer.feed.flush_acknowledgements()
-            yield from as_steps(consumer.intake.call_off, self._session.request_deadline())
+            yield from as_steps(consumer.intake.stop_and_drain, self._session.request_deadline())
             consumer.feed.drop_enlisted()
 
     def release_buffered(self) -> None:

@@ -78,7 +78,7 @@ class SessionCore(ConsumerOwner):
 
         def when_connected() -> T:
             self.context.transport.ready(self.request_deadline())
-            return self._background.shielded(call)
+            return self._background.call_shielded(call)
 
         return self.guard.run(when_connected)
 
@@ -92,7 +92,7 @@ class SessionCore(ConsumerOwner):
 
     def add_producer(self, producer: SessionProducer) -> None:
         """Have a producer closed with the session. Any thread may call this."""
-        self._background.note(lambda: self._add_producer(producer))
+        self._background.post(lambda: self._add_producer(producer))
 
     def _add_producer(self, producer: SessionProducer) -> None:
         if not producer.closed:
@@ -100,7 +100,7 @@ class SessionCore(ConsumerOwner):
 
     def remove_producer(self, producer: SessionProducer) -> None:
         """Forget a closed producer. Any thread may call this."""
-        self._background.note(lambda: self._remove_producer(producer))
+        self._background.post(lambda: self._remove_producer(producer))
 
     def _remove_producer(self, producer: SessionProducer) -> None:
         self._producers = tuple(other for other in self._producers if other is not producer)
@@ -113,8 +113,8 @@ class SessionCore(ConsumerOwner):
     def delivered(self) -> int:
         return sum(consumer.intake.buffer.delivered for consumer in self.consumers)
 
-    def longest_hold(self, delay: float) -> float:
-        return self.consumers.longest_hold(delay)
+    def limit_hold_time(self, delay: float) -> float:
+        return self.consumers.limit_hold_time(delay)
 
     def update_delivery(self) -> None:
         self._background.call(self._update_delivery)
@@ -124,7 +124,7 @@ class SessionCore(ConsumerOwner):
         for consumer in self.consumers:
             if not started:
                 consumer.intake.stop()
-                self._background.note(consumer.cancel_idle_demand)
+                self._background.post(consumer.cancel_idle_demand)
             elif not consumer.fetch_suspended:
                 consumer.intake.start()
         self._listening = tuple(consumer for consumer in self.consumers if consumer.listening)
@@ -196,7 +196,7 @@ class SessionCore(ConsumerOwner):
             raise IllegalStateError("a listener cannot close its own session; close the consumer, or close it from another thread")
         guard.closing = True
         if guard.active_thread == me:  # a signal handler has interrupted a call, so waiting for that call would deadlock
-            self._background.note(lambda: close_in_thread(lambda: self.close(timeout)))
+            self._background.post(lambda: close_in_thread(lambda: self.close(timeout)))
             for consumer in self.consumers:
                 consumer.feed.mark_closing()
             return
@@ -215,7 +215,7 @@ class SessionCore(ConsumerOwner):
     def __del__(self) -> None:
         """Schedule the close of a session that the application has dropped (RA-25). A finalizer must not take a lock."""
         if self._opened and not self.guard.closed:
-            self._background.note(self._close_forgotten)
+            self._background.post(self._close_forgotten)
 
     def _close_forgotten(self) -> None:
         self.retry_current()

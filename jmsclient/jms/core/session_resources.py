@@ -14,7 +14,7 @@ from jmsclient.errors import CloseTimeout, JmsClientError, RequestTimeoutError, 
 from jmsclient.jms.core.closing import CLOSE_SLACK
 from jmsclient.jms.core.context import Context
 from jmsclient.jms.core.session_guard import SessionGuard
-from jmsclient.jms.receiving.acknowledgement import Unacknowledged, checked_mode
+from jmsclient.jms.receiving.acknowledgement import UnacknowledgedMessages, checked_mode
 from jmsclient.jms.receiving.redelivery_timer import HeldBack
 from jmsclient.options import AcknowledgeMode, seconds
 from jmsclient.prefetch.intake import Intake
@@ -56,7 +56,7 @@ class SessionResources:
         self.acknowledge_mode = checked_mode(acknowledge, transactions=context.capabilities.transactions)
         self.transacted = self.acknowledge_mode is AcknowledgeMode.TRANSACTED
         self.redelivery_delay = redelivery_delay
-        self.unacknowledged = Unacknowledged()
+        self.unacknowledged = UnacknowledgedMessages()
         self.held_back: HeldBack = {}
         """The messages that the client holds until their redelivery delay is over."""
         self.rollback_only = False
@@ -100,7 +100,7 @@ class SessionResources:
         needed = [
             (intake, receiver)
             for intake, receiver in self.lingering
-            if self.unacknowledged.any_of(receiver.present) or receiver is serving
+            if self.unacknowledged.has_unsettled_from(receiver.present) or receiver is serving
         ]
         unneeded = [pair for pair in self.lingering if pair not in needed]
         self.lingering = tuple(needed)

@@ -78,7 +78,7 @@ class TransactionController:
                 "all its messages will be redelivered"
             )
         try:
-            if background.exposed():
+            if background.on_main_thread():
                 yield from run_uninterrupted(background.call, self._send_commit())
             else:
                 yield from as_steps(session.transport_session.commit, session.request_deadline())

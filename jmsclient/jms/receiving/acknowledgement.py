@@ -13,9 +13,9 @@ from jmsclient.errors import ConfigurationError, IllegalStateError, UnsupportedF
 from jmsclient.options import AcknowledgeMode
 from jmsclient.transport.contract import Arrival, Outcome, Receiver
 
-BY_APPLICATION = (AcknowledgeMode.CLIENT, AcknowledgeMode.INDIVIDUAL)
+MANUAL_ACKNOWLEDGE_MODES = (AcknowledgeMode.CLIENT, AcknowledgeMode.INDIVIDUAL)
 """The modes in which a message stays unacknowledged until the application says so."""
-PRUNE_FROM = 256
+PRUNE_THRESHOLD = 256
 """With fewer remembered messages, the acknowledged ones among them are not looked for."""
 
 
@@ -29,11 +29,11 @@ def checked_mode(mode: AcknowledgeMode, *, transactions: bool) -> AcknowledgeMod
     return mode
 
 
-def when_asked(mode: AcknowledgeMode, *, closed: bool, settled: bool) -> Literal["ignore", "message", "session"]:
+def acknowledge_scope(mode: AcknowledgeMode, *, closed: bool, settled: bool) -> Literal["ignore", "message", "session"]:
     """What `message.acknowledge()` does: in CLIENT it acknowledges all that its session has delivered, unless this message is
     settled already (acknowledged before, or taken back by recover), for then its redelivery is another delivery; in INDIVIDUAL
     that message only; in the other modes nothing (JM 3.6). Raises IllegalStateError where the session is closed (JM 6.2.15)."""
-    if mode not in BY_APPLICATION:
+    if mode not in MANUAL_ACKNOWLEDGE_MODES:
         return "ignore"
     if closed:
         raise IllegalStateError("the session of this message is closed; the message was released and will be redelivered")
@@ -42,7 +42,7 @@ def when_asked(mode: AcknowledgeMode, *, closed: bool, settled: bool) -> Literal
     return "message" if mode is AcknowledgeMode.INDIVIDUAL else "session"
 
 
-class Unacknowledged:
+class UnacknowledgedMessages:
     """What a session handed over and nobody has acknowledged, oldest first.
 
     In INDIVIDUAL any thread acknowledges; that only settles an arrival, and the session's own thread forgets it here later: only
@@ -52,13 +52,13 @@ class Unacknowledged:
 
     def __init__(self) -> None:
         self.arrivals: list[Arrival] = []
-        self._prune_at = PRUNE_FROM
+        self._prune_at = PRUNE_THRESHOLD
 
     def append(self, arrival: Arrival) -> None:
         """Remember a message that is about to be handed over."""
         if len(self.arrivals) >= self._prune_at:
             self.forget(())
-            self._prune_at = max(PRUNE_FROM, 2 * len(self.arrivals))
+            self._prune_at = max(PRUNE_THRESHOLD, 2 * len(self.arrivals))
         self.arrivals.append(arrival)
 
     def undo(self, arrival: Arrival) -> None:
@@ -78,7 +78,7 @@ class Unacknowledged:
             left = [arrival for arrival in left if id(arrival) not in gone]
         self.arrivals = left
 
-    def any_of(self, receiver: object) -> bool:
+    def has_unsettled_from(self, receiver: object) -> bool:
         """Whether a receiver is still needed for settling."""
         return any(arrival.receiver is receiver and not arrival.settled for arrival in self.arrivals)
 

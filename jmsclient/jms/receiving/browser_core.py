@@ -19,10 +19,10 @@ from jmsclient.jms.receiving.consumer_factory import checked_kind, checked_owner
 from jmsclient.message import Message
 from jmsclient.transport.contract import RELEASE, Arrival, Receiver, ReceiverSpec
 
-FIRST_PAGE = 10
+FIRST_PAGE_SIZE = 10
 """Messages asked for before anything is known of their size."""
-PAGE = 100
-PAGE_BYTES = 8 << 20
+MAX_PAGE_SIZE = 100
+MAX_PAGE_BYTES = 8 << 20
 """Bytes that a page has at most, by the size of the largest message of the page before (RA-9); one message always fits. Where they
 turn out larger, the rest of the page is taken back; what is on its way then is the backend's bound, as for consumers."""
 
@@ -57,13 +57,13 @@ class BrowserCore:
 
     def check(self) -> None:
         """Open and close a receiver, which raises if the broker refuses it."""
-        self._background.shielded(lambda: self._open_receiver(_Page()).close(self._session.request_deadline()))
+        self._background.call_shielded(lambda: self._open_receiver(_Page()).close(self._session.request_deadline()))
 
     def open_cursor(self) -> BrowserCursor:
         """Start a loop at the head of the queue."""
         if self.closed:
             raise IllegalStateError(f"the browser of {self.destination.address} is closed")
-        return self._session.guard.run(lambda: self._background.shielded(self._open_cursor))
+        return self._session.guard.run(lambda: self._background.call_shielded(self._open_cursor))
 
     def _open_cursor(self) -> BrowserCursor:
         page = _Page()
@@ -78,7 +78,7 @@ class BrowserCore:
         """Close the browser and end its loops. Idempotent."""
         if not self.closed:
             self.closed = True
-            self._background.note(self._close_cursors)
+            self._background.post(self._close_cursors)
 
     def _close_cursors(self) -> None:
         for cursor in list(self._cursors):
@@ -93,7 +93,7 @@ class _Page:
 
     def __init__(self) -> None:
         self.arrivals: deque[Arrival] = deque()
-        self.room = PAGE_BYTES
+        self.room = MAX_PAGE_BYTES
         """Bytes that may still come before the next is asked for."""
         self.error: Exception | None = None
         """Why no more will come. A loop never goes on over another link: that would show some again, or leave some out."""
@@ -122,16 +122,16 @@ class BrowserCursor(Iterator[Message]):
         self._session = session
         self._page = page
         self._receiver = receiver
-        self._size = FIRST_PAGE
+        self._size = FIRST_PAGE_SIZE
         self._over = False
 
     def __next__(self) -> Message:
         while (message := self.poll()) is None:
             if self._ended:
                 raise StopIteration
-            self._session.guard.run(lambda: self._session.context.background.shielded(self._fetch_page))
+            self._session.guard.run(lambda: self._session.context.background.call_shielded(self._fetch_page))
             if not self._page.arrivals:
-                self._session.context.background.shielded(self.end)
+                self._session.context.background.call_shielded(self.end)
         return message
 
     @property
@@ -153,7 +153,7 @@ class BrowserCursor(Iterator[Message]):
             raise IllegalStateError("the connection is stopped; start it to browse")
         receiver = self._receiver
         link = receiver.present
-        self._page.room = PAGE_BYTES
+        self._page.room = MAX_PAGE_BYTES
         receiver.request(self._size)
         receiver.drain(self._session.request_deadline())
         lost = link is None or receiver.present is not link
@@ -162,7 +162,7 @@ class BrowserCursor(Iterator[Message]):
         if self._page.error is not None:
             raise self._page.error
         largest = max((arrival.size for arrival in self._page.arrivals.copy()), default=0)
-        self._size = max(1, min(PAGE, PAGE_BYTES // max(largest, 1)))
+        self._size = max(1, min(MAX_PAGE_SIZE, MAX_PAGE_BYTES // max(largest, 1)))
 
     def end(self) -> None:
         """Close the receiver. Idempotent."""
@@ -174,4 +174,4 @@ class BrowserCursor(Iterator[Message]):
         """Schedule the close of a loop that was left early. A finalizer must not take a lock."""
         if not self._over and not self._session.guard.closed:
             receiver, session = self._receiver, self._session
-            session.context.background.note(lambda: receiver.close(session.request_deadline()))
+            session.context.background.post(lambda: receiver.close(session.request_deadline()))

@@ -13,7 +13,7 @@ from jmsclient.events import emit_messages
 from jmsclient.jms.core.session_resources import SessionResources
 from jmsclient.jms.receiving.consumer_core import ConsumerCore
 from jmsclient.options import ConsumerOptions
-from jmsclient.prefetch.overdue import MIN_DELAY, Overdue
+from jmsclient.prefetch.overdue import MIN_CHECK_INTERVAL, OverdueReleaser
 
 IDLE_CHECKS = 30
 """Checks for activity per `idle_timeout`."""
@@ -34,7 +34,7 @@ class BufferSweeper:
         self._idle_timeout = options.idle_timeout
         self._delivered = -1
         self._release_at = math.inf
-        self._overdue = Overdue(
+        self._overdue = OverdueReleaser(
             consumer.intake,
             lambda: transport.capabilities,
             options.purge_after,
@@ -43,14 +43,14 @@ class BufferSweeper:
             owner=repr(consumer),
             fields={"destination": address, "consumer": repr(consumer)},
         )
-        self._interval = min(self._overdue.interval, max(options.idle_timeout / IDLE_CHECKS or math.inf, MIN_DELAY))
+        self._interval = min(self._overdue.interval, max(options.idle_timeout / IDLE_CHECKS or math.inf, MIN_CHECK_INTERVAL))
 
     def plan(self) -> None:
         """Schedule the next check, if any limit applies."""
         if self._interval:
             now = self._clock.monotonic()
-            release_at = max(self._release_at, now + MIN_DELAY)
-            self._background.at(min(now + self._interval, self._overdue.next_check(now), release_at), self._check)
+            release_at = max(self._release_at, now + MIN_CHECK_INTERVAL)
+            self._background.post_at(min(now + self._interval, self._overdue.next_check(now), release_at), self._check)
 
     def _check(self) -> None:
         consumer = self._consumer()
@@ -79,12 +79,12 @@ class BufferSweeper:
         intake = consumer.intake
         delivered = intake.buffer.delivered
         now = self._clock.monotonic()
-        if consumer.waiting or not intake.holds:
+        if consumer.waiting or not intake.holds_messages:
             self._release_at = now + self._idle_timeout
         elif delivered != self._delivered:  # the last receive may have come right after the previous check
             self._release_at = now + self._idle_timeout - self._interval
         elif now >= self._release_at:
-            self._overdue.give_back(
+            self._overdue.release_all(
                 self._clock.deadline(self._request_timeout), f"the application received nothing for {self._idle_timeout:g} s"
             )
             self._release_at = self._clock.monotonic() + self._overdue.interval  # retry if the broker did not respond

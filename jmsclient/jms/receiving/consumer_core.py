@@ -43,7 +43,7 @@ class ConsumerOwner(ABC):
         """Return the number of messages that the session's consumers have delivered."""
 
     @abstractmethod
-    def longest_hold(self, delay: float) -> float:
+    def limit_hold_time(self, delay: float) -> float:
         """Limit a redelivery delay to the time for which the client may hold a message."""
 
     @abstractmethod
@@ -95,7 +95,7 @@ class ConsumerCore:
         self._context = owner.resources.context
         self.feed = ConsumerFeed(owner.resources, spec.destination, intake, receiver, owner.acknowledge_message)
         self.reader = create_reader(self.feed)
-        self._redelivery = ListenerRedelivery(self.feed, owner.longest_hold, owner.update_delivery)
+        self._redelivery = ListenerRedelivery(self.feed, owner.limit_hold_time, owner.update_delivery)
         self.listener_delivery = ListenerDelivery(self.feed, self._redelivery)
         self._close_in_listener = close_in_listener
         self._delivering_rest = False  # closing, but the listener first gets the taken messages (RA-18)
@@ -161,7 +161,7 @@ class ConsumerCore:
         self.listener_delivery.listener = listener
         self.owner.update_delivery()
         if removed:
-            self._session.background.note(self.cancel_idle_demand)
+            self._session.background.post(self.cancel_idle_demand)
 
     @property
     def listening(self) -> bool:
@@ -214,7 +214,7 @@ class ConsumerCore:
             self._check_close_in_listener()
         self.feed.mark_closing()
         if in_signal_handler:
-            session.background.note(lambda: close_in_thread(lambda: self.close(immediate=immediate, timeout=timeout)))
+            session.background.post(lambda: close_in_thread(lambda: self.close(immediate=immediate, timeout=timeout)))
             return CloseReport()
         try:
             session.close_in_background(lambda: self._begin_close(immediate, limit.deadline), limit.deadline)
@@ -227,14 +227,14 @@ class ConsumerCore:
             raise
         except BaseException:
             if not self._delivering_rest:
-                session.background.note(lambda: self._resume_close(immediate))
+                session.background.post(lambda: self._resume_close(immediate))
             raise
         return self._report()
 
     def __del__(self) -> None:
         """Schedule the close of a consumer that the application has dropped (RA-25). A finalizer must not take a lock."""
         if not self.feed.closed and not self._guard.closed:
-            self._session.background.note(self._close_forgotten)
+            self._session.background.post(self._close_forgotten)
 
     def _close_forgotten(self) -> None:
         self.reader.retry_current()  # an exception may have ended the loop

@@ -26,9 +26,9 @@ class ConsumerDemand:
     def request(self) -> None:
         """Request the prefetch window, or one message if there is no window (IF-17)."""
         if not self._buffer.window:
-            self._intake.want_one()
+            self._intake.request_one()
         elif not self.quiesced:
-            self._intake.asked()
+            self._intake.request_window()
 
     @waits
     def drain(self) -> WaitSteps[None]:

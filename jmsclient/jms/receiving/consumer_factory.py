@@ -242,12 +242,12 @@ def _attach(session: SessionCore, request: ConsumerRequest) -> ConsumerCore:
         on_demand=True,
         clock=session.context.clock,
         on_arrival=session.resources.wakeup.wake,
-        on_gone=loss_emitter("consumer", spec.destination.address),
+        on_discard=loss_emitter("consumer", spec.destination.address),
     )
     receiver = session.transport_session.open_receiver(spec, intake, session.request_deadline())
     decision = _decide(session, spec.destination, receiver, request)
     if decision.used:
-        intake.set_window(options.read_ahead_messages, takes=True)
+        intake.set_window(options.read_ahead_messages, take_on_arrival=True)
     transport = session.context.transport
     intake.attach(receiver, lambda: transport.capabilities.records_hand_over)
     consumer = ConsumerCore(

@@ -18,7 +18,7 @@ from jmsclient.errors import ConnectionLostError, IllegalStateError
 from jmsclient.instrumentation import instruments
 from jmsclient.jms.core.session_resources import SessionResources
 from jmsclient.jms.receiving.ack_batcher import AckBatcher
-from jmsclient.jms.receiving.acknowledgement import BY_APPLICATION
+from jmsclient.jms.receiving.acknowledgement import MANUAL_ACKNOWLEDGE_MODES
 from jmsclient.jms.receiving.consumer_demand import ConsumerDemand
 from jmsclient.jms.receiving.delivery_recorder import DeliveryRecorder
 from jmsclient.jms.receiving.redelivery_timer import RedeliveryTimer
@@ -51,7 +51,7 @@ class ConsumerFeed:
         self.closing = False
         self.closed = False
         self.transacted = session.transacted
-        self.manual_acknowledge = session.acknowledge_mode in BY_APPLICATION
+        self.manual_acknowledge = session.acknowledge_mode in MANUAL_ACKNOWLEDGE_MODES
         self.acknowledge: Callable[[Any], Any] | None = acknowledge if self.manual_acknowledge else None
         """The function behind `message.acknowledge()`. `jmsclient.aio` replaces it and `build_message`."""
         self.build_message = Message.received
@@ -64,7 +64,7 @@ class ConsumerFeed:
         self.redelivery_timer = RedeliveryTimer(session.held_back, session.background, session.clock)
         self.batcher: AckBatcher | None = None
         if session.acknowledge_mode is AcknowledgeMode.DUPS_OK:
-            self.batcher = AckBatcher(self.buffer.window // 4, session.clock, session.background.at)
+            self.batcher = AckBatcher(self.buffer.window // 4, session.clock, session.background.post_at)
         self._accepting = False  # the acknowledgement of `pending` may have been sent
         self._delivered_before_transaction = 0
 
@@ -86,15 +86,15 @@ class ConsumerFeed:
             if arrival.expires_at is not None and arrival.expires_at <= self.session.clock.wall():
                 self.intake.drop_expired(arrival)
                 self.pending = None
-                if len(queue) <= self.buffer.mark:
-                    self.intake.asked()
+                if len(queue) <= self.buffer.refill_mark:
+                    self.intake.request_window()
                 return None
             if arrival.persistent and self.intake.records_hand_over and not arrival.settled and not self.recorder.record(arrival):
                 self.pending = None
                 continue
             arrival.handed_over = True
-            if len(queue) <= self.buffer.mark:
-                self.intake.asked()
+            if len(queue) <= self.buffer.refill_mark:
+                self.intake.request_window()
             if self.traced:
                 self._trace_receive(arrival)
             return arrival
@@ -165,7 +165,7 @@ class ConsumerFeed:
             return []
         if not arrival.settled:
             return [arrival]
-        redeliver = partial(self.intake.hand_over_again, arrival)
+        redeliver = partial(self.intake.redeliver_taken, arrival)
         if delay:
             self.redelivery_timer.after(delay, (arrival,), redeliver)
         else:

@@ -124,8 +124,8 @@ class BlockingReader(ConsumerReader):
             self._guard.check_owner(get_ident())
         started = self._context.started
         try:
-            if started and feed.intake.unsure:
-                session.background.shielded(feed.demand.drain)
+            if started and feed.intake.demand_unknown:
+                session.background.call_shielded(feed.demand.drain)
             if started:
                 feed.demand.request()
             if started and feed.queue:
@@ -133,15 +133,15 @@ class BlockingReader(ConsumerReader):
             left = session.clock.remaining(deadline)
             feed.flush_acknowledgements()
             if left is None or left > 0:
-                if feed.intake.unsure:  # repeat the unfinished drain soon
+                if feed.intake.demand_unknown:  # repeat the unfinished drain soon
                     left = DRAIN_TIME if left is None else min(left, DRAIN_TIME)
                 session.wakeup.wait(left)
                 return True
             if not started or feed.closing:
                 return False
-            session.background.shielded(feed.demand.drain)
+            session.background.call_shielded(feed.demand.drain)
         except BaseException:
-            session.background.note(self._abandon_wait)
+            session.background.post(self._abandon_wait)
             raise
         return bool(feed.queue)
 
@@ -192,8 +192,8 @@ class BlockingReader(ConsumerReader):
                         feed.pending = None
                     else:
                         arrival.handed_over = True
-                        if len(queue) <= buffer.mark:
-                            intake.asked()
+                        if len(queue) <= buffer.refill_mark:
+                            intake.request_window()
                         message = build_message(arrival.content, arrival.delivery_count, None, arrival)
                         buffer.delivered += 1
                         self._current = arrival

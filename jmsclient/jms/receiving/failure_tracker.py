@@ -16,7 +16,7 @@ from jmsclient.transport.contract import Arrival
 
 FIRST_WAIT = 0.1
 """Seconds that a message waits after its second failure; after each further one twice as long."""
-LONGEST_WAIT = 10.0
+MAX_REDELIVERY_DELAY = 10.0
 REMEMBERED = 1000
 _Fault = tuple[type[BaseException], str, int]
 
@@ -26,23 +26,23 @@ class Failure:
     """One failure. `wait`: seconds before the message may be tried again; `news`: it is worth a line of log; `traced`: with a
     traceback."""
 
-    wait: float
-    news: bool
-    traced: bool
+    delay: float
+    is_new: bool
+    with_traceback: bool
 
 
 class FailureTracker:
     """Counts the failures of one consumer or trigger, by message and by error."""
 
-    __slots__ = ("_times", "_traced", "lasting")
+    __slots__ = ("_times", "_traced", "ongoing_errors")
 
     def __init__(self) -> None:
-        self.lasting: set[_Fault] = set()
+        self.ongoing_errors: set[_Fault] = set()
         """What messages failed with for the first time since something went well; whoever sees that clears it."""
         self._times: OrderedDict[str, int] = OrderedDict()
         self._traced: set[_Fault] = set()
 
-    def note(self, arrival: Arrival, error: BaseException) -> Failure:
+    def record(self, arrival: Arrival, error: BaseException) -> Failure:
         """The message failed with `error`."""
         message_id = arrival.content.message_id
         before = arrival.delivery_count - 1 if message_id is None else self._times.pop(message_id, 0)
@@ -51,17 +51,17 @@ class FailureTracker:
             if len(self._times) > REMEMBERED:
                 self._times.popitem(last=False)
         fault = (type(error), *_place(error.__traceback__))
-        news = before <= 0 and fault not in self.lasting
+        news = before <= 0 and fault not in self.ongoing_errors
         traced = news and fault not in self._traced
         if news:
-            self.lasting.add(fault)
+            self.ongoing_errors.add(fault)
             self._traced.add(fault)
-        return Failure(wait_after(max(before + 1, arrival.delivery_count)), news, traced)
+        return Failure(delay_after_failures(max(before + 1, arrival.delivery_count)), news, traced)
 
 
-def wait_after(failures: int) -> float:
+def delay_after_failures(failures: int) -> float:
     """Seconds that a message waits which has failed so often: the first time it may come again at once."""
-    return 0.0 if failures < 2 else backoff_delay(failures - 1, FIRST_WAIT, LONGEST_WAIT)
+    return 0.0 if failures < 2 else backoff_delay(failures - 1, FIRST_WAIT, MAX_REDELIVERY_DELAY)
 
 
 def _place(trace: TracebackType | None) -> tuple[str, int]:

@@ -39,7 +39,7 @@ class ListenerDelivery:
         if self.redelivery.paused:
             feed.flush_acknowledgements()
             return False
-        if feed.intake.unsure:
+        if feed.intake.demand_unknown:
             feed.demand.drain_fully()
         if not feed.closing:
             feed.demand.request()
@@ -80,8 +80,8 @@ class ListenerDelivery:
                 end_child(error)
             self._failed(arrival, error)
         else:
-            if self._failures.lasting:
-                self._failures.lasting.clear()
+            if self._failures.ongoing_errors:
+                self._failures.ongoing_errors.clear()
             if feed.manual_acknowledge or feed.transacted or self._recovered:
                 return
             if feed.batcher is not None and not arrival.settled:
@@ -110,26 +110,26 @@ class ListenerDelivery:
     def _failed(self, arrival: Arrival, error: BaseException) -> None:
         """Log the listener's error, and have the message redelivered if that is still possible."""
         feed = self._feed
-        failure = self._failures.note(arrival, error)
+        failure = self._failures.record(arrival, error)
         if feed.transacted:
             outcome = "is still part of the transaction"  # the application commits or rolls back
         elif self._recovered:
             outcome = "will be redelivered because the listener called recover()"
         elif arrival.settled:
             outcome = "was already acknowledged" if feed.manual_acknowledge else "is lost because it was acknowledged on arrival"
-            if not (failure.news or feed.manual_acknowledge):  # the event below reports only new errors above DEBUG
+            if not (failure.is_new or feed.manual_acknowledge):  # the event below reports only new errors above DEBUG
                 feed.intake.losses.add("failed", arrival)
         else:
-            outcome = "will be redelivered" + (f" in {failure.wait:g} s" if failure.wait else "")
+            outcome = "will be redelivered" + (f" in {failure.delay:g} s" if failure.delay else "")
             self._session.unacknowledged.forget((arrival,))
-            self.redelivery.retry(arrival, failure.wait)
+            self.redelivery.retry(arrival, failure.delay)
         emit(
             "consumer",
             "listener_failed",
             f"the listener of {feed.destination.address} raised {type(error).__name__}: {in_words(error)}; the message {outcome}",
-            level=logging.ERROR if failure.news else logging.DEBUG,
-            traceback_of=error if failure.traced else None,
-            exception=error if failure.news else None,
+            level=logging.ERROR if failure.is_new else logging.DEBUG,
+            traceback_of=error if failure.with_traceback else None,
+            exception=error if failure.is_new else None,
             destination=feed.destination.address,
             message_id=arrival.content.message_id,
         )

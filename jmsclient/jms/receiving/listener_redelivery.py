@@ -19,10 +19,10 @@ from jmsclient.transport.contract import RETRY, Arrival, Outcome, Verb
 class ListenerRedelivery:
     """Releases the failed messages of one listener. `retry` runs on the dispatcher, and the rest in the background.
 
-    `longest_hold` and `update_delivery` are the session's: see `ConsumerOwner`.
+    `limit_hold_time` and `update_delivery` are the session's: see `ConsumerOwner`.
     """
 
-    def __init__(self, feed: ConsumerFeed, longest_hold: Callable[[float], float], update_delivery: Callable[[], None]) -> None:
+    def __init__(self, feed: ConsumerFeed, limit_hold_time: Callable[[float], float], update_delivery: Callable[[], None]) -> None:
         self.paused = False
         """Whether the listener gets no messages for now."""
         self.keeping_order = False
@@ -30,7 +30,7 @@ class ListenerRedelivery:
         self._session = feed.session
         self._intake = feed.intake
         self._timer = feed.redelivery_timer
-        self._longest_hold = longest_hold
+        self._limit_hold_time = limit_hold_time
         self._update_delivery = update_delivery
         self._held = 0
 
@@ -45,11 +45,11 @@ class ListenerRedelivery:
     def _hold(self, arrival: Arrival, delay: float, *, keep_order: bool) -> None:
         if keep_order:
             self.keeping_order = True
-            self._intake.call_off(self._session.request_deadline())
+            self._intake.stop_and_drain(self._session.request_deadline())
         self._held += 1
         self.paused = keep_order or self._held >= max(1, self._intake.buffer.window // 2)
         if delay:
-            self._timer.after(self._longest_hold(delay), (arrival,), partial(self._release, arrival))
+            self._timer.after(self._limit_hold_time(delay), (arrival,), partial(self._release, arrival))
         else:
             self._release(arrival)
 

@@ -43,7 +43,7 @@ class RedeliveryTimer:
         waits = (arrivals, give_back)
         self._held_back.update((id(arrival), arrival) for arrival in arrivals)
         self._waiting.append(waits)
-        self._background.at(self._clock.monotonic() + delay, lambda: self._over(waits))
+        self._background.post_at(self._clock.monotonic() + delay, lambda: self._over(waits))
 
     def end(self) -> None:
         """The consumer is being closed: everything goes back now, oldest first, and nothing waits from here on."""

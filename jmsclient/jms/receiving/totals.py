@@ -15,7 +15,7 @@ from jmsclient.prefetch.buffer import BufferCounters
 
 _NAMES = tuple(field.name for field in fields(BufferCounters))
 _values = attrgetter(*_NAMES)
-NOTHING = BufferCounters(**dict.fromkeys(_NAMES, 0))
+ZERO_COUNTERS = BufferCounters(**dict.fromkeys(_NAMES, 0))
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -28,11 +28,11 @@ class ReadAheadTotals:
     """The counters by address, such as `queue:///orders`."""
 
 
-def added(counters: Iterable[BufferCounters]) -> BufferCounters:
+def sum_counters(counters: Iterable[BufferCounters]) -> BufferCounters:
     """The sum of several consumers' counters."""
     columns = zip(*map(_values, counters), strict=True)
     sums = dict(zip(_NAMES, map(sum, columns), strict=False))
-    return BufferCounters(**sums) if sums else NOTHING
+    return BufferCounters(**sums) if sums else ZERO_COUNTERS
 
 
 class CountersByDestination:
@@ -44,11 +44,11 @@ class CountersByDestination:
 
     def closed(self, address: str, counters: BufferCounters) -> None:
         """A consumer of that destination counted this, and counts no more."""
-        self._closed[address] = added((self._closed.get(address, NOTHING), counters))
+        self._closed[address] = sum_counters((self._closed.get(address, ZERO_COUNTERS), counters))
 
     def totals(self, living: Iterable[tuple[str, BufferCounters]]) -> ReadAheadTotals:
         """The counters of closed consumers and of `living` ones, which are open, together."""
         found = dict(self._closed)
         for address, counters in living:
-            found[address] = added((found.get(address, NOTHING), counters))
-        return ReadAheadTotals(total=added(found.values()), destinations=MappingProxyType(found))
+            found[address] = sum_counters((found.get(address, ZERO_COUNTERS), counters))
+        return ReadAheadTotals(total=sum_counters(found.values()), destinations=MappingProxyType(found))

@@ -24,7 +24,7 @@ from jmsclient.message.content import metadata_size
 from jmsclient.options import seconds
 from jmsclient.transport.contract import Begun, Receipt, Sender
 
-SEND_BATCH = 256
+SEND_BATCH_SIZE = 256
 """Messages per batch of a `send_many`. At most two batches are in transit, so an endless iterable does not fill the memory."""
 STALE_AFTER = 0.01
 """Seconds after which the timestamps of an unsent batch are renewed."""
@@ -236,9 +236,9 @@ class ProducerCore:
         ids: list[str] = []
         pipeline: PipelinedSend | None = None
         try:
-            while messages := self._build_batch(islice(remaining, SEND_BATCH), traced=span is not None):
+            while messages := self._build_batch(islice(remaining, SEND_BATCH_SIZE), traced=span is not None):
                 self.stamp(messages, span)
-                if pipeline is None and (len(messages) < SEND_BATCH or not self._can_pipeline(options)):
+                if pipeline is None and (len(messages) < SEND_BATCH_SIZE or not self._can_pipeline(options)):
                     ids += ids_of(self.send(options, messages))
                 else:
                     pipeline = pipeline or PipelinedSend(
@@ -329,13 +329,13 @@ class ProducerCore:
             self._senders[target.route] = sender = self.session.transport_session.open_sender(target, deadline)
             return sender
 
-        return self._context.background.shielded(open_and_store)
+        return self._context.background.call_shielded(open_and_store)
 
     def close(self) -> None:
         """Refuse further sends, and close the senders in the background. Idempotent, and never blocks."""
         if not self.closed:
             self.closed = True
-            self._context.background.note(self._close_senders)
+            self._context.background.post(self._close_senders)
             self.session.remove_producer(self)
 
     def _close_senders(self) -> None:

@@ -131,7 +131,7 @@ class AdmissionControl:
         return self._shutdown.grace_is_over if self._in_flight.stopping else self._suspension.withheld
 
     def _may_take_decided(self) -> bool:
-        return bool(self._decided) and not self._shutdown.asked and not (self.one_per_commit and self._intake.buffer.out)
+        return bool(self._decided) and not self._shutdown.asked and not (self.one_per_commit and self._intake.buffer.checked_out)
 
     def _is_buffer_blocked(self) -> bool:
         """Return whether the buffered messages have to wait for an earlier one.

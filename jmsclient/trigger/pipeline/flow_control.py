@@ -14,7 +14,7 @@ from contextlib import suppress
 
 from jmsclient.errors import JmsClientError
 from jmsclient.prefetch.buffer import Buffer
-from jmsclient.prefetch.overdue import Overdue
+from jmsclient.prefetch.overdue import OverdueReleaser
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.declaration.spec import Declaration
@@ -42,7 +42,7 @@ class Pace:
         self._taken = 0  # how many had been taken from the buffer then,
         self._before = 0  # and how many were taken in the span before
         if self.counts:
-            buffer.ahead = declaration.batch + declaration.capacity if rate_limiter is None else rate_limiter.at_once
+            buffer.max_prefetched = declaration.batch + declaration.capacity if rate_limiter is None else rate_limiter.at_once
 
     def follow(self, now: float, free: int) -> None:
         """So many handlers are free, and are about to take what is there."""
@@ -54,7 +54,7 @@ class Pace:
             self._before = taken - self._taken if passed < 2 * SPAN else 0
             self._since, self._taken = now, taken
         paced = max(self._least, self._before, taken - self._taken)
-        buffer.ahead = (paced if self._most is None else min(paced, self._most)) + max(0, free - waiting)
+        buffer.max_prefetched = (paced if self._most is None else min(paced, self._most)) + max(0, free - waiting)
 
 
 class FlowControl:
@@ -74,18 +74,18 @@ class FlowControl:
         self._intake = intake = in_flight.intake
         self._capabilities = capabilities
         self._idle_timeout = idle_timeout
-        self._overdue = Overdue(
+        self._overdue = OverdueReleaser(
             intake, capabilities, idle_timeout, area="trigger", owner=f"trigger {name!r}", fields={"trigger": name}
         )
-        self._pace = Pace(context.declaration, intake.buffer, takes=intake.takes, rate_limiter=context.rate_limiter)
+        self._pace = Pace(context.declaration, intake.buffer, takes=intake.take_on_arrival, rate_limiter=context.rate_limiter)
         self._rate_limited = context.rate_limiter is not None
-        self._hold = self._overdue.hold
+        self._hold = self._overdue.max_hold_time
         self._oldest = 0.0
         self._look_at = 0.0
         self._drain_at = 0.0
 
     def due(self) -> list[float]:
-        if self._intake.unsure and self._may_starve():
+        if self._intake.demand_unknown and self._may_starve():
             return [self._drain_at]
         return [self._look_at] if self._overdue.interval and self._intake.buffered else []
 
@@ -93,24 +93,24 @@ class FlowControl:
         """Do what the time has come for."""
         if self._overdue.interval and now >= self._look_at and self._intake.buffered:
             self._give_back_overdue(now)
-        elif self._intake.unsure and self._may_starve() and now >= self._drain_at:
+        elif self._intake.demand_unknown and self._may_starve() and now >= self._drain_at:
             self._drain_again()
 
     def hold_off(self) -> bool:
         """Stop fetching until `fetch_again`. Return whether the buffer is empty."""
-        self._intake.held_off = True
+        self._intake.demand_suspended = True
         if self._intake.buffer.granted:
             self._drain_again()
         return not self._intake.buffered
 
     def fetch_again(self) -> None:
         """Undo `hold_off`."""
-        self._intake.held_off = False
+        self._intake.demand_suspended = False
         self._intake.top_up()
 
     def _may_starve(self) -> bool:
         """The trigger wants messages and has none."""
-        return self._intake.asks and not self._intake.buffered
+        return self._intake.running and not self._intake.buffered
 
     def _drain_again(self) -> None:
         """A drain that was answered too late has ended demand which the buffer still counts on, so that no message would ever come
@@ -122,15 +122,15 @@ class FlowControl:
     def _give_back_overdue(self, now: float) -> None:
         """What is behind the first message goes back with it, to stay in order."""
         self._look_at = self._overdue.next_check(now)
-        self._hold = self._overdue.hold
+        self._hold = self._overdue.max_hold_time
         if not self._in_order:
             self._overdue.release_held()
         elif self._is_held_too_long(now):  # the younger ones go back too, or would be run before it
             why = f"a message waited {self._hold:.0f} s, half of the broker's time limit for unacknowledged messages"
-            self._overdue.give_back(self._clock.monotonic() + DRAIN_TIMEOUT, why, name="hold_limit")
+            self._overdue.release_all(self._clock.monotonic() + DRAIN_TIMEOUT, why, name="hold_limit")
         waited = self._intake.buffer.oldest_age(now)
         if self._idle_timeout and waited >= self._idle_timeout and not self._intake.release_counts(self._capabilities()):
-            self._overdue.give_back(self._clock.monotonic() + DRAIN_TIMEOUT, f"no handler was free for {waited:.0f} s")
+            self._overdue.release_all(self._clock.monotonic() + DRAIN_TIMEOUT, f"no handler was free for {waited:.0f} s")
 
     def _is_held_too_long(self, now: float) -> bool:
         """Some message has waited for half of what the provider allows. By the time of each where others may have passed it."""
@@ -142,20 +142,20 @@ class FlowControl:
     def ask(self, now: float, free: int) -> None:
         """Demand again, if it was taken back, and as the handlers' pace is; so many of them are `free`."""
         if self._hold:
-            self._hold = self._overdue.hold  # a message may have shown the destination's own limit
+            self._hold = self._overdue.max_hold_time  # a message may have shown the destination's own limit
             self._oldest = self._clock.monotonic() - self._intake.oldest_age
         if self._pace.counts:
             self._pace.follow(now, free)
             if self._rate_limited and not self._intake.buffered:  # a low rate prefetches nothing
                 self._intake.top_up()
         if self._intake.idle or (self._hold and not self._intake.buffered):  # all that waited may have been given back (RA-15)
-            self._intake.asked()
+            self._intake.request_window()
 
     def ask_behind(self, free: int) -> None:
         """All that is buffered has to wait for something else than a handler, and so many are free: ask for as many more, if the
         window has room."""
         buffer = self._intake.buffer
-        buffer.ahead = max(buffer.ahead, len(buffer.queue) + free)
+        buffer.max_prefetched = max(buffer.max_prefetched, len(buffer.queue) + free)
         self._intake.top_up()
 
     def stamped(self, arrivals: list[Arrival]) -> list[Arrival]:

@@ -73,7 +73,7 @@ class KeyOrder:
                 break
             if may_run(arrival):
                 chosen.append(arrival)
-        taken = self._intake.take_these(chosen) if chosen else []
+        taken = self._intake.take_selected(chosen) if chosen else []
         if len(chosen) < limit and len(waiting) > len(chosen):
             self._flow_control.ask_behind(limit - len(chosen))
         if not self._warned_no_key:

@@ -127,7 +127,7 @@ class Pipeline:
     @property
     def is_occupied(self) -> bool:
         """Whether a message has left the buffer and is not settled."""
-        return bool(self._parts.intake.buffer.out or self.at_hand)
+        return bool(self._parts.intake.buffer.checked_out or self.at_hand)
 
     @property
     def is_idle(self) -> bool:

@@ -90,8 +90,8 @@ class CallResults:
     def _complete(self, works: list[WorkItem]) -> None:
         if works:
             in_flight = self._in_flight
-            if in_flight.failures.lasting:
-                in_flight.failures.lasting.clear()
+            if in_flight.failures.ongoing_errors:
+                in_flight.failures.ongoing_errors.clear()
             if self._counters.retrying:
                 self._failure_policy.tell_of_retried(works)
             in_flight.finished += len(works)

@@ -163,7 +163,7 @@ class Shutdown:
         self._intake.settle(self._deferred.take_all(), RELEASE)
         if self._declaration.destination.read_ahead_close_policy is ReadAheadClosePolicy.DELIVER_CURRENT:
             self._discarded += self._intake.discard_taken()
-        elif left := self._intake.taken_left:
+        elif left := self._intake.buffered_taken:
             self._tell_left(left)
 
     def _wind_down_deadline(self) -> float | None:
@@ -267,7 +267,7 @@ class Shutdown:
         now = self._clock.monotonic()
         if self._deadline is None or now < self._deadline:
             return False
-        if self._patient and (self._intake.taken_left or self._taken_here()):
+        if self._patient and (self._intake.buffered_taken or self._taken_here()):
             self._deadline = now + GRACE
             return False
         return True
@@ -283,7 +283,7 @@ class Shutdown:
         """Async handlers are cancelled, and have a last moment to come back in. True when that is over."""
         if self._cancelled_at is None:
             self._cancelled_at = now
-            self._cut_short = bool(self._intake.taken_left)
+            self._cut_short = bool(self._intake.buffered_taken)
             self._executor.cancel()
         if self._sends:  # another loop iteration parks their messages
             self._sends.withdraw(force=now >= self._cancelled_at + LAST_MOMENT)

@@ -46,7 +46,7 @@ class WindDown:
         self._began = asked_at
         self._released_before = self._intake.buffer.released
         expected = self._intake.buffer.granted
-        self._intake.held_off = True
+        self._intake.demand_suspended = True
         self._in_flight.demand.withdraw()
         if expected and not drains:
             self._quiet_at = self._clock.monotonic() + IN_TRANSIT
@@ -92,7 +92,7 @@ class WindDown:
     def _waiting(self) -> int:
         """Count the unacknowledged messages that no handler has seen."""
         copies = sum(not (one.handed_over or one.settled) for one in self._deferred.arrivals)
-        return copies + self._intake.buffered - self._intake.taken_left
+        return copies + self._intake.buffered - self._intake.buffered_taken
 
     def _call_duration(self) -> float:
         """Return the 90th percentile of recent calls or, until one has ended, the age of the oldest running call."""

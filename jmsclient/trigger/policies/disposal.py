@@ -25,7 +25,7 @@ from jmsclient.events import emit
 from jmsclient.history.commands import DEAD_LETTERED, FAILED_ONCE
 from jmsclient.history.contract import new_token, stored_id
 from jmsclient.history.entries import Reply, State
-from jmsclient.jms.receiving.failure_tracker import wait_after
+from jmsclient.jms.receiving.failure_tracker import delay_after_failures
 from jmsclient.message import Content, PropertyValue
 from jmsclient.message.envelope import decode
 from jmsclient.message.unreadable import envelope_of, readable
@@ -98,7 +98,7 @@ class Disposal:
         delivery that finds `failed` goes on from there, so that a kill between two of these steps loses nothing."""
         _keep_failed_run(work)
         if self.at_its_end and work.parked is None:
-            return (yield from self.redeliver(work, error, wait_after(work.arrival.delivery_count), reason))
+            return (yield from self.redeliver(work, error, delay_after_failures(work.arrival.delivery_count), reason))
         destinations = self._destinations
         if self._loop_has_ended(work):
             self._tell("delivery_limit", work, logging.ERROR, "has reached the delivery limit in a retry loop, and leaves the loop")
@@ -123,7 +123,7 @@ class Disposal:
         _keep_failed_run(work)
         reason = IN_DOUBT + reason
         if self.at_its_end:
-            return Redeliver(replace(RETRY, reason=reason), wait_after(work.arrival.delivery_count), in_order=True)
+            return Redeliver(replace(RETRY, reason=reason), delay_after_failures(work.arrival.delivery_count), in_order=True)
         destinations = self.loop_of(work).exits() if self._loop_has_ended(work) else self._destinations
         if not destinations:
             return (yield from self._without_copy(work, reason))
@@ -153,7 +153,7 @@ class Disposal:
                 }
                 why[COPY_REFUSED] = in_words(refused, LONGEST_TEXT)
             return (yield from self.park(work, reason.removeprefix(IN_DOUBT) if reason.startswith(IN_DOUBT) else "failed", why=why))
-        return Redeliver(RETRY, wait_after(work.arrival.delivery_count), counted=True)
+        return Redeliver(RETRY, delay_after_failures(work.arrival.delivery_count), counted=True)
 
     def _may_reject(self) -> bool:
         """Trust a rejection only if the provider has built-in dead letter storage. One that routes rejected messages to an

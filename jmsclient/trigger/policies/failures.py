@@ -77,11 +77,11 @@ class FailurePolicy:
         """The handler raised `error`, or the message cannot be read: what `on_error` says."""
         in_flight, on_error = self._in_flight, self._declaration.on_error
         self._counters.failed += 1
-        failure = in_flight.failures.note(work.arrival, error)
+        failure = in_flight.failures.record(work.arrival, error)
         again = on_error == "redeliver" or (on_error == "dead_letter" and self._disposal.at_its_end)
-        level = QUIET if again and not failure.news else logging.ERROR  # what does not come again is named, each by its id
+        level = QUIET if again and not failure.is_new else logging.ERROR  # what does not come again is named, each by its id
         text = f"failed: {type(error).__name__}: {in_words(error)}{self._why_not_retried(work, error)}"
-        traced = error if failure.traced and not _only_a_bad_body(error) else None
+        traced = error if failure.with_traceback and not _only_a_bad_body(error) else None
         self._tell("handler_failed", work, level, text, error=error, traceback_of=traced, at=frames_of(error))
         match on_error:
             case "dead_letter":
@@ -89,7 +89,7 @@ class FailurePolicy:
             case "redeliver" if work.parked is not None:  # no provider would limit or delay it: back to whoever decides
                 return (yield from self._disposal.park(work, "failed"))
             case "redeliver":
-                return (yield from self._disposal.redeliver(work, error, failure.wait))
+                return (yield from self._disposal.redeliver(work, error, failure.delay))
             case "acknowledge":
                 return MarkCompleted("given_up")
 
@@ -174,7 +174,7 @@ class FailurePolicy:
         work.retries += 1
         work.renew_until = None
         self._counters.retrying += 1
-        level = logging.WARNING if in_flight.failures.note(work.arrival, error).news else QUIET
+        level = logging.WARNING if in_flight.failures.record(work.arrival, error).is_new else QUIET
         text = f"failed ({in_words(error)}): retry {number} of {retry.times} in {pause:g} s"
         self._tell("retrying", work, level, text, error=error)
         store_errors = self._counters.store_errors

@@ -10,7 +10,7 @@ import logging
 from jmsclient.concurrency.standstill import Standstill
 from jmsclient.errors import HistoryDataError, in_words
 from jmsclient.history.entries import Command, Park, State
-from jmsclient.jms.receiving.failure_tracker import LONGEST_WAIT, wait_after
+from jmsclient.jms.receiving.failure_tracker import MAX_REDELIVERY_DELAY, delay_after_failures
 from jmsclient.transport.contract import RETRY
 from jmsclient.trigger.execution.transaction import UnrecordedError
 from jmsclient.trigger.policies.disposal import Disposal
@@ -55,7 +55,7 @@ class HistoryFailurePolicy:
         text = f"cannot be stored in the history: {in_words(error)}"
         self._in_flight.tell(REASON, work, logging.ERROR, text, error=error)
         if isinstance(command, Park):  # dead-lettering may be what parked it
-            return Redeliver(RETRY, wait_after(work.arrival.delivery_count), counted=True)
+            return Redeliver(RETRY, delay_after_failures(work.arrival.delivery_count), counted=True)
         return (yield from self._disposal.dead_letter(work, REASON, error))
 
     def unrecorded(self, work: WorkItem, error: UnrecordedError, *, comes_again: bool) -> PolicySteps:
@@ -68,23 +68,23 @@ class HistoryFailurePolicy:
             return Ending.LEASE_LOST
         if isinstance(error.__cause__, HistoryDataError):
             return (yield from self.refused(work, None, error.__cause__))
-        failure = self._in_flight.failures.note(work.arrival, error)
+        failure = self._in_flight.failures.record(work.arrival, error)
         text = f"ran in a transaction that failed: {error}"
-        self._in_flight.tell("not_recorded", work, logging.ERROR if failure.news else QUIET, text, error=error.__cause__)
+        self._in_flight.tell("not_recorded", work, logging.ERROR if failure.is_new else QUIET, text, error=error.__cause__)
         if work.attempt >= STANDSTILL_ATTEMPT:
             clock = self._context.clock
             standstill = self.standstill or Standstill(clock, "")
             standstill.cause = f"a handler's transaction keeps failing: {error}"
-            self._stalled = (standstill, self._context.counters.completed, clock.monotonic() + 2 * LONGEST_WAIT)
+            self._stalled = (standstill, self._context.counters.completed, clock.monotonic() + 2 * MAX_REDELIVERY_DELAY)
         if not work.claimed or work.attempt > MAX_RERUNS:
-            return (yield from self._disposal.redeliver_uncommitted(work, error, failure.wait))
+            return (yield from self._disposal.redeliver_uncommitted(work, error, failure.delay))
         return (yield from self._rerun(work, comes_again))
 
     def _rerun(self, work: WorkItem, comes_again: bool) -> PolicySteps:
         """Wait until the history responds, and run the handler again unless the entry shows that the commit succeeded."""
         work.renew_until = None
         yield from self._disposal.release(work, State.RETRYING, lease=self._context.declaration.lease)
-        if not (yield Wait(min(LONGEST_RERUN_DELAY, wait_after(work.attempt)), interruptible=comes_again)):
+        if not (yield Wait(min(LONGEST_RERUN_DELAY, delay_after_failures(work.attempt)), interruptible=comes_again)):
             return (yield from self._disposal.postpone(work))
         attempt = work.attempt
         reply = yield QueryHistory(self._context.commands.claim(work, take_over=True, despite_loss=True))

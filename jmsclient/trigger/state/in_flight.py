@@ -247,7 +247,7 @@ class InFlight:
         Those messages are released too, or they would run first: the whole buffer of a serial trigger, otherwise the messages
         with the same keys. Fetching resumes only after the broker has requeued them all.
         """
-        intake, clock, was_fetching = self.intake, self._context.clock, self.intake.asks
+        intake, clock, was_fetching = self.intake, self._context.clock, self.intake.running
         keys = {self.key_of(head) for head in heads}
         behind = None if self._serial else lambda arrival: self.key_of(arrival) in keys
         self.demand.withdraw()
@@ -259,7 +259,7 @@ class InFlight:
                 self.flush(clock.monotonic() + DRAIN_TIMEOUT)
         if was_fetching:
             intake.start()
-            intake.asked()
+            intake.request_window()
 
     def accept_now(self, work: WorkItem) -> None:
         """Acknowledge the message, and wait until the provider has processed that."""

@@ -101,7 +101,7 @@ def bodies(count: int) -> list[bytes]:
 
 @pytest.fixture(autouse=True)
 def small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(producer_core, "SEND_BATCH", PART)
+    monkeypatch.setattr(producer_core, "SEND_BATCH_SIZE", PART)
 
 
 @pytest.fixture

@@ -397,7 +397,7 @@ def test_if_18_what_was_handed_over_comes_again_counted(silent: Peer, clock: Man
     with connected(silent, clock) as connection:
         consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer("q", prefetch=2)
         conversation = silent.last
-        consumer._core.intake.asked()  # as whoever receives does
+        consumer._core.intake.request_window()  # as whoever receives does
         conversation.transfer(conversation.receiving_link(), MESSAGE)
         message = consumer.receive(TIMEOUT)
         assert message is not None
@@ -407,7 +407,7 @@ def test_if_18_what_was_handed_over_comes_again_counted(silent: Peer, clock: Man
         receiving.ended()
         passed(clock, connection._core.transport, 61.0)
         another_link(silent, clock, connection)
-        consumer._core.intake.asked()
+        consumer._core.intake.request_window()
         conversation.transfer(conversation.receiving_link(), MESSAGE)
         conversation.wait_for(lambda: consumer.read_ahead.buffered_messages == 1, "nothing came")
         message.acknowledge()

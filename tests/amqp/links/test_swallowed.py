@@ -255,7 +255,7 @@ def test_if_18_a_drain_that_never_reaches_the_broker(url: str, queue: str, monke
             return
         consumer = connection.create_session().create_consumer(queue, prefetch=10)
         connection.create_session().create_producer(queue).send_many(texts)
-        consumer._core.intake.asked()  # as whoever receives does
+        consumer._core.intake.request_window()  # as whoever receives does
         wait_until(lambda: consumer.read_ahead.buffered_messages == len(texts))
         with monkeypatch.context() as patched:
             patched.setattr("jmsclient_amqp.engine.receiving.ReceivingLink.drain", lambda link: None)

@@ -102,7 +102,7 @@ def test_if_20_an_unread_window_goes_back_to_its_place(connection: Connection, q
 def test_if_20_a_stopped_connection_keeps_its_buffer(connection: Connection, queue: str) -> None:
     fill(connection, queue, 10)
     consumer = connection.create_session().create_consumer(queue, prefetch=5)
-    consumer._core.intake.asked()  # as whoever receives does
+    consumer._core.intake.request_window()  # as whoever receives does
     wait_until(lambda: consumer.read_ahead.buffered_messages == 5)
     connection.stop()
     assert consumer.receive(0.0) is None
@@ -119,7 +119,7 @@ def test_if_21_an_idle_window_ages_out(connection: Connection, queue: str) -> No
     end = events.subscribe(heard.append)
     session = connection.create_session()
     idle = session.create_consumer(queue, options=ConsumerOptions(idle_timeout=0.3))
-    idle._core.intake.asked()  # as whoever receives does
+    idle._core.intake.request_window()  # as whoever receives does
     wait_until(lambda: idle.read_ahead.buffered_messages == 5)
     with connection.create_session() as another, another.create_consumer(queue) as other:
         taken = [other.receive(TIMEOUT) for _ in range(5)]
@@ -201,7 +201,7 @@ def test_if_39_individual_covers_one_message_and_close_retries_the_rest(url: str
 
 def served(peer: Peer, consumer: MessageConsumer, count: int) -> Conversation:
     conversation = peer.last
-    consumer._core.intake.asked()  # as whoever receives does
+    consumer._core.intake.request_window()  # as whoever receives does
     link = conversation.receiving_link()
     for number in range(count):
         conversation.transfer(link, described(0x77, text(str(number))))

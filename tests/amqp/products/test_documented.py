@@ -38,7 +38,7 @@ def test_a_queue_is_named_as_the_broker_wants_it_and_its_count_believed_where_it
     with jmsclient.connect(peer.url) as connection:
         consumer = connection.create_session().create_consumer("queue:///orders")
         header = described(0x70, listed([TRUE, b"\x40", b"\x40", b"\x40", uint(3)]))
-        consumer._core.intake.asked()  # as whoever receives does
+        consumer._core.intake.request_window()  # as whoever receives does
         peer.last.transfer(peer.last.receiving_link(), header + described(0x77, text("a")))
         message = consumer.receive(TIMEOUT)
     assert message is not None

@@ -46,7 +46,7 @@ def test_a_service_bus_message_is_persistent_and_has_its_real_lock(peer, lock, e
     with connect(peer.url + SERVICE_BUS) as connection:
         session = connection.create_session(AcknowledgeMode.CLIENT)
         consumer = session.create_consumer("q?readAheadAllowed=YES")
-        consumer._core.intake.asked()
+        consumer._core.intake.request_window()
         deliver(peer, lock)
         message = consumer.receive(20)
         assert message.persistent
@@ -93,7 +93,7 @@ def test_a_delivery_that_the_broker_takes_back_is_settled_and_reported(peer, hea
     peer.product = "RabbitMQ"
     with connect(peer.url) as connection:
         consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer("q")
-        consumer._core.intake.asked()
+        consumer._core.intake.request_window()
         link = deliver(peer)
         consumer.receive(20)
         peer.last.send(link.channel, DISPOSITION, FALSE, uint(0), NULL, TRUE, RELEASE.encoded)

@@ -85,7 +85,7 @@ def test_if_20_taken_messages_are_the_clients_and_stay(client: Client, connectio
     sent = send(connection, persistent=False)
     with connection.create_session() as session:
         consumer = session.create_consumer("queue:///q?readAheadAllowed=YES")
-        consumer._core.intake.asked()  # as whoever receives does
+        consumer._core.intake.request_window()  # as whoever receives does
         wait_until(lambda: consumer.read_ahead.buffered_taken == NUMBER)
         client.admin.pause_consumption("q")
         assert consumer.read_ahead.buffered_taken == NUMBER

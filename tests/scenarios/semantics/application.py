@@ -127,7 +127,7 @@ class Application:
         """Take nothing for so long that what waits in the buffer goes back (RA-13)."""
         if self._case.place is not Place.BROWSER and not self._case.taken:
             intake = self._consumer._core.intake
-            self._provider.until(lambda: not intake.holds, IDLE / 4)
+            self._provider.until(lambda: not intake.holds_messages, IDLE / 4)
         else:
             self._provider.wait(IDLE)
 

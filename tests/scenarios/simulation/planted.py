@@ -197,7 +197,7 @@ PLANTED = {
     ),
     "late-drain-ends-all-demand": PlantedFault(
         "trigger.pipeline.flow_control:FlowControl._may_starve",
-        "self._intake.asks",
+        "self._intake.running",
         "False",
         "nothing_is_stuck",
         {**SERIAL, **REDELIVERING, "faults": [stall_link], "points": ["drain"], "seconds": 3},
