@@ -32,10 +32,10 @@ from jmsclient_amqp.links.redelivering_receiver import RedeliveringReceiver
 from jmsclient_amqp.links.releasing_receiver import ReleasingReceiver
 from jmsclient_amqp.links.sender import AmqpSender
 from jmsclient_amqp.links.stream_receiver import StreamReceiver
-from jmsclient_amqp.links.subscriptions import Removal
+from jmsclient_amqp.links.subscriptions import SubscriptionRemoval
 from jmsclient_amqp.links.transaction import AmqpTransaction
 
-NUDGE: Final = 0.02
+EMPTY_FRAME_DELAY: Final = 0.02
 """Seconds after which a broker that has not answered the end of a session gets an empty frame: now and then one looks at what it
 has only when something more comes, or two seconds later (Artemis)."""
 
@@ -66,13 +66,13 @@ class AmqpSession(TransportSession):
         self._closed = False
         self._error: JmsClientError | None = None  # why the peer ended it
         self._receivers: dict[AmqpReceiver, None] = {}  # these belong to the I/O thread
-        self._others: dict[Part, None] = {}  # senders, and what else has a link
-        self._beginning: SignalSafeFuture[None] | None = None
-        self._ending: SignalSafeFuture[None] | None = None
+        self._other_links: dict[Part, None] = {}  # senders, and what else has a link
+        self._begin_future: SignalSafeFuture[None] | None = None
+        self._end_future: SignalSafeFuture[None] | None = None
         self.transaction = AmqpTransaction(context, self) if transacted else None
-        self._ended = False  # by us: everything was given back
-        self._alone = False  # and the end was sent
-        self.over = False
+        self._released = False  # by us: everything was given back
+        self._end_sent = False  # and the end was sent
+        self.is_ended = False
         """The session has ended, whoever ended it."""
 
     # -- the contract -----------------------------------------------------------------------------------------------
@@ -150,12 +150,12 @@ class AmqpSession(TransportSession):
             )
         self._loop.ask(self._unsubscribe, deadline, f"deleting subscription {name!r}", name)
 
-    def _unsubscribe(self, answer: SignalSafeFuture[None], name: str) -> None:
+    def _unsubscribe(self, future: SignalSafeFuture[None], name: str) -> None:
         if self._context.link_names.is_open(name):
-            answer.fail(IllegalStateError(f"subscription {name!r}: this connection has a consumer open on it"))
+            future.fail(IllegalStateError(f"subscription {name!r}: this connection has a consumer open on it"))
             return
-        awaited = self._context.attaching(answer, self, f"to delete the subscription {name!r}")
-        removal = Removal(self._context, self, name, awaited)
+        awaited = self._context.attaching(future, self, f"to delete the subscription {name!r}")
+        removal = SubscriptionRemoval(self._context, self, name, awaited)
         self.joined(removal)
         removal.begin()
 
@@ -176,12 +176,12 @@ class AmqpSession(TransportSession):
     @waits
     def commit(self, deadline: float | None) -> WaitSteps[None]:
         transaction = self._transaction("commit")
-        answer: SignalSafeFuture[None] = SignalSafeFuture(self._context.clock)
+        future: SignalSafeFuture[None] = SignalSafeFuture(self._context.clock)
         try:
             self.check_open()
-            yield from as_steps(self._loop.ask_with, answer, lambda *_: self._discharge(answer, fail=False), deadline, "a commit")
+            yield from as_steps(self._loop.ask_with, future, lambda *_: self._discharge(future, fail=False), deadline, "a commit")
         except RequestTimeoutError as error:
-            self._loop.tell(lambda *_: transaction.abandon(answer))
+            self._loop.tell(lambda *_: transaction.abandon(future))
             raise TransactionInDoubtError(f"the outcome of the commit is unknown: {error}") from error
         except ConnectionLostError as error:
             raise TransactionRolledBackError(f"the connection was lost before the commit: {error}") from error
@@ -189,29 +189,29 @@ class AmqpSession(TransportSession):
     @waits
     def rollback(self, *, redelivery_delay: float, deadline: float | None) -> WaitSteps[None]:
         transaction = self._transaction("rollback")
-        answer: SignalSafeFuture[None] = SignalSafeFuture(self._context.clock)
+        future: SignalSafeFuture[None] = SignalSafeFuture(self._context.clock)
         if self._context.dead or self._error is not None:
             return  # the broker has done it
         self.check_open()
         try:
-            yield from as_steps(self._loop.ask_with, answer, lambda *_: self._discharge(answer, fail=True), deadline, "a rollback")
+            yield from as_steps(self._loop.ask_with, future, lambda *_: self._discharge(future, fail=True), deadline, "a rollback")
         except RequestTimeoutError:
-            self._loop.tell(lambda *_: transaction.abandon(answer))
+            self._loop.tell(lambda *_: transaction.abandon(future))
             raise
         except (ConnectionLostError, TransactionInDoubtError):
             pass  # the broker does it
 
-    def _transaction(self, what: str) -> AmqpTransaction:
+    def _transaction(self, operation: str) -> AmqpTransaction:
         if self.transaction is None:
-            raise IllegalStateError(f"{what}: this session is not transacted")
+            raise IllegalStateError(f"{operation}: this session is not transacted")
         return self.transaction
 
-    def _discharge(self, answer: SignalSafeFuture[None], *, fail: bool) -> None:
+    def _discharge(self, future: SignalSafeFuture[None], *, fail: bool) -> None:
         assert self.transaction is not None
-        if self._ended and not fail:  # its end has undone the transaction; what is empty now would be committed
-            answer.fail(TransactionRolledBackError("the session was closed before the commit"))
+        if self._released and not fail:  # its end has undone the transaction; what is empty now would be committed
+            future.fail(TransactionRolledBackError("the session was closed before the commit"))
             return
-        self.transaction.discharge(self._context.awaited(answer), fail=fail)
+        self.transaction.discharge(self._context.awaited(future), fail=fail)
 
     # -- the end ----------------------------------------------------------------------------------------------------
 
@@ -235,146 +235,146 @@ class AmqpSession(TransportSession):
 
     # -- on the I/O thread ------------------------------------------------------------------------------------------
 
-    def begin(self, answer: SignalSafeFuture[None]) -> None:
-        """Begin the session; `answer` is given when the peer has begun it too."""
+    def begin(self, future: SignalSafeFuture[None]) -> None:
+        """Begin the session; `future` is given when the peer has begun it too."""
         self.handle = self._context.sessions.begin(self)
         if self.transaction is not None:
-            self.transaction.begin(answer)
+            self.transaction.begin(future)
         elif self.handle.remote_open:  # it is shared, and others have begun it
-            self._context.answered(answer)
-            answer.set_result(None)
+            self._context.answered(future)
+            future.set_result(None)
         else:
-            self._beginning = answer
+            self._begin_future = future
 
     def joined(self, part: AmqpReceiver | Part) -> None:
         """A receiver, a sender or another link opens in this session, and is told of its events and its end from now on."""
         if isinstance(part, AmqpReceiver):
             self._receivers[part] = None
         else:
-            self._others[part] = None
+            self._other_links[part] = None
 
     def left(self, part: AmqpReceiver | Part) -> None:
         """A receiver, a sender or another link is gone, and is told nothing any more."""
         if isinstance(part, AmqpReceiver):
             self._receivers.pop(part, None)
         else:
-            self._others.pop(part, None)
+            self._other_links.pop(part, None)
 
     def receives_from(self, address: str) -> bool:
         """Whether a receiver of this session is open on the destination of this URI."""
-        return any(receiver.open_on(address) for receiver in self._receivers)
+        return any(receiver.is_open_on(address) for receiver in self._receivers)
 
     def look(self) -> None:
         """Something has happened, to the session or to what is in it, which knows already."""
-        if self._beginning is not None and self.handle.remote_open:
-            beginning, self._beginning = self._beginning, None
+        if self._begin_future is not None and self.handle.remote_open:
+            beginning, self._begin_future = self._begin_future, None
             self._context.answered(beginning)
             beginning.set_result(None)
-        if self._ending is not None and not self.over:
-            self._end_when_quiet()
-        if self._ended and not self._alone and not self.over:
-            self._end_when_alone()
-        if not self.over and self.handle.remote_closed:
-            self._ended_by_peer_or_us()
+        if self._end_future is not None and not self.is_ended:
+            self._end_when_drained()
+        if self._released and not self._end_sent and not self.is_ended:
+            self._end_when_detached()
+        if not self.is_ended and self.handle.remote_closed:
+            self._on_ended()
 
-    def _end(self, answer: SignalSafeFuture[None], _: Any) -> None:
+    def _end(self, future: SignalSafeFuture[None], _: Any) -> None:
         """Give everything back, then end. What was handed over is counted, the rest is not (T13, T14)."""
-        if self.over:
-            answer.set_result(None)
+        if self.is_ended:
+            future.set_result(None)
             return
-        self._ending = self._context.awaited(answer)
+        self._end_future = self._context.awaited(future)
         for receiver in tuple(self._receivers):
             receiver.stop_demand()
-        self._end_when_quiet()
+        self._end_when_drained()
 
-    def _end_when_quiet(self) -> None:
+    def _end_when_drained(self) -> None:
         """Go on with the end once nothing more can arrive, so that what is on its way is given back by a word and not by the
         broker's habit."""
-        if self._ended or not all(receiver.quiet for receiver in self._receivers):
+        if self._released or not all(receiver.is_drained for receiver in self._receivers):
             return
         self._end_now()
 
     def _end_now(self, *_: Any) -> None:
-        if not self._ended and not self.over:
-            self._ended = True
+        if not self._released and not self.is_ended:
+            self._released = True
             for receiver in tuple(self._receivers):
                 receiver.release_all()
             if self.transaction is not None and self.transaction.used:
                 self.transaction.discharge(None, fail=True)
-            self._end_when_alone()
+            self._end_when_detached()
 
-    def _end_when_alone(self) -> None:
+    def _end_when_detached(self) -> None:
         """Send the end once the sessions of the receivers have ended: one broker answers only one of two ends that come
         together."""
         if any(receiver.needs_detach for receiver in self._receivers):
             return
-        self._alone = True
+        self._end_sent = True
         if self._context.sessions.shared:
-            self._leave()
+            self._close_own_links()
         else:
             self.handle.end()
-            self._loop.after(NUDGE, self._nudge)
+            self._loop.after(EMPTY_FRAME_DELAY, self._send_empty_frame)
             if self._product.end_patience is not None:
-                self._loop.after(self._product.end_patience, self._end_unanswered)
+                self._loop.after(self._product.end_patience, self._on_end_timeout)
 
-    def _leave(self) -> None:
+    def _close_own_links(self) -> None:
         """Others use the same session of the engine's: only our links go."""
         for link in self.handle.links:
-            if link.owner is not None and (link.owner in self._others or link.owner is self.transaction):
+            if link.owner is not None and (link.owner in self._other_links or link.owner is self.transaction):
                 link.close()
-        self._ended_by_peer_or_us()
+        self._on_ended()
 
-    def _nudge(self) -> None:
-        if not self.over:
+    def _send_empty_frame(self) -> None:
+        if not self.is_ended:
             self._context.engine.beat()
 
-    def _end_unanswered(self) -> None:
-        if not self.over:
-            self._ended_by_peer_or_us()
+    def _on_end_timeout(self) -> None:
+        if not self.is_ended:
+            self._on_ended()
 
-    def _ended_by_peer_or_us(self) -> None:
-        senders = [part for part in self._others if isinstance(part, AmqpSender)]
-        if self._ending is None and self._product.refuses_by_end and senders:
+    def _on_ended(self) -> None:
+        senders = [part for part in self._other_links if isinstance(part, AmqpSender)]
+        if self._end_future is None and self._product.refuses_by_end and senders:
             self._begin_again(senders)
             return
-        self.over = True
+        self.is_ended = True
         self._context.sessions.leave(self)
         self._transport.forget(self)
-        if self._ending is None:
+        if self._end_future is None:
             self._error = session_ended(self.handle.condition, ours=self.handle.failed)
             self._context.fail_attaches(None if self.handle.failed else self.handle.condition, self._error, self)
         error = self._error or ConnectionLostError("the session has ended")
-        self._lose_links(error, alone=self._ending is None)
-        for answer in (self._beginning, self._ending):
-            if answer is not None:
-                self._context.answered(answer)
-        if self._beginning is not None:
-            self._beginning.fail(error)
-        if self._ending is not None:
-            self._ending.set_result(None)
+        self._fail_links(error, connection_open=self._end_future is None)
+        for future in (self._begin_future, self._end_future):
+            if future is not None:
+                self._context.answered(future)
+        if self._begin_future is not None:
+            self._begin_future.fail(error)
+        if self._end_future is not None:
+            self._end_future.set_result(None)
 
     def _begin_again(self, senders: list[AmqpSender]) -> None:
         """The broker has ended the engine's session because it refused a sender, or what that sent: begin another, in which senders
         attach again when they are used. Receivers have sessions of their own there."""
         condition = self.handle.condition
-        wanted = {sender: sender.attaching for sender in senders}
+        is_attaching = {sender: sender.attaching for sender in senders}
         for sender in senders:
-            if not wanted[sender]:
+            if not is_attaching[sender]:
                 sender.lost(session_ended(condition))
         self.handle = self._context.sessions.begin(self)
         for sender in senders:
-            if wanted[sender]:
-                sender.session_refused(condition)
+            if is_attaching[sender]:
+                sender.on_session_refused(condition)
 
-    def _lose_links(self, error: JmsClientError, *, alone: bool) -> None:
+    def _fail_links(self, error: JmsClientError, *, connection_open: bool) -> None:
         for receiver in tuple(self._receivers):
-            receiver.lost(error, alone=alone)
-        for part in tuple(self._others):
+            receiver.lost(error, connection_open=connection_open)
+        for part in tuple(self._other_links):
             part.lost(error)
         if self.transaction is not None:
             self.transaction.lost(error)
 
     def lost(self, error: JmsClientError) -> None:
         """The connection has ended; the transport tells the listener."""
-        self.over = True
-        self._lose_links(error, alone=False)
+        self.is_ended = True
+        self._fail_links(error, connection_open=False)

@@ -41,7 +41,7 @@ from jmsclient_amqp.connection.settings import RABBITMQ_VHOST, Settings, setting
 from jmsclient_amqp.engine.connection import Engine
 from jmsclient_amqp.engine.errors import Condition, EngineError
 from jmsclient_amqp.links.rabbitmq.declared_queues import DeclaredQueues
-from jmsclient_amqp.links.temporary import Temporary
+from jmsclient_amqp.links.temporary import TemporaryNode
 from jmsclient_amqp.primitives import mapped, symbol, text
 from jmsclient_amqp.products.measured import Measured, read_measured
 from jmsclient_amqp.products.profiles import capabilities_of, product_of
@@ -50,7 +50,7 @@ from jmsclient_amqp.session import AmqpSession
 _PROPERTIES: Final = mapped(
     [symbol("product"), text("jmsclient"), symbol("version"), text("0.1"), symbol("platform"), text("Python")]
 )
-_DESIRED: Final = ("sole-connection-for-container", "DELAYED_DELIVERY", "ANONYMOUS-RELAY", "SHARED-SUBS")
+_DESIRED_CAPABILITIES: Final = ("sole-connection-for-container", "DELAYED_DELIVERY", "ANONYMOUS-RELAY", "SHARED-SUBS")
 
 
 class AmqpBackend(Backend):
@@ -75,7 +75,7 @@ class AmqpBackend(Backend):
 
     def _start(self, settings: Settings, endpoint: Endpoint, listener: TransportListener, deadline: float | None) -> AmqpTransport:
         measured = read_measured(settings.capabilities)
-        connection, already = reach(settings, endpoint.clock, deadline)
+        connection, initial_bytes = reach(settings, endpoint.clock, deadline)
         try:
             transport = AmqpTransport(settings, endpoint, listener, measured)
             name = f"jmsclient-amqp-io-{settings.host}:{settings.port}"
@@ -84,7 +84,7 @@ class AmqpBackend(Backend):
             connection.close()
             raise
         transport.context.runs_on(loop)
-        loop.start(already)
+        loop.start(initial_bytes)
         return transport
 
     def probe(self, endpoint: Endpoint, request: ProbeRequest) -> ProbeReport:
@@ -103,7 +103,7 @@ class AmqpTransport(Transport):
             idle_timeout=settings.idle_timeout,
             max_frame=settings.max_frame,
             max_message=settings.max_message,
-            desired=_DESIRED,
+            desired=_DESIRED_CAPABILITIES,
             properties=_PROPERTIES,
         )
         self.context = AmqpContext(settings, endpoint.clock, engine, has_client_id=endpoint.client_id is not None)
@@ -114,12 +114,12 @@ class AmqpTransport(Transport):
         self._clock = endpoint.clock
         self._engine = engine
         self._listener = listener
-        self._live = False  # `connect` has returned it, or is about to: a loss is told to the listener
-        self._opening: SignalSafeFuture[None] | None = None
-        self._ending: SignalSafeFuture[None] | None = None
+        self._established = False  # `connect` has returned it, or is about to: a loss is told to the listener
+        self._open_future: SignalSafeFuture[None] | None = None
+        self._close_future: SignalSafeFuture[None] | None = None
         self._sessions: dict[AmqpSession, None] = {}  # these three belong to the I/O thread
         self._own_session: AmqpSession | None = None
-        self._temporary: list[Temporary] = []
+        self._temporary_nodes: list[TemporaryNode] = []
         self._queue_check = QueueCheck(self.context, self.open_session)
         self._administration: Administration | None = None
 
@@ -131,7 +131,7 @@ class AmqpTransport(Transport):
         """Shake hands; then it knows its peer and what that can do. Raises what says what to look at."""
         peer = self._settings.peer
         try:
-            self._shake_hands(deadline)
+            self._handshake(deadline)
         except RequestTimeoutError as error:
             text = f"{peer} stopped responding after authentication ({error}); it may be overloaded or stopped, so check its log"
             raise RequestTimeoutError(text) from error
@@ -142,14 +142,14 @@ class AmqpTransport(Transport):
                 raise ConnectionLostError(f"{error}; {advice}") from error
             raise ConnectionLostError(f"{error}; this happened while opening the connection, so check the broker's log") from error
 
-    def _shake_hands(self, deadline: float | None) -> None:
+    def _handshake(self, deadline: float | None) -> None:
         try:
             self._loop.ask(self._open, deadline, f"opening the connection to {self._settings.peer}")
             self._describe_peer()
             # A broker that refuses says open first and close after; who answers a begin has not refused.
             self._loop.ask(self.context.barrier, deadline, f"opening the connection to {self._settings.peer}")
             self._check_vhost(deadline)
-            self._live = True
+            self._established = True
             if self._loop.error is not None:
                 raise self.context.lost_error()
         except BaseException:
@@ -178,14 +178,14 @@ class AmqpTransport(Transport):
                 "a path in the URL works only on RabbitMQ, so remove it or write ?vhost=NAME"
             )
 
-    def _open(self, answer: SignalSafeFuture[None], _: Any) -> None:
-        self._opening = self.context.awaited(answer)
+    def _open(self, future: SignalSafeFuture[None], _: Any) -> None:
+        self._open_future = self.context.awaited(future)
         self._engine.open()
 
     def _describe_peer(self) -> None:
-        said = self._engine.remote
-        assert said is not None
-        properties = said.properties or {}
+        remote = self._engine.remote
+        assert remote is not None
+        properties = remote.properties or {}
         if self._settings.announced_backups:
             self.backups = announced_backups(self._endpoint, properties)
         context = self.context
@@ -197,10 +197,10 @@ class AmqpTransport(Transport):
         known, offered = product_of(self.peer, self._settings.provider, self._engine.offered), self._engine.offered
         context.product = product = self._measured.of_product(known)
         self.error_destination = None if product.dead_letters is None else Queue(product.dead_letters)
-        found = capabilities_of(product, offered, self._settings.declare)
-        context.capabilities = self.capabilities = self._measured.of_capabilities(found)
-        if doubt := self._measured.doubt(self.peer):
-            emit("amqp", "measured_elsewhere", doubt, level=logging.WARNING)
+        detected = capabilities_of(product, offered, self._settings.declare)
+        context.capabilities = self.capabilities = self._measured.of_capabilities(detected)
+        if warning := self._measured.doubt(self.peer):
+            emit("amqp", "measured_elsewhere", warning, level=logging.WARNING)
         context.sessions.one_only = product.one_session
         if product.declares:
             context.queues = DeclaredQueues(context)
@@ -213,24 +213,24 @@ class AmqpTransport(Transport):
         for owner in dict.fromkeys(event.about.owner for event in engine.events()):
             if owner is not None:
                 owner.look()
-        if self._opening is not None and engine.remote_open and not engine.remote_closed:
-            opening, self._opening = self._opening, None
+        if self._open_future is not None and engine.remote_open and not engine.remote_closed:
+            opening, self._open_future = self._open_future, None
             self.context.answered(opening)
             opening.set_result(None)
         for session in tuple(self._sessions):
             session.look()
         if engine.remote_closed:
-            if self._ending is not None:
-                self.context.answered(self._ending)
+            if self._close_future is not None:
+                self.context.answered(self._close_future)
                 self._loop.stop(ConnectionLostError("this transport is closed"))
                 return
-            end = self._ended_by_peer(engine.condition)
+            end = self._remote_close_error(engine.condition)
             self.context.fail_attaches(engine.condition, end)
             raise end
 
-    def _ended_by_peer(self, condition: Condition | None) -> JmsClientError:
+    def _remote_close_error(self, condition: Condition | None) -> JmsClientError:
         peer = self._settings.peer
-        if self._live:
+        if self._established:
             return connection_ended(peer, condition)
         return not_opened(peer, condition, self.context.container if self.context.has_client_id else None)
 
@@ -240,16 +240,16 @@ class AmqpTransport(Transport):
 
     def ended(self, error: Exception) -> None:
         """See `Owner`. Everything that waits is told; the listener too, unless the end was asked for."""
-        self._loop.error = lost = self._as_lost(error)
+        self._loop.error = lost = self._connection_error(error)
         for session in tuple(self._sessions):
             session.lost(lost)
         self.context.fail_awaited(lost)
-        if self._ending is not None:
-            self._ending.set_result(None)
-        if self._live and not self.context.closing:
+        if self._close_future is not None:
+            self._close_future.set_result(None)
+        if self._established and not self.context.closing:
             self._listener.lost(lost)
 
-    def _as_lost(self, error: Exception) -> JmsClientError:
+    def _connection_error(self, error: Exception) -> JmsClientError:
         peer = self._settings.peer
         if isinstance(error, EngineError):
             return connection_ended(peer, error.condition)
@@ -289,16 +289,16 @@ class AmqpTransport(Transport):
             self._administration = administration_of(self.context, self.open_session)
         return self._administration
 
-    def _begin(self, answer: SignalSafeFuture[None], session: AmqpSession) -> None:
+    def _begin(self, future: SignalSafeFuture[None], session: AmqpSession) -> None:
         self._sessions[session] = None
         context = self.context
-        context.attaching(answer, session, "a transaction") if session.transaction else context.awaited(answer)
+        context.attaching(future, session, "a transaction") if session.transaction else context.awaited(future)
         try:
-            session.begin(answer)
+            session.begin(future)
         except EngineError as error:
             self._sessions.pop(session)
-            context.answered(answer)
-            answer.fail(no_room("a session", error))
+            context.answered(future)
+            future.fail(no_room("a session", error))
 
     def create_temporary(self, kind: Literal["queue", "topic"], deadline: float | None) -> Destination:
         """As a session's."""
@@ -306,14 +306,14 @@ class AmqpTransport(Transport):
             return self.context.queues.create_temporary(kind, deadline)
         return self._loop.ask(self._create_temporary, deadline, f"a temporary {kind}", kind)
 
-    def _create_temporary(self, answer: SignalSafeFuture[Destination], kind: Literal["queue", "topic"]) -> None:
-        if self._own_session is None or self._own_session.over:
+    def _create_temporary(self, future: SignalSafeFuture[Destination], kind: Literal["queue", "topic"]) -> None:
+        if self._own_session is None or self._own_session.is_ended:
             self._own_session = AmqpSession(self.context, self, transacted=False)
             self._begin(SignalSafeFuture(self._clock), self._own_session)
-        awaited = self.context.attaching(answer, self._own_session, f"to create a temporary {kind}")
-        made = Temporary(self.context, self._own_session, kind, awaited)
-        self._own_session.joined(made)
-        self._temporary = [one for one in self._temporary if not one.gone] + [made]
+        awaited = self.context.attaching(future, self._own_session, f"to create a temporary {kind}")
+        node = TemporaryNode(self.context, self._own_session, kind, awaited)
+        self._own_session.joined(node)
+        self._temporary_nodes = [other for other in self._temporary_nodes if not other.deleted] + [node]
 
     def delete_temporary(self, destination: Destination, deadline: float | None) -> None:
         """As a session's."""
@@ -321,15 +321,15 @@ class AmqpTransport(Transport):
         if self.context.queues is not None:
             self.context.queues.delete_temporary(destination, deadline)
 
-    def _delete_temporary(self, answer: SignalSafeFuture[None], address: str) -> None:
+    def _delete_temporary(self, future: SignalSafeFuture[None], address: str) -> None:
         if any(session.receives_from(address) for session in self._sessions):
-            answer.fail(IllegalStateError(f"{address}: a consumer is open on it"))
+            future.fail(IllegalStateError(f"{address}: a consumer is open on it"))
             return
-        for one in self._temporary:
-            if one.address == address and not one.gone:
-                one.delete(answer)
+        for node in self._temporary_nodes:
+            if node.address == address and not node.deleted:
+                node.delete(future)
                 return
-        answer.set_result(None)
+        future.set_result(None)
 
     def close(self, deadline: float | None) -> None:
         if self._loop.here:
@@ -357,8 +357,8 @@ class AmqpTransport(Transport):
         if error is not None and not isinstance(error, ConnectionLostError):
             raise error
 
-    def _close(self, answer: SignalSafeFuture[None], _: Any) -> None:
-        self._ending = self.context.awaited(answer)
+    def _close(self, future: SignalSafeFuture[None], _: Any) -> None:
+        self._close_future = self.context.awaited(future)
         self._engine.close()
         if self.context.product.end_patience is not None:
             self._loop.after(

@@ -45,7 +45,7 @@ def pair_of(connection: Connection) -> LinkPair:
 
 
 def ask(pair: LinkPair, method: str, path: str, body: Any = None) -> Any:
-    return pair.ask(method, path, body, SYSTEM_CLOCK.deadline(TIMEOUT))
+    return pair.call(method, path, body, SYSTEM_CLOCK.deadline(TIMEOUT))
 
 
 def path(name: str) -> str:

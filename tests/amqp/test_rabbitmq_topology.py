@@ -267,8 +267,8 @@ def test_the_documented_rights_are_enough(rabbitmq42, name):
 def test_a_shared_subscription_needs_no_transient_queue_and_ends_with_its_consumers(connection, name):
     queues, queue = connection._core.transport.present.context.queues, f"jmsclient.shared..{name}"
     with connection.create_session().create_shared_consumer(Topic(name), name):
-        assert queues.look(queue, None)["durable"]
-    wait_until(lambda: queues.look(queue, None) is None)
+        assert queues.get_queue(queue, None)["durable"]
+    wait_until(lambda: queues.get_queue(queue, None) is None)
 
 
 @pytest.mark.parametrize("legacy", [False, True])

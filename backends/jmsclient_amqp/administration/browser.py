@@ -15,22 +15,22 @@ from jmsclient.transport.administration import MessageInfo
 from jmsclient.transport.contract import Arrival, ReceiverSpec, TransportSession
 
 T = TypeVar("T")
-PAGE: Final = 100
-PATIENCE: Final = 30.0
+PAGE_SIZE: Final = 100
+REQUEST_TIMEOUT: Final = 30.0
 """Seconds that the broker may take for a page."""
 
 
-class _Seen(Generic[T]):
+class _BrowserSink(Generic[T]):
     """The sink: what was made of each message."""
 
-    def __init__(self, make: Callable[[Arrival, float], T], wall: float) -> None:
-        self.found: list[T] = []
+    def __init__(self, convert: Callable[[Arrival, float], T], wall: float) -> None:
+        self.results: list[T] = []
         self.error: Exception | None = None
-        self._make = make
+        self._convert = convert
         self._wall = wall
 
     def delivered(self, batch: list[Arrival]) -> None:
-        self.found += [self._make(arrival, self._wall) for arrival in batch]
+        self.results += [self._convert(arrival, self._wall) for arrival in batch]
 
     def closed(self, error: Exception | None) -> None:
         self.error = error or ConnectionLostError("the broker closed the browser")
@@ -46,35 +46,35 @@ class Browser:
         self.open_session = open_session
         self.clock = clock
 
-    def look(self, queue: Queue, selector: str | None, make: Callable[[Arrival, float], T]) -> list[T]:
-        """What `make` makes of each message that the broker shows and of the time, in order. Raises as opening a browser does."""
-        seen = _Seen(make, self.clock.wall())
+    def browse(self, queue: Queue, selector: str | None, convert: Callable[[Arrival, float], T]) -> list[T]:
+        """What `convert` makes of each message that the broker shows and of the time, in order. Raises as opening a browser does."""
+        sink = _BrowserSink(convert, self.clock.wall())
         session: Any = self.open_session(transacted=False, deadline=self._deadline())
         try:
             receiver = session.open_receiver(
-                ReceiverSpec(destination=queue, kind="browse", selector=selector), seen, self._deadline()
+                ReceiverSpec(destination=queue, kind="browse", selector=selector), sink, self._deadline()
             )
-            before = -1
-            while len(seen.found) > before and seen.error is None:
-                before = len(seen.found)
-                receiver.request(PAGE)
+            previous_count = -1
+            while len(sink.results) > previous_count and sink.error is None:
+                previous_count = len(sink.results)
+                receiver.request(PAGE_SIZE)
                 receiver.drain(self._deadline())
         finally:
             session.close(self._deadline())
-        if seen.error is not None:
-            raise seen.error
-        return seen.found
+        if sink.error is not None:
+            raise sink.error
+        return sink.results
 
     def _deadline(self) -> float | None:
-        return self.clock.deadline(PATIENCE)
+        return self.clock.deadline(REQUEST_TIMEOUT)
 
 
-def info_of(arrival: Arrival, where: Destination, wall: float) -> MessageInfo:
+def info_of(arrival: Arrival, destination: Destination, wall: float) -> MessageInfo:
     """A message that can be taken from a destination, as administration tells of it at the time `wall`."""
     sent = arrival.content.header("timestamp")
     return MessageInfo(
         message_id=arrival.content.message_id,
-        destination=where.address,
+        destination=destination.address,
         state="visible",
         owner=None,
         age=None if sent is None else max(0.0, wall - sent),

@@ -8,7 +8,7 @@ from urllib.parse import unquote
 from jmsclient.destination import Topic
 from jmsclient.transport.contract import ReceiverSpec
 from jmsclient_amqp.administration.artemis.control import BROKER, ArtemisControl
-from jmsclient_amqp.administration.management_node import PATIENCE
+from jmsclient_amqp.administration.management_node import REQUEST_TIMEOUT
 from jmsclient_amqp.connection.context import AmqpContext
 from jmsclient_amqp.links.rabbitmq.declared_queues import DeclaredQueues
 
@@ -44,23 +44,23 @@ class DeadLetterRoutes:
     def _on_artemis(self, spec: ReceiverSpec) -> str | None:
         address, qualified, _ = spec.destination.name.partition("::")
         if not qualified and not isinstance(spec.destination, Topic):  # a queue's address may have another name
-            address = next((queue["address"] for queue in self._artemis.listed("listQueues", "name", address)), address)
-        settings = self._artemis.structure(BROKER, "getAddressSettingsAsJSON", address)
+            address = next((queue["address"] for queue in self._artemis.list_all("listQueues", "name", address)), address)
+        settings = self._artemis.call_json(BROKER, "getAddressSettingsAsJSON", address)
         target = settings.get("deadLetterAddress")
         if not target or target == address:
             return None
-        if self._artemis.structure(BROKER, "getAddressSettingsAsJSON", target).get("addressFullMessagePolicy") in ("DROP", "FAIL"):
+        if self._artemis.call_json(BROKER, "getAddressSettingsAsJSON", target).get("addressFullMessagePolicy") in ("DROP", "FAIL"):
             return None
         takes_all = any(
             not queue.get("filter") and queue.get("purgeOnNoConsumers") != "true" and queue.get("enabled") != "false"
-            for queue in self._artemis.listed("listQueues", "address", target)
+            for queue in self._artemis.list_all("listQueues", "address", target)
         )
         return str(target) if takes_all or settings.get("autoCreateDeadLetterResources") else None
 
     def _on_rabbitmq(self, queues: DeclaredQueues, name: str) -> str | None:
-        deadline = self._context.clock.deadline(PATIENCE)
-        arguments = (queues.look(name, deadline) or {}).get("arguments", {})
+        deadline = self._context.clock.deadline(REQUEST_TIMEOUT)
+        arguments = (queues.get_queue(name, deadline) or {}).get("arguments", {})
         target = arguments.get("x-dead-letter-routing-key")
         if arguments.get("x-dead-letter-exchange") != "" or not target or target == name:
             return None
-        return None if queues.look(target, deadline) is None else str(target)
+        return None if queues.get_queue(target, deadline) is None else str(target)

@@ -27,7 +27,7 @@ def exchange_route(
         return destination
     origins = {_origin(message) for message in messages}
     if key is None:
-        key, *others = {own for _, own in origins} or {""}
+        key, *others = {own_key for _, own_key in origins} or {""}
         if others:
             raise InvalidDestinationError(f"the messages have different routing keys; write /exchanges/{exchange}/KEY")
     if (exchange, key) in origins:
@@ -38,7 +38,7 @@ def exchange_route(
 
 
 def _dead_letter_exchange(queues: DeclaredQueues, name: str, deadline: float | None) -> tuple[str, str | None]:
-    arguments = ((queues.look(name, deadline) if name else None) or {}).get("arguments", {})
+    arguments = ((queues.get_queue(name, deadline) if name else None) or {}).get("arguments", {})
     exchange, key = arguments.get("x-dead-letter-exchange"), arguments.get("x-dead-letter-routing-key")
     if exchange is None:
         raise InvalidDestinationError(

@@ -20,12 +20,12 @@ from jmsclient.transport.contract import ACCEPT, RELEASE, Arrival, ReceiverSpec
 from jmsclient.transport.origin import ORIGINAL_DESTINATION, unproven_properties
 from jmsclient_amqp.codec.copies import MessageCopy
 
-PAGE: Final = 100
-PATIENCE: Final = 30.0
+PAGE_SIZE: Final = 100
+REQUEST_TIMEOUT: Final = 30.0
 """Seconds that the broker may take for a page, or to confirm it."""
 
 
-class _Taken:
+class _ForwarderSink:
     """The sink: what came and was not sent on yet."""
 
     def __init__(self) -> None:
@@ -51,29 +51,29 @@ class Forwarder:
 
     def move(self, source: Queue, target: Queue, count: int) -> ManagementResult:
         """Up to `count` messages; whatever the target does not take stays."""
-        taken = _Taken()
+        sink = _ForwarderSink()
         done: list[str | None] = []
         refused: list[tuple[str | None, str]] = []
         session = self._open_session(transacted=False, deadline=self._deadline())
         try:
             sender = session.open_sender(target, self._deadline())
-            receiver = session.open_receiver(ReceiverSpec(destination=source), taken, self._deadline())
+            receiver = session.open_receiver(ReceiverSpec(destination=source), sink, self._deadline())
             while len(done) < count and not refused:
-                receiver.request(min(PAGE, count - len(done)))
+                receiver.request(min(PAGE_SIZE, count - len(done)))
                 receiver.drain(self._deadline())
-                page, taken.arrivals = taken.arrivals, []
-                if taken.error is not None:
-                    raise taken.error
+                page, sink.arrivals = sink.arrivals, []
+                if sink.error is not None:
+                    raise sink.error
                 if not page:
                     break
-                confirmed, why = self._send(sender, page)
-                receiver.settle([one for number, one in enumerate(page) if number in confirmed], ACCEPT)
-                receiver.settle([one for number, one in enumerate(page) if number not in confirmed], RELEASE)
-                done += [one.content.message_id for number, one in enumerate(page) if number in confirmed]
-                refused += [(one.content.message_id, why) for number, one in enumerate(page) if number not in confirmed]
-            left = count - len(done) - len(refused)
-            if refused and left:
-                refused.append((None, f"stayed, and {left - 1} more behind it" if left > 1 else "stayed"))
+                confirmed, reason = self._send(sender, page)
+                receiver.settle([arrival for index, arrival in enumerate(page) if index in confirmed], ACCEPT)
+                receiver.settle([arrival for index, arrival in enumerate(page) if index not in confirmed], RELEASE)
+                done += [arrival.content.message_id for index, arrival in enumerate(page) if index in confirmed]
+                refused += [(arrival.content.message_id, reason) for index, arrival in enumerate(page) if index not in confirmed]
+            remaining = count - len(done) - len(refused)
+            if refused and remaining:
+                refused.append((None, f"stayed, and {remaining - 1} more behind it" if remaining > 1 else "stayed"))
             session.flush(self._deadline())
         finally:
             session.close(self._deadline())
@@ -81,19 +81,19 @@ class Forwarder:
 
     def _send(self, sender: Any, page: list[Arrival]) -> tuple[set[int], str]:
         """Which of them the target has, and why it has not the others. Their places stand for the ids, which need not be unique."""
-        names = [str(number) for number in range(len(page))]
-        messages = [forwarded(one.content.encoded() or b"", _proven(one.content)) for one in page]
+        names = [str(index) for index in range(len(page))]
+        messages = [encode_forwarded(arrival.content.encoded() or b"", _trusted_properties(arrival.content)) for arrival in page]
         try:
-            sender.forward(names, messages, room_deadline=self._deadline(), confirm_timeout=PATIENCE)
+            sender.forward(names, messages, room_deadline=self._deadline(), confirm_timeout=REQUEST_TIMEOUT)
         except SendError as error:
-            return {int(one) for one in error.confirmed}, f"stayed: {error.args[0]}"
+            return {int(name) for name in error.confirmed}, f"stayed: {error.args[0]}"
         return set(range(len(page))), ""
 
     def _deadline(self) -> float | None:
-        return self._clock.deadline(PATIENCE)
+        return self._clock.deadline(REQUEST_TIMEOUT)
 
 
-def _proven(content: Content) -> dict[str, PropertyValue] | None:
+def _trusted_properties(content: Content) -> dict[str, PropertyValue] | None:
     """Return the properties to keep, or None for all. The copy loses the broker's record that would disprove a forged origin."""
     with suppress(MessageFormatError):
         if ORIGINAL_DESTINATION in content.properties() and (unproven := unproven_properties(content)):
@@ -101,7 +101,7 @@ def _proven(content: Content) -> dict[str, PropertyValue] | None:
     return None
 
 
-def forwarded(raw: bytes, properties: Mapping[str, PropertyValue] | None = None) -> bytes:
+def encode_forwarded(raw: bytes, properties: Mapping[str, PropertyValue] | None = None) -> bytes:
     """The message as its sender sent it. If `properties` are given, it keeps only those."""
     copy = MessageCopy(raw)
     if properties is not None:

@@ -18,17 +18,17 @@ from jmsclient_amqp.engine.performatives import Source, Target
 from jmsclient_amqp.engine.receiving import ReceivingLink
 from jmsclient_amqp.engine.session import Session
 from jmsclient_amqp.links.request_channel import ChannelLinks, RequestChannel
-from jmsclient_amqp.links.termini import own_source
+from jmsclient_amqp.links.termini import sender_source
 from jmsclient_amqp.primitives import NULL, described, listed, read, text
 
-PATIENCE: Final = 30.0
+REQUEST_TIMEOUT: Final = 30.0
 """Seconds that an answer may take."""
-LONG: Final = 600.0
+BULK_TIMEOUT: Final = 600.0
 """Seconds that an answer may take where very many messages are moved, listed or removed."""
-_CORRELATION: Final = 5
+_CORRELATION_ID_INDEX: Final = 5
 
 
-class Told(dict[str, Any]):
+class BrokerAttributes(dict[str, Any]):
     """What a broker told, by name. A name that another version of the broker does not tell is an error that says so."""
 
     def __missing__(self, name: str) -> NoReturn:
@@ -40,7 +40,7 @@ class Request(NamedTuple):
 
     properties: Mapping[str, Any]
     body: Any
-    patience: float = PATIENCE
+    timeout: float = REQUEST_TIMEOUT
 
 
 class Response(NamedTuple):
@@ -53,12 +53,12 @@ class Response(NamedTuple):
 class ManagementNode(RequestChannel[Request, Response]):
     """The management address of one connection's broker. `rights` describes the required permissions, for error messages."""
 
-    def __init__(self, context: AmqpContext, address: str, rights: str) -> None:
+    def __init__(self, context: AmqpContext, address: str, permissions: str) -> None:
         super().__init__(context, "administration", max_open=None)
         self._address = address
-        self._rights = rights
+        self._permissions = permissions
 
-    def ask(self, *requests: Request) -> list[Response]:
+    def call(self, *requests: Request) -> list[Response]:
         """Send the requests at once and wait for all responses. Call it from any thread except the I/O thread.
 
         Raises:
@@ -68,7 +68,7 @@ class ManagementNode(RequestChannel[Request, Response]):
         """
         context = self.context
         context.check_open()
-        deadline = context.clock.deadline(max(request.patience for request in requests))
+        deadline = context.clock.deadline(max(request.timeout for request in requests))
         futures: list[SignalSafeFuture[Response]] = [SignalSafeFuture(context.clock) for _ in requests]
         for future, request in zip(futures, requests, strict=True):
             context.loop.tell(self.submit, future, request)
@@ -79,19 +79,23 @@ class ManagementNode(RequestChannel[Request, Response]):
 
     def attach(self, session: Session, name: str) -> ChannelLinks:
         responses = session.receiver(name, Source(dynamic=True), Target(name), pre_settled=True)
-        requests = session.sender(name, own_source(name), Target(self._address))
+        requests = session.sender(name, sender_source(name), Target(self._address))
         return ChannelLinks(session, requests, responses)
 
     def is_ready(self, responses: ReceivingLink) -> bool:
         return bool(responses.remote_address)
 
     def transfer(self, links: ChannelLinks, request_id: str, request: Request) -> int:
-        return links.requests.send([_message(request_id, links.responses.remote_address, request)])
+        return links.requests.send([_encode_request(request_id, links.responses.remote_address, request)])
 
     def on_response(self, message: bytes) -> None:
         sections = scan(message)
         fields = read(message, sections.properties)[0] if sections.properties else []
-        future = self.pop_future(fields[_CORRELATION]) if isinstance(fields, list) and len(fields) > _CORRELATION else None
+        future = (
+            self.pop_future(fields[_CORRELATION_ID_INDEX])
+            if isinstance(fields, list) and len(fields) > _CORRELATION_ID_INDEX
+            else None
+        )
         if future is None:
             return
         properties = read(message, sections.application)[0] if sections.application else {}
@@ -102,10 +106,10 @@ class ManagementNode(RequestChannel[Request, Response]):
 
     def refusal(self, condition: Condition | None) -> ConfigurationError:
         reason = "gave no reason" if condition is None else f"reported {condition}"
-        return ConfigurationError(f"the broker refused a request to {self._address}; {self._rights}. It {reason}")
+        return ConfigurationError(f"the broker refused a request to {self._address}; {self._permissions}. It {reason}")
 
 
-def _message(name: str, reply_to: str, request: Request) -> bytes:
+def _encode_request(name: str, reply_to: str, request: Request) -> bytes:
     properties = listed([text(name), NULL, NULL, NULL, text(reply_to)])
     application = encode(dict(request.properties))
     return described(PROPERTIES, properties) + described(APPLICATION, application) + described(VALUE, encode(request.body))

@@ -25,11 +25,11 @@ from jmsclient.transport.administration import (
 )
 from jmsclient.transport.contract import Outcome, Verb
 
-Place = str | Destination
+DestinationLike = str | Destination
 STATES: Final = ("send", "delayed", "paused", "visible", "ordered", "receive")
-UNKNOWN: Final = DestinationStatistics(
-    **{one.name: None for one in fields(DestinationStatistics) if one.name != "pending_by_kind"},
-    pending_by_kind=PendingByKind(**{one.name: None for one in fields(PendingByKind)}),
+UNKNOWN_STATISTICS: Final = DestinationStatistics(
+    **{field.name: None for field in fields(DestinationStatistics) if field.name != "pending_by_kind"},
+    pending_by_kind=PendingByKind(**{field.name: None for field in fields(PendingByKind)}),
 )
 """The numbers of a broker that tells none."""
 
@@ -38,48 +38,53 @@ class PartialAdministration(Administration):
     """See the module."""
 
     product: ClassVar[str]
-    reasons: ClassVar[Mapping[str, str]]
+    unsupported_reasons: ClassVar[Mapping[str, str]]
 
     def _refuse(self, call: str) -> NoReturn:
-        raise UnsupportedFeatureError(f"{call}: {self.product} {self.reasons[call]}")
+        raise UnsupportedFeatureError(f"{call}: {self.product} {self.unsupported_reasons[call]}")
 
     def destinations(self) -> list[Destination]:
         self._refuse("destinations")
 
-    def reset_statistics(self, destination: Place) -> None:
+    def reset_statistics(self, destination: DestinationLike) -> None:
         self._refuse("reset_statistics")
 
-    def messages(self, destination: Place, selector: str | None = None, state: str | None = None) -> list[MessageInfo]:
+    def messages(self, destination: DestinationLike, selector: str | None = None, state: str | None = None) -> list[MessageInfo]:
         self._refuse("messages")
 
-    def holders(self, destination: Place | None = None) -> list[MessageHolder]:
+    def holders(self, destination: DestinationLike | None = None) -> list[MessageHolder]:
         self._refuse("holders")
 
-    def pause_production(self, destination: Place | None = None) -> bool:
+    def pause_production(self, destination: DestinationLike | None = None) -> bool:
         self._refuse("pause_production")
 
-    def resume_production(self, destination: Place | None = None) -> bool:
+    def resume_production(self, destination: DestinationLike | None = None) -> bool:
         self._refuse("pause_production")
 
-    def pause_insertion(self, destination: Place | None = None) -> bool:
+    def pause_insertion(self, destination: DestinationLike | None = None) -> bool:
         self._refuse("pause_insertion")
 
-    def resume_insertion(self, destination: Place | None = None) -> bool:
+    def resume_insertion(self, destination: DestinationLike | None = None) -> bool:
         self._refuse("pause_insertion")
 
-    def pause_consumption(self, destination: Place | None = None) -> bool:
+    def pause_consumption(self, destination: DestinationLike | None = None) -> bool:
         self._refuse("pause_consumption")
 
-    def resume_consumption(self, destination: Place | None = None) -> bool:
+    def resume_consumption(self, destination: DestinationLike | None = None) -> bool:
         self._refuse("pause_consumption")
 
     def move(
-        self, destination: Place, target: Place, selector: str | None = None, *, message_ids: Sequence[str] | None = None
+        self,
+        destination: DestinationLike,
+        target: DestinationLike,
+        selector: str | None = None,
+        *,
+        message_ids: Sequence[str] | None = None,
     ) -> ManagementResult:
         self._refuse("move")
 
     def delete(
-        self, destination: Place, selector: str | None = None, *, message_ids: Sequence[str] | None = None
+        self, destination: DestinationLike, selector: str | None = None, *, message_ids: Sequence[str] | None = None
     ) -> ManagementResult:
         self._refuse("delete")
 
@@ -91,41 +96,41 @@ class PartialAdministration(Administration):
 
     # -- making -----------------------------------------------------------------------------------------------------
 
-    def _define(self, where: Queue | Topic, settings: dict[str, Any]) -> None:
-        if isinstance(where, Topic):
-            self._make_topic(where, _wishes(Administration.create_topic, settings))
+    def _define(self, destination: Queue | Topic, settings: dict[str, Any]) -> None:
+        if isinstance(destination, Topic):
+            self._create_topic(destination, _explicit_settings(Administration.create_topic, settings))
         else:
-            self._make_queue(where, _wishes(Administration.create_queue, settings))
+            self._create_queue(destination, _explicit_settings(Administration.create_queue, settings))
 
-    def _make_queue(self, where: Queue, wishes: dict[str, Any]) -> None:
+    def _create_queue(self, queue: Queue, settings: dict[str, Any]) -> None:
         """Make it with these settings, which are those that the caller gave; what is left out is the broker's own."""
         self._refuse("create_queue")
 
-    def _make_topic(self, where: Topic, wishes: dict[str, Any]) -> None:
+    def _create_topic(self, topic: Topic, settings: dict[str, Any]) -> None:
         """Make the topic with these settings, which are those that the caller gave."""
         self._refuse("create_topic")
 
-    def _check_settings(self, where: Destination, wishes: Iterable[str], known: Iterable[str]) -> None:
+    def _check_settings(self, destination: Destination, settings: Iterable[str], supported: Iterable[str]) -> None:
         """Raises UnsupportedFeatureError for what this broker has no setting for."""
-        refused = sorted(set(wishes) - set(known))
-        if refused:
+        unsupported = sorted(set(settings) - set(supported))
+        if unsupported:
             raise UnsupportedFeatureError(
-                f"{where.address}: {self.product} does not support {', '.join(refused)}; supported settings: "
-                f"{', '.join(sorted(known))}"
+                f"{destination.address}: {self.product} does not support {', '.join(unsupported)}; supported settings: "
+                f"{', '.join(sorted(supported))}"
             )
 
 
-def _wishes(call: Any, given: Mapping[str, Any]) -> dict[str, Any]:
+def _explicit_settings(method: Any, settings: Mapping[str, Any]) -> dict[str, Any]:
     """What differs from the defaults of the contract's call; the error destination always, for a queue without one loses
     messages."""
-    parameters = inspect.signature(call).parameters
-    return {name: value for name, value in given.items() if value != parameters[name].default or name == "error_destination"}
+    parameters = inspect.signature(method).parameters
+    return {name: value for name, value in settings.items() if value != parameters[name].default or name == "error_destination"}
 
 
 # -- arguments ----------------------------------------------------------------------------------------------------------
 
 
-def checked_state(state: str | None) -> None:
+def check_state(state: str | None) -> None:
     """Raises ConfigurationError for what is none."""
     if state is not None and state.removesuffix("+transaction") not in STATES:
         raise ConfigurationError(f"state={state!r}: expected one of {', '.join(STATES)}")
@@ -136,7 +141,7 @@ def checked_verb(outcome: Outcome | str) -> Verb:
     try:
         return outcome.verb if isinstance(outcome, Outcome) else Verb(outcome)
     except ValueError:
-        raise ConfigurationError(f"outcome={outcome!r}: expected one of {', '.join(one.value for one in Verb)}") from None
+        raise ConfigurationError(f"outcome={outcome!r}: expected one of {', '.join(verb.value for verb in Verb)}") from None
 
 
 # -- answers ------------------------------------------------------------------------------------------------------------
@@ -152,13 +157,13 @@ def becomes_true(condition: Callable[[], bool], timeout: float = 5.0) -> bool:
     return True
 
 
-def why_not(administration: Administration, product: str, name: str) -> str:
+def unknown_owner_message(administration: Administration, product: str, name: str) -> str:
     """Why an owner of that name cannot be freed: there is none, or it is the id of a message, which cannot be freed alone."""
-    for where in dict.fromkeys(one.destination for one in administration.holders()):
-        for one in administration.messages(where, state="receive"):
-            if one.message_id == name and one.owner is not None:
+    for destination in dict.fromkeys(holder.destination for holder in administration.holders()):
+        for message in administration.messages(destination, state="receive"):
+            if message.message_id == name and message.owner is not None:
                 return (
-                    f"{name} is held by {one.owner}, and {product} can only free all of an owner's messages together: "
-                    f"specify {one.owner}"
+                    f"{name} is held by {message.owner}, and {product} can only free all of an owner's messages together: "
+                    f"specify {message.owner}"
                 )
     return f"{name!r} matches no held message and no owner of one"

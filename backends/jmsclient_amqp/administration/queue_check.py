@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from jmsclient_amqp.administration.artemis.control import ArtemisControl
 
 _NO_ANYCAST_QUEUE: Final = ("amqp:not-found", "not configured for queue", "Incorrect Routing Type")
-_DISCARDS: Final = "DISCARD_UNROUTABLE"
+_DISCARD_UNROUTABLE: Final = "DISCARD_UNROUTABLE"
 """The target capability with which Broker-J marks an exchange that drops unroutable messages."""
 
 
@@ -73,7 +73,7 @@ class QueueCheck:
         session = self._open_session(transacted=False, deadline=deadline)
         try:
             target = session.open_sender(destination, deadline).link.remote_terminus  # attaching may create the queue
-            if isinstance(target, Target) and _DISCARDS in [str(one) for one in target.capabilities]:
+            if isinstance(target, Target) and _DISCARD_UNROUTABLE in [str(capability) for capability in target.capabilities]:
                 raise NotAQueueError.of(destination)
             if self._context.product.queue_check == "browse":
                 _attach_browser(session, destination, deadline)

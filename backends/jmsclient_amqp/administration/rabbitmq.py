@@ -17,11 +17,11 @@ from jmsclient.selector import compile_selector
 from jmsclient.transport.administration import DestinationStatistics, ManagementResult, checked_ids, checked_target
 from jmsclient_amqp.administration.browser import Browser
 from jmsclient_amqp.administration.forwarder import Forwarder
-from jmsclient_amqp.administration.partial import UNKNOWN, PartialAdministration, Place
+from jmsclient_amqp.administration.partial import UNKNOWN_STATISTICS, DestinationLike, PartialAdministration
 from jmsclient_amqp.connection.context import AmqpContext
 from jmsclient_amqp.links.rabbitmq.declared_queues import DeclaredQueues, queue_path
 
-PATIENCE: Final = 30.0
+REQUEST_TIMEOUT: Final = 30.0
 """Seconds that an answer may take."""
 _CONFLICT: Final = 409
 _ARGUMENTS: Final = {
@@ -31,17 +31,17 @@ _ARGUMENTS: Final = {
     "error_destination": "x-dead-letter-routing-key",
 }
 """What the settings of `create_queue` are called there."""
-_SHOWS_NONE: Final = "cannot list messages or their owners over AMQP; use its management plugin"
+_CANNOT_LIST: Final = "cannot list messages or their owners over AMQP; use its management plugin"
 
 
 class RabbitMQAdministration(PartialAdministration):
     """See the module."""
 
     product = "RabbitMQ"
-    reasons = {  # noqa: RUF012  nobody changes it
+    unsupported_reasons = {  # noqa: RUF012  nobody changes it
         "destinations": "does not list its queues over AMQP 1.0: specify a queue, or run `rabbitmqctl list_queues`",
         "reset_statistics": "keeps no high-water marks",
-        **dict.fromkeys(("messages", "holders", "recover_stuck"), _SHOWS_NONE),
+        **dict.fromkeys(("messages", "holders", "recover_stuck"), _CANNOT_LIST),
         **dict.fromkeys(("pause_production", "pause_insertion", "pause_consumption"), "does not support pausing"),
         "delete": "cannot delete individual messages; use drain to empty a queue",
         "create_quota": "has no shared quotas; limit a single queue with create_queue(messages_maximum=…)",
@@ -55,34 +55,39 @@ class RabbitMQAdministration(PartialAdministration):
         self._forwarder = Forwarder(browser.open_session, context.clock)
 
     def _deadline(self) -> float | None:
-        return self._clock.deadline(PATIENCE)
+        return self._clock.deadline(REQUEST_TIMEOUT)
 
-    def _look(self, destination: Place) -> tuple[Queue, dict[str, Any]]:
-        where = parse_destination(destination)
-        if isinstance(where, Topic):
+    def _inspect(self, destination: DestinationLike) -> tuple[Queue, dict[str, Any]]:
+        queue = parse_destination(destination)
+        if isinstance(queue, Topic):
             raise UnsupportedFeatureError(
-                f"{where.address}: on RabbitMQ a topic is a routing key and stores no messages; specify a queue"
+                f"{queue.address}: on RabbitMQ a topic is a routing key and stores no messages; specify a queue"
             )
-        where = Queue(self._naming.queue_name(where))
-        found = self._queues.look(where.name, self._deadline())
-        if found is None:
-            raise InvalidDestinationError(f"there is no queue {where.address}")
-        return where, dict(found)
+        queue = Queue(self._naming.queue_name(queue))
+        details = self._queues.get_queue(queue.name, self._deadline())
+        if details is None:
+            raise InvalidDestinationError(f"there is no queue {queue.address}")
+        return queue, dict(details)
 
-    def statistics(self, destination: Place) -> DestinationStatistics:
+    def statistics(self, destination: DestinationLike) -> DestinationStatistics:
         """What can be taken, and how many consumers there are: that is all that is told."""
-        _, found = self._look(destination)
+        _, details = self._inspect(destination)
         return replace(
-            UNKNOWN,
-            messages_current=int(found["message_count"]),
-            consumers_current=int(found["consumer_count"]),
+            UNKNOWN_STATISTICS,
+            messages_current=int(details["message_count"]),
+            consumers_current=int(details["consumer_count"]),
             production_paused=False,
             insertion_paused=False,
             consumption_paused=False,
         )
 
     def move(
-        self, destination: Place, target: Place, selector: str | None = None, *, message_ids: Sequence[str] | None = None
+        self,
+        destination: DestinationLike,
+        target: DestinationLike,
+        selector: str | None = None,
+        *,
+        message_ids: Sequence[str] | None = None,
     ) -> ManagementResult:
         """Move as many messages as are there now, from the head on, each copied first and then accepted. One that a crash strikes
         is on both."""
@@ -90,41 +95,41 @@ class RabbitMQAdministration(PartialAdministration):
             raise UnsupportedFeatureError(
                 "move: RabbitMQ moves messages only from the head of a queue; remove the selector and message ids"
             )
-        where, found = self._look(destination)
-        into, _ = self._look(checked_target(where, target))
-        return self._forwarder.move(where, checked_target(where, into), int(found["message_count"]))
+        source, details = self._inspect(destination)
+        target_queue, _ = self._inspect(checked_target(source, target))
+        return self._forwarder.move(source, checked_target(source, target_queue), int(details["message_count"]))
 
-    def drain(self, destination: Place) -> ManagementResult:
-        where, _ = self._look(destination)
-        path = f"{queue_path(where.name)}/messages"
-        reply = self._queues.ask("DELETE", path, None, self._deadline(), f"to empty {where.address}")
+    def drain(self, destination: DestinationLike) -> ManagementResult:
+        queue, _ = self._inspect(destination)
+        path = f"{queue_path(queue.name)}/messages"
+        reply = self._queues.request("DELETE", path, None, self._deadline(), f"to empty {queue.address}")
         return ManagementResult(unnamed=int(reply.body["message_count"]))
 
     # -- making -----------------------------------------------------------------------------------------------------
 
-    def _make_queue(self, where: Queue, wishes: dict[str, Any]) -> None:
-        self._check_settings(where, wishes, _ARGUMENTS)
-        arguments = self._queues.arguments(where.name)
-        for name, value in wishes.items():
+    def _create_queue(self, queue: Queue, settings: dict[str, Any]) -> None:
+        self._check_settings(queue, settings, _ARGUMENTS)
+        arguments = self._queues.default_arguments(queue.name)
+        for name, value in settings.items():
             arguments[_ARGUMENTS[name]] = value
-        dead_letters = wishes["error_destination"]
-        if dead_letters in (None, where.name):
+        dead_letter_queue = settings["error_destination"]
+        if dead_letter_queue in (None, queue.name):
             for name in ("x-dead-letter-exchange", "x-dead-letter-routing-key", "x-dead-letter-strategy"):
                 arguments.pop(name, None)
-        elif self._queues.look(dead_letters, self._deadline()) is None:
-            self._make_queue(Queue(dead_letters), {"error_destination": None, "redelivery_limit": -1})
-        reply = self._queues.declare(where.name, {"durable": True, "arguments": arguments}, self._deadline())
+        elif self._queues.get_queue(dead_letter_queue, self._deadline()) is None:
+            self._create_queue(Queue(dead_letter_queue), {"error_destination": None, "redelivery_limit": -1})
+        reply = self._queues.declare(queue.name, {"durable": True, "arguments": arguments}, self._deadline())
         if reply.status == _CONFLICT:
             raise IllegalStateError(
-                f"{where.address} already exists with different settings, which RabbitMQ cannot change: {reply.body}"
+                f"{queue.address} already exists with different settings, which RabbitMQ cannot change: {reply.body}"
             )
 
-    def _make_topic(self, where: Topic, wishes: dict[str, Any]) -> None:
+    def _create_topic(self, topic: Topic, settings: dict[str, Any]) -> None:
         """A topic needs nothing: it is a word on an exchange that every virtual host has."""
-        self._check_settings(where, wishes.keys() - {"error_destination"}, ())
+        self._check_settings(topic, settings.keys() - {"error_destination"}, ())
 
-    def delete_destination(self, destination: Place) -> None:
-        where, found = self._look(destination)
-        if found["consumer_count"]:
-            raise IllegalStateError(f"delete_destination: {where.address} has consumers; close them first")
-        self._queues.delete(where.name, self._deadline())
+    def delete_destination(self, destination: DestinationLike) -> None:
+        queue, details = self._inspect(destination)
+        if details["consumer_count"]:
+            raise IllegalStateError(f"delete_destination: {queue.address} has consumers; close them first")
+        self._queues.delete(queue.name, self._deadline())

@@ -8,33 +8,37 @@ from jmsclient.transport.administration import ManagementResult
 from jmsclient_amqp.administration.sent_ids import sent_id
 
 
-class Taking:
+class ResultCollector:
     """One move, delete or drain. `wanted` are the ids that were named, None where none were; `selective`: a selector chose, too."""
 
-    def __init__(self, wanted: tuple[str, ...] | None, *, selective: bool) -> None:
-        self.wanted = wanted
-        self.selective = selective
+    def __init__(self, message_ids: tuple[str, ...] | None, *, has_selector: bool) -> None:
+        self.message_ids = message_ids
+        self.has_selector = has_selector
         self.done: list[str | None] = []
         self.refused: list[tuple[str | None, str]] = []
         self.unnamed = 0
-        self._ids = None if wanted is None else {sent_id(one) for one in wanted}
+        self._ids = None if message_ids is None else {sent_id(message_id) for message_id in message_ids}
 
     @property
-    def whole(self) -> bool:
+    def selects_all(self) -> bool:
         """Everything is to go."""
-        return self.wanted is None and not self.selective
+        return self.message_ids is None and not self.has_selector
 
-    def wants(self, message_id: str | None) -> bool:
+    def includes(self, message_id: str | None) -> bool:
         """The message is among those that were named, or none were."""
         return self._ids is None or (message_id is not None and sent_id(message_id) in self._ids)
 
-    def refuse(self, message_ids: Iterable[str | None], why: str) -> None:
+    def refuse(self, message_ids: Iterable[str | None], reason: str) -> None:
         """Note messages that stayed where they are, and why."""
-        self.refused += [(one, why) for one in message_ids]
+        self.refused += [(message_id, reason) for message_id in message_ids]
 
     def result(self) -> ManagementResult:
         """What is told; whatever was named and not met was not there."""
-        met = {sent_id(one) for one in (*self.done, *(one for one, _ in self.refused)) if one is not None}
-        missing = "not there, or not selected" if self.selective else "not there"
-        self.refuse([one for one in self.wanted or () if sent_id(one) not in met], missing)
+        handled = {
+            sent_id(message_id)
+            for message_id in (*self.done, *(message_id for message_id, _ in self.refused))
+            if message_id is not None
+        }
+        missing = "not there, or not selected" if self.has_selector else "not there"
+        self.refuse([message_id for message_id in self.message_ids or () if sent_id(message_id) not in handled], missing)
         return ManagementResult(done=tuple(self.done), refused=tuple(self.refused), unnamed=self.unnamed)

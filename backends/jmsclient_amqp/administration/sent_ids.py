@@ -12,7 +12,7 @@ def sent_id(message_id: str) -> str:
     kind, _, value = message_id.removeprefix("ID:AMQP_").partition(":")
     if kind != "BINARY":
         return value
-    return "".join(chr(one) if 32 <= one < 127 else f"\\x{one:02x}" for one in bytes.fromhex(value))
+    return "".join(chr(byte) if 32 <= byte < 127 else f"\\x{byte:02x}" for byte in bytes.fromhex(value))
 
 
 def listed_id(text: str | None) -> str | None:

@@ -18,18 +18,18 @@ class SendBatch:
     """The messages of one send. The I/O thread writes its figures, the sender's caller reads them."""
 
     __slots__ = (
-        "begun",
+        "backpressured",
         "blocked",
         "cancelled",
         "error",
         "failures",
         "ids",
-        "left",
         "messages",
         "outcomes",
+        "pipelined",
         "receipts",
+        "remaining",
         "size",
-        "unread",
         "wakeup",
         "written",
         "written_at",
@@ -47,32 +47,32 @@ class SendBatch:
         """How many the engine has."""
         self.written_at: float | None = None
         """When the engine got the last message (monotonic); None: it has not yet."""
-        self.left = len(messages)
+        self.remaining = len(messages)
         """How many are not decided, written or not."""
         self.outcomes: list[PeerOutcome | None] = [None] * len(messages)
         self.failures = 0
         self.error: JmsClientError | None = None
         self.cancelled = False
-        self.unread = False
+        self.backpressured = False
         """The send was cancelled while there was credit: the peer did not read what was sent before."""
         self.blocked = False
         """The send was cancelled during a resource alarm."""
-        self.begun = False
+        self.pipelined = False
         """Handed over before anybody waits for it (`Sender.begin`)."""
 
     @property
-    def average(self) -> int:
+    def average_size(self) -> int:
         """Bytes of a message, about."""
         return max(1, self.size // max(1, len(self.messages)))
 
     @property
-    def over(self) -> bool:
-        return self.left == 0 or self.error is not None or (self.cancelled and self.undecided == 0)
+    def finished(self) -> bool:
+        return self.remaining == 0 or self.error is not None or (self.cancelled and self.in_flight == 0)
 
     @property
-    def undecided(self) -> int:
+    def in_flight(self) -> int:
         """How many messages were written whose fate the peer has not told."""
-        return self.written - (len(self.messages) - self.left)
+        return self.written - (len(self.messages) - self.remaining)
 
     @property
     def failed(self) -> bool:
@@ -81,29 +81,31 @@ class SendBatch:
 
     def fail(self, error: JmsClientError) -> None:
         """The link is gone: messages that were written are in doubt, the others are not sent any more."""
-        if not self.over:
+        if not self.finished:
             self.error = error
         self.wakeup.wake()
 
-    def decide(self, index: int, count: int, outcome: PeerOutcome) -> None:
+    def record_outcome(self, index: int, count: int, outcome: PeerOutcome) -> None:
         """The peer has decided about `count` messages from `index` on."""
         self.outcomes[index : index + count] = [outcome] * count
         if outcome.code != ACCEPTED:
             self.failures += count
-        self.left -= count
-        if self.over:
+        self.remaining -= count
+        if self.finished:
             self.wakeup.wake()
 
     def indices(self, *, confirmed: bool) -> list[int]:
         """The indices of messages that were written and accepted, or, where `confirmed` is False, written and not decided."""
-        wanted = (lambda one: one is not None and one.code == ACCEPTED) if confirmed else (lambda one: one is None)
-        return [index for index in range(self.written) if wanted(self.outcomes[index])]
+        matches = (
+            (lambda outcome: outcome is not None and outcome.code == ACCEPTED) if confirmed else (lambda outcome: outcome is None)
+        )
+        return [index for index in range(self.written) if matches(self.outcomes[index])]
 
 
 class SentRun:
     """Messages of one batch that were sent one after the other."""
 
-    __slots__ = ("batch", "count", "index", "left", "number")
+    __slots__ = ("batch", "count", "index", "number", "remaining")
 
     def __init__(self, batch: SendBatch, index: int, number: int, count: int) -> None:
         self.batch = batch
@@ -112,19 +114,19 @@ class SentRun:
         self.number = number
         """The first message's delivery number on the link."""
         self.count = count
-        self.left = count
+        self.remaining = count
         """How many are not decided."""
 
 
-def failure(batch: SendBatch, name: str, confirm_timeout: float | None, *, exchange: bool = False) -> JmsClientError:
+def send_error(batch: SendBatch, name: str, confirm_timeout: float | None, *, exchange: bool = False) -> JmsClientError:
     """What to raise: nothing was sent, or which were confirmed, are in doubt, were not sent."""
     ids = batch.ids
     confirmed = [ids[index] for index in batch.indices(confirmed=True)]
     in_doubt = [ids[index] for index in batch.indices(confirmed=False)]
     known = {*confirmed, *in_doubt}
-    unsent = [one for one in ids if one not in known]
-    lacking = "did not read enough data" if batch.unread else "gave no credit"
-    refused = next((one for one in batch.outcomes if one is not None and one.code != ACCEPTED), None)
+    unsent = [message_id for message_id in ids if message_id not in known]
+    shortage = "did not read enough data" if batch.backpressured else "gave no credit"
+    refused = next((outcome for outcome in batch.outcomes if outcome is not None and outcome.code != ACCEPTED), None)
     cause = None if refused is None else never_accepted(name, refused.condition)
     if batch.error is not None:
         if not confirmed and not in_doubt and refused is None:
@@ -134,7 +136,7 @@ def failure(batch: SendBatch, name: str, confirm_timeout: float | None, *, excha
         text = f"{name}: the exchange routed the message to no queue; bind a queue, or check the routing key"
         cause = NotAQueueError(text)
     elif refused is not None:
-        text = f"{name}: the broker {_said(refused)}"
+        text = f"{name}: the broker {_describe_outcome(refused)}"
         full = refused.condition is not None and refused.condition.name == "amqp:resource-limit-exceeded"
         if full and not confirmed and not in_doubt:
             return ResourceAllocationError(text)
@@ -143,17 +145,17 @@ def failure(batch: SendBatch, name: str, confirm_timeout: float | None, *, excha
         if not batch.written:
             return ResourceAllocationError(text)
     elif batch.cancelled and not batch.written:
-        return ResourceAllocationError(f"{name}: the broker {lacking} in time, so nothing was sent")
+        return ResourceAllocationError(f"{name}: the broker {shortage} in time, so nothing was sent")
     elif batch.cancelled and not in_doubt:
-        text = f"{name}: the broker {lacking} in time for the remaining messages"
+        text = f"{name}: the broker {shortage} in time for the remaining messages"
     else:
         text = f"{name}: no confirmation within {confirm_timeout} s"
-    failure = SendError(text, confirmed=confirmed, in_doubt=in_doubt, unsent=unsent)
-    failure.__cause__ = batch.error or cause
-    return failure
+    error = SendError(text, confirmed=confirmed, in_doubt=in_doubt, unsent=unsent)
+    error.__cause__ = batch.error or cause
+    return error
 
 
-def _said(outcome: PeerOutcome) -> str:
+def _describe_outcome(outcome: PeerOutcome) -> str:
     if outcome.code == REJECTED:
         return not_accepted(outcome.condition)
     if outcome.code == RELEASED:

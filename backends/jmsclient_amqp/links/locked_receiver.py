@@ -7,8 +7,8 @@ from typing import Final
 from jmsclient.transport.contract import Arrival
 from jmsclient_amqp.links.receiver import AmqpReceiver, integer_annotation
 
-_SHORTEST_LOCK: Final = 5.0
-_LONGEST_LOCK: Final = 300.0
+_MIN_LOCK_SECONDS: Final = 5.0
+_MAX_LOCK_SECONDS: Final = 300.0
 
 
 class LockedReceiver(AmqpReceiver):
@@ -20,6 +20,6 @@ class LockedReceiver(AmqpReceiver):
             expiry = integer_annotation(arrival, "x-opt-locked-until")
             if expiry is not None and not arrival.settled:
                 # Bounded, because a wrong local clock would otherwise release every message at once, or never.
-                self.hold_limit = min(max(expiry / 1000 - wall, _SHORTEST_LOCK), _LONGEST_LOCK)
+                self.hold_limit = min(max(expiry / 1000 - wall, _MIN_LOCK_SECONDS), _MAX_LOCK_SECONDS)
                 arrival.locked_until = now + self.hold_limit
         super()._deliver(batch)

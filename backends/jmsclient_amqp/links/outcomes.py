@@ -15,11 +15,11 @@ from jmsclient_amqp.engine.delivery_states import ACCEPT, RELEASE, DeliveryState
 from jmsclient_amqp.engine.errors import Condition
 from jmsclient_amqp.products.profiles import Product
 
-_FAILED: Final = modified(failed=True, undeliverable=False)
-_ELSEWHERE: Final = modified(failed=True, undeliverable=True)
-_OVER: Final = DeliveryState(*ACCEPT)
+_DELIVERY_FAILED: Final = modified(failed=True, undeliverable=False)
+_UNDELIVERABLE_HERE: Final = modified(failed=True, undeliverable=True)
+_ACCEPT_EXPIRED: Final = DeliveryState(*ACCEPT)
 """No `ACCEPT`, for it joins no transaction: what has expired is over whatever becomes of that."""
-_REJECT: Final = "jmsclient:rejected"
+_REJECT_CONDITION: Final = "jmsclient:rejected"
 
 
 def state_of(outcome: Outcome, product: Product) -> DeliveryState:
@@ -30,13 +30,13 @@ def state_of(outcome: Outcome, product: Product) -> DeliveryState:
         case Verb.RELEASE:
             return RELEASE
         case Verb.RETRY:
-            return _FAILED if product.modified else RELEASE
+            return _DELIVERY_FAILED if product.modified else RELEASE
         case Verb.RETRY_ELSEWHERE:
-            return _ELSEWHERE if product.elsewhere else _FAILED if product.modified else RELEASE
+            return _UNDELIVERABLE_HERE if product.elsewhere else _DELIVERY_FAILED if product.modified else RELEASE
         case Verb.DEAD_LETTER:
-            return _dead_lettered(outcome) if product.peek_lock else _rejected(outcome.reason or "")
+            return _service_bus_rejected(outcome) if product.peek_lock else _rejected(outcome.reason or "")
         case Verb.EXPIRE:
-            return _ELSEWHERE if product.elsewhere else _OVER
+            return _UNDELIVERABLE_HERE if product.elsewhere else _ACCEPT_EXPIRED
 
 
 def state_of_default(outcome: DefaultOutcome, product: Product) -> DeliveryState:
@@ -46,7 +46,7 @@ def state_of_default(outcome: DefaultOutcome, product: Product) -> DeliveryState
     return modified(failed=FAILED in outcome.flags, undeliverable=ELSEWHERE in outcome.flags and product.elsewhere)
 
 
-def _dead_lettered(outcome: Outcome) -> DeliveryState:
+def _service_bus_rejected(outcome: Outcome) -> DeliveryState:
     """Reject a message on Service Bus, which stores the error's info map as properties of the dead letter."""
     reason = (outcome.reason or "rejected")[:1024]
     error = [outcome.properties.get(name) for name in ("JMS_jmsclient_error_type", "JMS_jmsclient_error_text")]
@@ -57,4 +57,4 @@ def _dead_lettered(outcome: Outcome) -> DeliveryState:
 
 @lru_cache(maxsize=64)
 def _rejected(reason: str) -> DeliveryState:
-    return rejected(Condition(_REJECT, reason[:1024]))
+    return rejected(Condition(_REJECT_CONDITION, reason[:1024]))

@@ -65,39 +65,39 @@ class AmqpReceiver(Receiver):
     and destinations override `_request`, `_deliver`, `_settle`, `_apply`, `_recycle`, `_detach` and `_return_held`.
     """
 
-    def __init__(self, context: AmqpContext, home: Home, spec: ReceiverSpec, sink: Sink) -> None:
+    def __init__(self, context: AmqpContext, session: Home, spec: ReceiverSpec, sink: Sink) -> None:
         self.spec = spec
         self._context = context
-        self._home = home
+        self._session = session
         self._sink = sink
         self._loop = context.loop
-        self._tell = context.loop.tell
-        self._transaction = home.transaction
+        self._post = context.loop.tell
+        self._transaction = session.transaction
         self._product = product = context.product
         self._counts = product.counts
-        self._derives = product.first_acquirer  # the delivery count comes from a flag
+        self._derives_count = product.first_acquirer  # the delivery count comes from a flag
         self._keeps_returned = product.keeps_returned
-        self._topic = isinstance(spec.destination, Topic)
+        self._is_topic = isinstance(spec.destination, Topic)
         self._drainable = context.capabilities.drain != "no"
         self._takes_all = spec.takes_all and product.settles_what_arrives  # otherwise a close would lose messages in transit
         self._closed = False
         """Nothing is delivered any more. Any thread may set this."""
         self._accepted: deque[Arrival] = deque()
-        self._round = 1  # one more than the number of times that the I/O thread has collected `_accepted`
-        self._told = 0  # the last round for which a collection was posted
-        self._stale = 0
+        self._accept_generation = 1  # one more than the number of times that the I/O thread has collected `_accepted`
+        self._posted_generation = 0  # the last round for which a collection was posted
+        self._stale_count = 0
         self._warned = False
 
         # The rest belongs to the I/O thread.
         self.link = ReceiverLink(
             context,
-            home,
+            session,
             spec,
             self,
             takes_all=self._takes_all,
-            on_released=lambda numbers: self._tell(self._released_by_broker, numbers),
+            on_released=lambda numbers: self._post(self._on_released_by_broker, numbers),
         )
-        self._what = self.link.description
+        self._description = self.link.description
         self._credit = LinkCredit(context, self.link)
         self._drain = LinkDrain(
             context, self.link, self._transaction, is_browser=spec.kind == "browse", on_timeout=self._on_drain_timeout
@@ -117,30 +117,30 @@ class AmqpReceiver(Receiver):
         if source is not None:
             self.link.address, self.error_destination = source.address, source.dead_letters
             self.may_drop_released, self.hold_limit = source.may_drop_released, source.hold_limit
-            self._derives = source.type != "quorum"
+            self._derives_count = source.type != "quorum"
             self.release_counts = source.type != "stream"  # as the redelivered flag, or towards the delivery limit
             self.resume_state = self.resume_state or ResumeState(source)
         try:
-            self._loop.ask(self._attach, deadline, f"the attach of {self._what}")
+            self._loop.ask(self._attach, deadline, f"the attach of {self._description}")
         except RequestTimeoutError:
-            self._tell(self._cancel_attach)
+            self._post(self._cancel_attach)
             raise
 
     def _attach(self, future: SignalSafeFuture[None], _: Any) -> None:
         try:
             self.link.attach(future)
         except EngineError as error:
-            self._end(no_room(self._what, error))
+            self._end(no_room(self._description, error))
 
     def _cancel_attach(self, *_: Any) -> None:
         if self.link.phase is Phase.ATTACHING:
             self.link.endpoint.leave()
-            self._end(RequestTimeoutError(f"the attach of {self._what} was cancelled"))
+            self._end(RequestTimeoutError(f"the attach of {self._description} was cancelled"))
 
     # -- demand -----------------------------------------------------------------------------------------------------
 
     def request(self, count: int) -> None:
-        self._tell(self._request, count)
+        self._post(self._request, count)
 
     def _request(self, count: int, _: Any) -> None:
         if self._closed:
@@ -155,12 +155,12 @@ class AmqpReceiver(Receiver):
         if self._loop.here:
             return self._withdraw()
         try:
-            return self._loop.ask(self._withdraw_for, None, f"a credit reduction for {self._what}")
+            return self._loop.ask(self._withdraw_and_reply, None, f"a credit reduction for {self._description}")
         except ConnectionLostError:
             return 0
 
-    def _withdraw_for(self, answer: SignalSafeFuture[int], _: Any) -> None:
-        answer.set_result(self._withdraw())
+    def _withdraw_and_reply(self, future: SignalSafeFuture[int], _: Any) -> None:
+        future.set_result(self._withdraw())
 
     def _withdraw(self) -> int:
         """A consumer's drain takes back all by itself; a browser's is its page."""
@@ -172,8 +172,8 @@ class AmqpReceiver(Receiver):
     def drain(self, deadline: float | None) -> WaitSteps[None]:
         if not self._drainable:
             raise UnsupportedFeatureError(f"{self._context.peer.product} cannot drain a receiver")
-        self._home.check_open()
-        yield from as_steps(self._loop.ask, self._request_drain, deadline, f"a drain of {self._what}")
+        self._session.check_open()
+        yield from as_steps(self._loop.ask, self._request_drain, deadline, f"a drain of {self._description}")
 
     def _request_drain(self, future: SignalSafeFuture[None], _: Any) -> None:
         if self._error is not None:
@@ -193,11 +193,11 @@ class AmqpReceiver(Receiver):
         if self.link.phase is Phase.STOPPING:
             self._detach()
             return
-        self._error = error = self._drain.timeout.error(self._what)
+        self._error = error = self._drain.timeout.error(self._description)
         self._closed = True  # messages that still arrive are released
         waiters = self._drain.take_waiters()
         self._sink.recall()
-        self._tell(self._abandon_link, error, waiters)
+        self._post(self._abandon_link, error, waiters)
 
     def _abandon_link(self, error: JmsClientError, waiters: list[SignalSafeFuture[None]]) -> None:
         if self.link.phase is Phase.OPEN:
@@ -243,24 +243,24 @@ class AmqpReceiver(Receiver):
     def _push(self, runs: list[ReceivedRun]) -> None:
         batch: list[Arrival] = []
         add, held, find, now = batch.append, self._held, self._context.finder.find, self._context.clock.wall()
-        product, topic, flagged, new = self._product, self._topic, self._derives, Arrival.__new__
-        count_of = derived_count if flagged else exact_count if self._counts else no_count
+        product, topic, is_derived, new = self._product, self._is_topic, self._derives_count, Arrival.__new__
+        count_of = derived_count if is_derived else exact_count if self._counts else no_count
         last: MessageFacts | None = None
         for first, messages, settled in runs:
             self._drain.received += len(messages)
             for number, raw in enumerate(messages, first):
                 try:
-                    found = find(raw)
+                    facts = find(raw)
                 except MessageFormatError as error:
                     self.link.unreceivable().add_undecodable(number, raw, error, settled=settled)
                     self._replace_credit()
                     continue
-                if found is not last:  # mostly it is that of the message before
-                    sections, header, _ = last = found
+                if facts is not last:  # mostly it is that of the message before
+                    sections, header, _ = last = facts
                     if product.peek_lock:
                         header = header._replace(durable=True)
-                    count, persistent, expires_at = count_of(header), header.durable, found.expires_at(now)
-                    if flagged and count > 1 and product.declares:  # classic queues count too since RabbitMQ 4.3
+                    count, persistent, expires_at = count_of(header), header.durable, facts.expires_at(now)
+                    if is_derived and count > 1 and product.declares:  # classic queues count too since RabbitMQ 4.3
                         count = max(count, exact_count(header))
                 arrival = new(Arrival)  # plain stores: half the time of the call with its keywords
                 arrival.receiver = self
@@ -269,7 +269,7 @@ class AmqpReceiver(Receiver):
                 arrival.delivery_count = count
                 arrival.persistent = persistent
                 arrival.size = len(raw)
-                arrival.count_derived = flagged
+                arrival.count_derived = is_derived
                 arrival.settled = settled
                 arrival.expires_at = expires_at
                 arrival.locked_until = None
@@ -281,13 +281,13 @@ class AmqpReceiver(Receiver):
             self._settle([arrival for arrival in batch if not arrival.settled], RELEASE)
         elif batch:
             if self._takes_all and not self._warned:
-                self._look_for_persistent(batch)
+                self._warn_if_persistent(batch)
             self._deliver(batch)
 
     def _deliver(self, batch: list[Arrival]) -> None:
         self._sink.delivered(batch)
 
-    def _look_for_persistent(self, batch: list[Arrival]) -> None:
+    def _warn_if_persistent(self, batch: list[Arrival]) -> None:
         """The destination is declared non-persistent, and is not: the user is to hear of it, once."""
         if any(arrival.persistent for arrival in batch):
             self._warned = True
@@ -308,33 +308,35 @@ class AmqpReceiver(Receiver):
     # -- settling ---------------------------------------------------------------------------------------------------
 
     def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
-        fresh = [arrival for arrival in arrivals if not arrival.settled]
-        if not fresh:
+        unsettled = [arrival for arrival in arrivals if not arrival.settled]
+        if not unsettled:
             return
         # Handed over before they are marked: an exception in between leads to a second settlement, which does nothing.
         if outcome.verb is Verb.ACCEPT:
-            self._tell(self._settle, fresh, ACCEPT)
+            self._post(self._settle, unsettled, ACCEPT)
         else:
-            self._tell(self._settle, fresh, state_of(outcome, self._product))
+            self._post(self._settle, unsettled, state_of(outcome, self._product))
         if self._loop.error is not None:
-            self._count_stale(len(fresh))
-        for arrival in fresh:
+            self._count_stale(len(unsettled))
+        for arrival in unsettled:
             arrival.settled = True
 
     def accept(self, arrival: Arrival) -> None:
         """Accept one message. This appends it to a list; the I/O thread is told once for all that it finds there."""
         if not arrival.settled:
             self._accepted.append(arrival)
-            number = self._round
-            if self._told != number:
-                self._tell(self._accept)
+            generation = self._accept_generation
+            if self._posted_generation != generation:
+                self._post(self._flush_accepts)
                 if self._loop.error is not None:
                     self._count_stale(1)
-                self._told = number  # last, and of that round only: struck or late, it keeps nobody from telling again
+                self._posted_generation = (
+                    generation  # last, and of that round only: struck or late, it keeps nobody from telling again
+                )
             arrival.settled = True
 
-    def _accept(self, *_: Any) -> None:
-        self._round += 1  # first: what is appended from here on is told anew, what was before is found
+    def _flush_accepts(self, *_: Any) -> None:
+        self._accept_generation += 1  # first: what is appended from here on is told anew, what was before is found
         accepted = self._accepted
         arrivals = [accepted.popleft() for _ in range(len(accepted))]
         if arrivals:
@@ -342,14 +344,14 @@ class AmqpReceiver(Receiver):
 
     def _settle(self, arrivals: list[Arrival], state: DeliveryState) -> None:
         if self._keeps_returned and state.code in (RELEASED, MODIFIED):
-            arrivals = self._without_expired(arrivals)
+            arrivals = self._settle_expired(arrivals)
         transaction = self._transaction
         if transaction is None or state is not ACCEPT:
             self._apply(arrivals, state)
         else:
             transaction.when_declared(lambda: self._apply(arrivals, transaction.accept))
 
-    def _without_expired(self, arrivals: list[Arrival]) -> list[Arrival]:
+    def _settle_expired(self, arrivals: list[Arrival]) -> list[Arrival]:
         """A broker that brings them again on the same link does not look whether their time is over, and gives them a new one."""
         now = self._context.clock.wall()
         expired = [arrival for arrival in arrivals if arrival.expires_at is not None and arrival.expires_at <= now]
@@ -361,12 +363,12 @@ class AmqpReceiver(Receiver):
         held = self._held
         numbers = [arrival.tag for arrival in arrivals if held.pop(arrival.tag, None) is not None]
         # Where the link is about to go, its end gives back uncounted what is unsettled; to settle it there would count.
-        if numbers and not (self._keeps_returned and state.code == RELEASED and self._leaves(held)):
+        if numbers and not (self._keeps_returned and state.code == RELEASED and self._is_about_to_detach(held)):
             self.link.endpoint.settle(numbers, state)
         if len(numbers) < len(arrivals):
             self._count_stale(len(arrivals) - len(numbers))
             if state.code == TRANSACTIONAL and self._transaction is not None:
-                text = f"a message of {self._what} returned to the broker before it was accepted in the transaction"
+                text = f"a message of {self._description} returned to the broker before it was accepted in the transaction"
                 self._transaction.doomed = TransactionRolledBackError(text)
         if state.code in (RELEASED, MODIFIED):
             self._needs_recycle = self._keeps_returned
@@ -378,18 +380,18 @@ class AmqpReceiver(Receiver):
         elif self._needs_recycle and self.link.phase is Phase.OPEN and not self.link.endpoint.credit:
             self._recycle()
 
-    def _leaves(self, held: dict[int, Arrival]) -> bool:
+    def _is_about_to_detach(self, held: dict[int, Arrival]) -> bool:
         """The link is about to go, and no message of it is wanted."""
         return self._error is not None or (not held and (self._closed or not self.link.endpoint.credit))
 
     def _count_stale(self, count: int) -> None:
         """Settled too late: the broker has it back already, or somebody settled it twice."""
-        first, self._stale = self._stale == 0, self._stale + count
+        first, self._stale_count = self._stale_count == 0, self._stale_count + count
         if first:
-            text = f"{count} settlements of {self._what} came too late: the broker has already requeued those messages"
+            text = f"{count} settlements of {self._description} came too late: the broker has already requeued those messages"
             emit("amqp", "stale_settlement", text, level=logging.WARNING, count=count)
 
-    def _released_by_broker(self, numbers: range, _: Any) -> None:
+    def _on_released_by_broker(self, numbers: range, _: Any) -> None:
         """Settle deliveries whose consumer timeout has expired. RabbitMQ sends nothing more until they are settled."""
         self.link.release_expired_unreceivable(numbers)
         expired = [arrival for number, arrival in self._held.items() if number in numbers]
@@ -432,7 +434,7 @@ class AmqpReceiver(Receiver):
     def _recycle_after_discharge(self, _: DeliveryState | None) -> None:
         """Post the recycle, so that it follows the discharge that is about to be sent."""
         self._recycle_is_deferred = False
-        self._tell(self._recycle_if_idle)
+        self._post(self._recycle_if_idle)
 
     def _recycle_if_idle(self, *_: Any) -> None:
         if self._needs_recycle and self.link.phase is Phase.OPEN and not self._held and not self.link.endpoint.credit:
@@ -455,21 +457,21 @@ class AmqpReceiver(Receiver):
     def close(self, deadline: float | None) -> None:
         self._closed = True
         if self._loop.here:
-            self._tell(self._close, SignalSafeFuture(self._context.clock))
+            self._post(self._close, SignalSafeFuture(self._context.clock))
             return
         if self._context.dead:
             return
         try:
-            self._loop.ask(self._close, deadline, f"the close of {self._what}")
+            self._loop.ask(self._close, deadline, f"the close of {self._description}")
         except RequestTimeoutError:
-            self._tell(self._detach_if_stopping)
+            self._post(self._detach_if_stopping)
             raise
         except ConnectionLostError:
             pass  # nothing can be delivered any more
 
     def _close(self, future: SignalSafeFuture[None], _: Any) -> None:
         """Drain the link, then detach it or keep it until its messages are settled (IF-27)."""
-        if self.link.phase in (Phase.GONE, Phase.LINGERING):
+        if self.link.phase in (Phase.CLOSED, Phase.LINGERING):
             future.set_result(None)
             return
         self._close_waiters.append(self._context.awaited(future))
@@ -507,7 +509,7 @@ class AmqpReceiver(Receiver):
             if phase is not Phase.DETACHING and not self._closed:
                 self._sink.closed(error)
         elif self._closed:
-            self._end(link_lost(self._what, None))
+            self._end(link_lost(self._description, None))
         else:
             self.link.reattach()
 
@@ -529,9 +531,9 @@ class AmqpReceiver(Receiver):
 
     # -- called by the session --------------------------------------------------------------------------------------
 
-    def open_on(self, address: str) -> bool:
+    def is_open_on(self, address: str) -> bool:
         """Return whether the link receives from the destination with this URI."""
-        return self.link.phase is not Phase.GONE and self.spec.destination.address == address
+        return self.link.phase is not Phase.CLOSED and self.spec.destination.address == address
 
     def stop_demand(self) -> None:
         """Stop delivering and drain the credit, because the session is about to end."""
@@ -542,7 +544,7 @@ class AmqpReceiver(Receiver):
                 self._drain.start()
 
     @property
-    def quiet(self) -> bool:
+    def is_drained(self) -> bool:
         """Whether no message can arrive any more."""
         return self.link.phase is not Phase.STOPPING or not self._drainable or self.link.endpoint.drained
 
@@ -556,13 +558,13 @@ class AmqpReceiver(Receiver):
         self.link.release_unreceivable()
         for arrival in self._return_held():
             arrival.settled = True
-        if self.needs_detach and self.link.phase not in (Phase.DETACHING, Phase.GONE):
+        if self.needs_detach and self.link.phase not in (Phase.DETACHING, Phase.CLOSED):
             self._detach()
 
-    def lost(self, error: JmsClientError, *, alone: bool = False) -> None:
-        """Handle the end of the session or connection. `alone` means that the connection is still open, so the sink must be
+    def lost(self, error: JmsClientError, *, connection_open: bool = False) -> None:
+        """Handle the end of the session or connection. `connection_open` means that the connection is still open, so the sink must be
         notified here."""
-        notify = alone and self.link.phase is Phase.OPEN and not self._closed
+        notify = connection_open and self.link.phase is Phase.OPEN and not self._closed
         self._held.clear()
         self._end(error)
         if notify:

@@ -15,7 +15,7 @@ from jmsclient_amqp.engine.errors import Condition
 from jmsclient_amqp.engine.performatives import Source, Target
 from jmsclient_amqp.engine.receiving import ReceivingLink
 from jmsclient_amqp.engine.session import Session
-from jmsclient_amqp.links.termini import SELECTOR, source_of, wanted_filters
+from jmsclient_amqp.links.termini import SELECTOR, requested_filters, source_of
 from jmsclient_amqp.links.unreceivable import UnreceivableDeliveries
 
 
@@ -32,7 +32,7 @@ class Phase(Enum):
     """The link is briefly detached, so that other consumers get its released messages."""
     REATTACHING = "reattaching"
     DETACHING = "detaching"
-    GONE = "gone"
+    CLOSED = "closed"
 
 
 class ReceiverLink:
@@ -53,7 +53,7 @@ class ReceiverLink:
     def __init__(
         self,
         context: AmqpContext,
-        home: Home,
+        session: Home,
         spec: ReceiverSpec,
         owner: Part,
         *,
@@ -71,7 +71,7 @@ class ReceiverLink:
         """Set if the broker needs a session per receiver."""
         self._context = context
         self._product = context.product
-        self._home = home
+        self._session = session
         self._spec = spec
         self._owner = owner
         self._takes_all = takes_all
@@ -89,10 +89,10 @@ class ReceiverLink:
             name = self._name = context.link_name("receiver") if spec.name is None else context.link_names.take(spec)
         except IllegalStateError as error:
             future.fail(error)
-            self.phase = Phase.GONE
+            self.phase = Phase.CLOSED
             return
-        self.attaching = context.attaching(future, self._home, self.description)
-        self._home.joined(self._owner)
+        self.attaching = context.attaching(future, self._session, self.description)
+        self._session.joined(self._owner)
         self._create_endpoint(name)
 
     def check_attach(self) -> JmsClientError | None:
@@ -101,15 +101,15 @@ class ReceiverLink:
         assert future is not None
         if self.own_session is not None and self.own_session.remote_closed:  # one broker refuses a link by ending its session
             condition, self.own_session = self.own_session.condition, None
-            other = self._product.naming.existing(spec.destination) if of_another_kind(condition) else None
-            if other is None or other == self.address or self._name is None:
+            other_address = self._product.naming.existing(spec.destination) if of_another_kind(condition) else None
+            if other_address is None or other_address == self.address or self._name is None:
                 return link_refused(self.description, condition)
-            self.address = other
+            self.address = other_address
             self._create_endpoint(self._name)
         elif endpoint.remote_closed:
             return link_refused(self.description, endpoint.condition, selector=spec.selector is not None)
         elif endpoint.remote_open and not endpoint.refused:
-            missing = wanted_filters(spec) - _applied_filters(endpoint)
+            missing = requested_filters(spec) - _applied_filters(endpoint)
             if missing:
                 endpoint.leave()
                 return _not_applied(missing, self.description)
@@ -140,7 +140,7 @@ class ReceiverLink:
             durable_queue=self._product.durable_queues,
             offset=self.offset,
         )
-        session = self._home.handle
+        session = self._session.handle
         if self._product.session_per_receiver:
             session = self.own_session = self._context.sessions.begin(self._owner)
             session.on_released = self._on_released
@@ -207,21 +207,21 @@ class ReceiverLink:
         if future is not None:
             self._context.answered(future)
             future.fail(error)
-        self.phase = Phase.GONE
+        self.phase = Phase.CLOSED
         self._forget_unreceivable()
         if self.own_session is not None:
             self.own_session.end()
             self.own_session = None
         if self._name is not None:
             self._context.link_names.give(self._name)
-        self._home.left(self._owner)
+        self._session.left(self._owner)
 
 
 def _applied_filters(link: ReceivingLink) -> frozenset[str]:
     """Return the names of the filters that the broker has confirmed (IF-26)."""
     source = link.remote_terminus
-    found = source.filter if isinstance(source, Source) else None
-    return frozenset(str(key) for key in found) if isinstance(found, dict) else frozenset()
+    filters = source.filter if isinstance(source, Source) else None
+    return frozenset(str(key) for key in filters) if isinstance(filters, dict) else frozenset()
 
 
 def _not_applied(missing: frozenset[str], description: str) -> JmsClientError:

@@ -18,25 +18,25 @@ from jmsclient_amqp.links.receiver import AmqpReceiver
 from jmsclient_amqp.links.receiver_link import Phase
 
 _RETRY: Final = modified(failed=True, undeliverable=False)
-_GIVES_BACK: Final = (RELEASE, _RETRY)
+_REQUEUE_STATES: Final = (RELEASE, _RETRY)
 
 
 class RedeliveringReceiver(AmqpReceiver):
     """Made by `AmqpSession.open_receiver`."""
 
-    def __init__(self, context: AmqpContext, home: Home, spec: ReceiverSpec, sink: Sink) -> None:
-        super().__init__(context, home, spec, sink)
+    def __init__(self, context: AmqpContext, session: Home, spec: ReceiverSpec, sink: Sink) -> None:
+        super().__init__(context, session, spec, sink)
         self._keeps_returned = False  # this link is never closed for others
-        self._returned_here: dict[int, Arrival] = {}  # by number; this and the next belong to the I/O thread
+        self._released_locally: dict[int, Arrival] = {}  # by number; this and the next belong to the I/O thread
         self._to_commit: list[Arrival] = []  # what the application has accepted since the last commit or rollback
 
     def _request(self, count: int, _: Any) -> None:
         """What was given back counts as delivered anew: in the order of its first delivery, and before what the broker has."""
-        again = [] if self._closed else [self._returned_here.pop(number) for number in sorted(self._returned_here)[:count]]
-        if count > len(again):
-            super()._request(count - len(again), _)
-        if again:
-            batch = [self._redelivery(arrival) for arrival in again]
+        released = [] if self._closed else [self._released_locally.pop(number) for number in sorted(self._released_locally)[:count]]
+        if count > len(released):
+            super()._request(count - len(released), _)
+        if released:
+            batch = [self._redelivery(arrival) for arrival in released]
             self._held.update((arrival.tag, arrival) for arrival in batch)
             self._sink.delivered(batch)
 
@@ -45,10 +45,10 @@ class RedeliveringReceiver(AmqpReceiver):
             super()._settle(arrivals, state)
             return
         if not self._to_commit:
-            self._transaction.at_end(self._transaction_ends)
+            self._transaction.at_end(self._before_discharge)
         self._to_commit += arrivals
 
-    def _transaction_ends(self, accept: DeliveryState | None) -> None:
+    def _before_discharge(self, accept: DeliveryState | None) -> None:
         """The discharge is about to be sent. `accept` is the state for what is committed; None for a rollback."""
         arrivals, self._to_commit = self._to_commit, []
         if accept is None:  # the end of the session may have given them back already
@@ -57,12 +57,12 @@ class RedeliveringReceiver(AmqpReceiver):
             self._apply(arrivals, accept)
 
     def _apply(self, arrivals: list[Arrival], state: DeliveryState) -> None:
-        if self._closed or state not in _GIVES_BACK:
+        if self._closed or state not in _REQUEUE_STATES:
             super()._apply(arrivals, state)
             return
         for arrival in arrivals:
             if self._held.pop(arrival.tag, None) is not None:
-                self._returned_here[arrival.tag] = arrival
+                self._released_locally[arrival.tag] = arrival
         if self.link.phase is Phase.OPEN and not self._drain.waiters:
             self._request(self.link.endpoint.withdraw(), None)  # what the broker was asked for these can have
 

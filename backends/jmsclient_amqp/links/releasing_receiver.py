@@ -23,20 +23,20 @@ class ReleasingReceiver(AmqpReceiver):
     """Made by `AmqpSession.open_receiver`. `outcome` may be one that no broker has: then the consumer is closed when it asks for a
     message, and hears why, as on the embedded broker."""
 
-    def __init__(self, context: AmqpContext, home: Home, spec: ReceiverSpec, sink: Sink, outcome: DefaultOutcome) -> None:
-        super().__init__(context, home, replace(spec, pre_settled=False, takes_all=False), sink)
-        self._refusal = outcome.error
+    def __init__(self, context: AmqpContext, session: Home, spec: ReceiverSpec, sink: Sink, outcome: DefaultOutcome) -> None:
+        super().__init__(context, session, replace(spec, pre_settled=False, takes_all=False), sink)
+        self._outcome_error = outcome.error
         self._state = state_of_default(outcome, context.product)
         self._seen: list[int] = []
         """Numbers of the deliveries that the application has had (I/O thread)."""
 
     def _request(self, count: int, _: Any) -> None:
-        if self._refusal is None or self.link.phase is not Phase.OPEN:
+        if self._outcome_error is None or self.link.phase is not Phase.OPEN:
             super()._request(count, _)
         elif not self._closed:
             self._closed = True
             self._detach()
-            self._sink.closed(self._refusal)
+            self._sink.closed(self._outcome_error)
 
     def _apply(self, arrivals: list[Arrival], state: DeliveryState) -> None:
         """Only what nobody has seen is settled now. An accept on arrival comes from read ahead: the application will see it."""
@@ -53,15 +53,15 @@ class ReleasingReceiver(AmqpReceiver):
             super()._recycle()
 
     def _detach(self, condition: Condition | None = None) -> None:
-        self._give_back_seen()
+        self._release_seen()
         super()._detach(condition)
 
     def _return_held(self) -> list[Arrival]:
         held = super()._return_held()
-        self._give_back_seen()
+        self._release_seen()
         return held
 
-    def _give_back_seen(self) -> None:
+    def _release_seen(self) -> None:
         seen, self._seen = self._seen, []
         if not self._keeps_returned or self._state.code != RELEASED:  # else the end of the link gives them back uncounted
             self.link.endpoint.settle(seen, self._state)

@@ -34,16 +34,16 @@ from jmsclient_amqp.connection.errors import link_lost, link_refused, no_room, o
 from jmsclient_amqp.engine.delivery_states import ACCEPTED_OUTCOME, RELEASED
 from jmsclient_amqp.engine.errors import Condition, EngineError
 from jmsclient_amqp.engine.sending import Decided, SendingLink
-from jmsclient_amqp.links.batch import SendBatch, SentRun, failure
+from jmsclient_amqp.links.batch import SendBatch, SentRun, send_error
 from jmsclient_amqp.links.rabbitmq.link_pair import BLOCKS_PUBLISHERS, BlockedError
-from jmsclient_amqp.links.termini import own_source, target_of
+from jmsclient_amqp.links.termini import sender_source, target_of
 
-PORTION = 1 << 18
+MAX_WRITE_BYTES = 1 << 18
 """Bytes of messages that the engine is given at once. So the first are on their way while the others are still here, and what
 else the connection has to do, reading before all, comes in between."""
-AROUND = 200
+MESSAGE_OVERHEAD_BYTES = 200
 """Bytes of a message beside its body and properties, about."""
-AHEAD = 8 << 20
+MAX_PIPELINED_BYTES = 8 << 20
 """Bytes of messages that may be under way by `begin`: what is encoded is here, in the engine, and in what the socket holds."""
 MAX_IDLE_LINKS = 128
 """Links per session above which idle senders detach. Each routing key needs a link, and RabbitMQ allows 256 by default."""
@@ -56,21 +56,21 @@ class AmqpSender(Sender):
 
     link: SendingLink
 
-    def __init__(self, context: AmqpContext, home: Home, destination: Destination) -> None:
+    def __init__(self, context: AmqpContext, session: Home, destination: Destination) -> None:
         self._context = context
-        self._home = home
+        self._session = session
         self._loop = context.loop
         self._clock = context.clock
         self._destination = destination
         self._naming = context.product.naming
         self._address = self._target = self._naming.address(destination)
-        self._what = f"a sender to {destination.address}"
-        self._releases_unheard = isinstance(destination, Topic) and context.product.releases_unheard
-        self._transaction = home.transaction
+        self._description = f"a sender to {destination.address}"
+        self._released_means_unrouted = isinstance(destination, Topic) and context.product.releases_unheard
+        self._transaction = session.transaction
         self._closed = False
         self._max_bytes = 0
         self._attached = False  # this is read by others; it and the rest are written on the I/O thread
-        self._waiting: deque[SendBatch] = deque()
+        self._queued: deque[SendBatch] = deque()
         self._paused = False
         self._blocked = False  # by a resource alarm
         self._evicted = False  # counts as attached, but gets a new link at the next send
@@ -89,46 +89,46 @@ class AmqpSender(Sender):
             except BlockedError as error:
                 blocked = error  # an existing queue can still be attached to
         try:
-            self._loop.ask(self._attach, deadline, f"the attach of {self._what}")
+            self._loop.ask(self._attach, deadline, f"the attach of {self._description}")
         except InvalidDestinationError:
             if blocked is not None:
                 raise blocked from None
             raise
         except RequestTimeoutError:
-            self._loop.tell(self._give_up)
+            self._loop.tell(self._cancel_attach)
             raise
 
-    def _attach(self, answer: SignalSafeFuture[None], _: Any) -> None:
+    def _attach(self, future: SignalSafeFuture[None], _: Any) -> None:
         if self._attached:
-            answer.set_result(None)
+            future.set_result(None)
             return
-        self._attaching = self._context.attaching(answer, self._home, self._what)
-        self._home.joined(self)
+        self._attaching = self._context.attaching(future, self._session, self._description)
+        self._session.joined(self)
         try:
-            self._make_link()
+            self._create_link()
         except EngineError as error:
-            self._end(no_room(self._what, error))
+            self._end(no_room(self._description, error))
 
     def _evict_idle_sender(self) -> None:
-        senders = [link.owner for link in self._home.handle.links if isinstance(link.owner, AmqpSender)]
+        senders = [link.owner for link in self._session.handle.links if isinstance(link.owner, AmqpSender)]
         if len(senders) >= MAX_IDLE_LINKS:
             next((sender for sender in senders if sender._detach_if_idle()), None)
 
     def _detach_if_idle(self) -> bool:
-        if not self._attached or self._closed or self._waiting or self._sent:
+        if not self._attached or self._closed or self._queued or self._sent:
             return False
         self._evicted = True
         self.link.owner = None
         self.link.close()
-        self._home.left(self)
+        self._session.left(self)
         return True
 
-    def _make_link(self) -> None:
+    def _create_link(self) -> None:
         if self._context.product.declares:
             self._evict_idle_sender()
         name = self._context.link_name("sender")
         target = target_of(self._destination, self._target, durable_queue=self._context.product.durable_queues)
-        self.link = self._home.handle.sender(name, own_source(name), target)
+        self.link = self._session.handle.sender(name, sender_source(name), target)
         self.link.owner = self
 
     @property
@@ -136,19 +136,19 @@ class AmqpSender(Sender):
         """The broker has yet to say whether it wants the link (I/O thread)."""
         return self._attaching is not None
 
-    def session_refused(self, condition: Condition | None) -> None:
+    def on_session_refused(self, condition: Condition | None) -> None:
         """The broker ended the session rather than attach it, and there is another session: try another name, or give up."""
-        other = self._naming.existing(self._destination) if of_another_kind(condition) else None
-        if other is not None and other != self._target:
-            self._target = other
-            self._make_link()
+        other_address = self._naming.existing(self._destination) if of_another_kind(condition) else None
+        if other_address is not None and other_address != self._target:
+            self._target = other_address
+            self._create_link()
         else:
-            self._end(link_refused(self._what, condition))
+            self._end(link_refused(self._description, condition))
 
-    def _give_up(self, *_: Any) -> None:
+    def _cancel_attach(self, *_: Any) -> None:
         if self._attaching is not None:
             self.link.close()
-            self._end(RequestTimeoutError(f"the attach of {self._what} was cancelled"))
+            self._end(RequestTimeoutError(f"the attach of {self._description} was cancelled"))
 
     # -- sending ----------------------------------------------------------------------------------------------------
 
@@ -156,40 +156,40 @@ class AmqpSender(Sender):
     def send(
         self, messages: Sequence[PlainContent], *, room_deadline: float | None, confirm_timeout: float | None
     ) -> WaitSteps[list[Receipt]]:
-        return (yield from self._send(self._batch(messages), room_deadline, confirm_timeout))
+        return (yield from self._send(self._encode_batch(messages), room_deadline, confirm_timeout))
 
     def forward(
         self, ids: Sequence[str], messages: Sequence[bytes], *, room_deadline: float | None, confirm_timeout: float | None
     ) -> list[Receipt]:
         """Send messages that are encoded already; otherwise as `send`."""
-        self._home.check_open()
+        self._session.check_open()
         batch = SendBatch(list(ids), list(messages), self._clock, size=sum(map(len, messages)))
         return run_blocking(self._send(batch, room_deadline, confirm_timeout))
 
     def _send(self, batch: SendBatch, room_deadline: float | None, confirm_timeout: float | None) -> WaitSteps[list[Receipt]]:
         if not self._attached:
             yield from as_steps(self.open, room_deadline)
-        self._hand_over(batch)
+        self._submit(batch)
         return (yield from as_steps(self.wait_for, batch, room_deadline, confirm_timeout))
 
     @property
     def most_ahead(self) -> int:  # type: ignore[override]  # the contract has an attribute; here it changes with the link
-        return AHEAD if self._attached and self._transaction is None else 0
+        return MAX_PIPELINED_BYTES if self._attached and self._transaction is None else 0
 
     def begin(self, messages: Sequence[PlainContent]) -> Begun:
-        batch = self._batch(messages)
-        batch.begun = True
-        self._hand_over(batch)
-        return BegunBatch(self, batch)
+        batch = self._encode_batch(messages)
+        batch.pipelined = True
+        self._submit(batch)
+        return PipelinedBatch(self, batch)
 
-    def _batch(self, messages: Sequence[PlainContent]) -> SendBatch:
-        self._home.check_open()
-        if not self._context.capabilities.delayed_delivery and any(one.delivery_time is not None for one in messages):
+    def _encode_batch(self, messages: Sequence[PlainContent]) -> SendBatch:
+        self._session.check_open()
+        if not self._context.capabilities.delayed_delivery and any(message.delivery_time is not None for message in messages):
             raise UnsupportedFeatureError(
                 f"{self._context.peer.product} does not support delayed delivery; send the message when it is due"
             )
-        ids = [message.message_id or self._identify(message) for message in messages]
-        size = sum([message.size for message in messages]) + len(messages) * AROUND
+        ids = [message.message_id or self._assign_id(message) for message in messages]
+        size = sum([message.size for message in messages]) + len(messages) * MESSAGE_OVERHEAD_BYTES
         try:
             encoded = encode_all(messages, self._address, self._naming, rabbitmq="rabbitmq" in self._context.product.products)
         except (AttributeError, OverflowError, TypeError, ValueError, struct.error) as error:
@@ -199,14 +199,16 @@ class AmqpSender(Sender):
         batch.receipts = messages  # type: ignore[assignment]  # each says its id: it is its own receipt, at no cost
         return batch
 
-    def _hand_over(self, batch: SendBatch) -> None:
-        most = self._max_bytes
-        if most and (batch.size > most // 2 or len(batch.messages) == 1):  # the size of a copy can be far off
-            largest = max(len(one) if isinstance(one, bytes) else len(one[0]) + len(one[1]) for one in batch.messages)
-            if largest > most:
+    def _submit(self, batch: SendBatch) -> None:
+        max_bytes = self._max_bytes
+        if max_bytes and (batch.size > max_bytes // 2 or len(batch.messages) == 1):  # the size of a copy can be far off
+            largest = max(
+                len(message) if isinstance(message, bytes) else len(message[0]) + len(message[1]) for message in batch.messages
+            )
+            if largest > max_bytes:
                 raise MessageTooLargeError(
                     f"{self._destination.address}: the message has {largest} bytes, but "
-                    f"{self._context.peer.product} accepts at most {most}; send it in parts, or raise the broker's limit"
+                    f"{self._context.peer.product} accepts at most {max_bytes}; send it in parts, or raise the broker's limit"
                 )
         self._loop.tell(self._enqueue, batch)
         if self._loop.error is not None:
@@ -216,47 +218,47 @@ class AmqpSender(Sender):
     def wait_for(self, batch: SendBatch, room_deadline: float | None, confirm_timeout: float | None) -> WaitSteps[list[Receipt]]:
         """Wait until every message of the batch is decided; raises as `send`."""
         try:
-            yield from self._await(batch, room_deadline, confirm_timeout)
+            yield from self._wait_for_outcomes(batch, room_deadline, confirm_timeout)
         except BaseException:  # struck by a signal handler: nobody waits any more, so what is not on its way is not to go later
             self._loop.tell(self._cancel, SignalSafeFuture(self._clock), batch)
             raise
-        if batch.error is None and batch.left == 0 and not batch.failures:
-            return batch.receipts or [Receipt(one) for one in batch.ids]
+        if batch.error is None and batch.remaining == 0 and not batch.failures:
+            return batch.receipts or [Receipt(message_id) for message_id in batch.ids]
         batch.blocked = batch.blocked or self._in_alarm
         exchange = self._naming.exchange(self._destination) is not None
-        raise failure(batch, self._destination.address, confirm_timeout, exchange=exchange)
+        raise send_error(batch, self._destination.address, confirm_timeout, exchange=exchange)
 
     @property
     def _in_alarm(self) -> bool:
-        return self._home.handle.window_closed and self._context.product.declares
+        return self._session.handle.window_closed and self._context.product.declares
 
-    def _identify(self, message: PlainContent) -> str:
+    def _assign_id(self, message: PlainContent) -> str:
         if message.message_id is None:
             message.message_id = self._context.next_message_id()
         return message.message_id
 
-    def _await(self, batch: SendBatch, room_deadline: float | None, confirm_timeout: float | None) -> WaitSteps[None]:
+    def _wait_for_outcomes(self, batch: SendBatch, room_deadline: float | None, confirm_timeout: float | None) -> WaitSteps[None]:
         """Wait until the batch is decided, or there was no room in time, or no confirmation."""
         clock = self._clock
-        came = clock.monotonic()
-        while not batch.over:
+        wait_started = clock.monotonic()
+        while not batch.finished:
             if batch.written_at is None:
-                left = clock.remaining(room_deadline)
-                if left is not None and left <= 0:
-                    yield from as_steps(self.stop_rest, batch)
+                remaining = clock.remaining(room_deadline)
+                if remaining is not None and remaining <= 0:
+                    yield from as_steps(self.cancel_unsent, batch)
                     continue
-                limits = [one for one in (left, confirm_timeout) if one is not None]  # it may be written meanwhile
+                limits = [limit for limit in (remaining, confirm_timeout) if limit is not None]  # it may be written meanwhile
                 yield WaitForWakeup(batch, min(limits, default=None))
             else:
-                began = max(batch.written_at, came)  # of one that was begun earlier, those before it had their time
-                left = None if confirm_timeout is None else began + confirm_timeout - clock.monotonic()
-                if left is not None and left <= 0:
+                timeout_start = max(batch.written_at, wait_started)  # of one that was begun earlier, those before it had their time
+                remaining = None if confirm_timeout is None else timeout_start + confirm_timeout - clock.monotonic()
+                if remaining is not None and remaining <= 0:
                     self._loop.tell(self._abandon, batch)
                     return
-                yield WaitForWakeup(batch, left)
+                yield WaitForWakeup(batch, remaining)
 
     @waits
-    def stop_rest(self, batch: SendBatch) -> WaitSteps[None]:
+    def cancel_unsent(self, batch: SendBatch) -> WaitSteps[None]:
         """Keep what the engine does not have yet from being sent; then its figures stand."""
         try:
             yield from as_steps(self._loop.ask, self._cancel, None, "completing a send", batch)
@@ -267,45 +269,45 @@ class AmqpSender(Sender):
 
     def _enqueue(self, batch: SendBatch, _: Any) -> None:
         if not self._attached:
-            batch.fail(link_lost(self._what, None))
+            batch.fail(link_lost(self._description, None))
             return
-        self._waiting.append(batch)
+        self._queued.append(batch)
         if self._evicted:
             self._evicted = False
-            self._home.joined(self)
+            self._session.joined(self)
             try:
-                self._make_link()
+                self._create_link()
             except EngineError as error:
-                self._end(no_room(self._what, error))
-        self._pump()
+                self._end(no_room(self._description, error))
+        self._send_queued()
 
-    def _pump(self) -> None:
+    def _send_queued(self) -> None:
         """Send while there is credit, a portion at a time."""
         if self._paused:
             return
-        if self._waiting and self._in_alarm:
+        if self._queued and self._in_alarm:
             self._wait_for_alarm()
             return
         self._blocked = False
-        link, waiting, room = self.link, self._waiting, PORTION
+        link, waiting, budget = self.link, self._queued, MAX_WRITE_BYTES
         state = None
         if self._transaction is not None and waiting:
             state = self._transaction.sending
             if state is None:
-                self._transaction.when_declared(self._pump_if_attached)
+                self._transaction.when_declared(self._send_if_attached)
                 return
         while waiting:
-            if room <= 0:
+            if budget <= 0:
                 self._pause()
                 return
             batch = waiting[0]
             first, messages = batch.written, batch.messages
-            count = min(link.credit, len(messages) - first, -(-room // batch.average))
+            count = min(link.credit, len(messages) - first, -(-budget // batch.average_size))
             if count > 0:
                 number = link.send(messages[first : first + count], state)
                 self._sent.append(SentRun(batch, first, number, count))
                 batch.written += count
-                room -= count * batch.average
+                budget -= count * batch.average_size
             elif first < len(messages):
                 return
             if batch.written == len(messages):
@@ -318,55 +320,55 @@ class AmqpSender(Sender):
             address = self._destination.address
             emit("amqp", "blocked", f"a send to {address} waits: {BLOCKS_PUBLISHERS}", level=logging.WARNING, destination=address)
         self._blocked = self._paused = True
-        self._loop.after(ALARM_INTERVAL, self._go_on)
+        self._loop.after(ALARM_INTERVAL, self._resume)
 
     def _pause(self) -> None:
         """Go on when the socket has taken what the engine has, and what has come since is read."""
         self._paused = True
-        self._loop.after_writing(lambda: self._loop.tell(self._go_on))
+        self._loop.after_writing(lambda: self._loop.tell(self._resume))
 
-    def _go_on(self, *_: Any) -> None:
+    def _resume(self, *_: Any) -> None:
         self._paused = False
-        self._pump_if_attached()
+        self._send_if_attached()
 
-    def _pump_if_attached(self) -> None:
+    def _send_if_attached(self) -> None:
         if self._attached:
-            self._pump()
+            self._send_queued()
 
     def look(self) -> None:
         """Something has happened to its link."""
         link = self.link
         if self._attaching is not None:
-            self._look_at_attach(self._attaching)
+            self._check_attach(self._attaching)
             return
         for decided in link.decided():
-            self._decide(decided)
-        if self._waiting:
-            self._pump()
-        if not self._waiting:
+            self._on_disposition(decided)
+        if self._queued:
+            self._send_queued()
+        if not self._queued:
             link.drained()
         if link.remote_closed:
-            self._end(link_lost(self._what, link.condition, ours=link.failed))
+            self._end(link_lost(self._description, link.condition, ours=link.failed))
 
-    def _decide(self, decided: Decided) -> None:
+    def _on_disposition(self, decided: Decided) -> None:
         """The broker has said so of these; nearly always the oldest."""
         first, count, outcome = decided
-        if self._releases_unheard and outcome.code == RELEASED:
+        if self._released_means_unrouted and outcome.code == RELEASED:
             outcome = ACCEPTED_OUTCOME  # nobody listens, as with any topic
         for run in self._sent:
             if run.number >= first + count:
                 break
             low, high = max(first, run.number), min(first + count, run.number + run.count)
             if low < high:
-                run.batch.decide(run.index + low - run.number, high - low, outcome)
-                run.left -= high - low
-        while self._sent and not self._sent[0].left:
+                run.batch.record_outcome(run.index + low - run.number, high - low, outcome)
+                run.remaining -= high - low
+        while self._sent and not self._sent[0].remaining:
             self._sent.popleft()
 
-    def _look_at_attach(self, attaching: SignalSafeFuture[None]) -> None:
+    def _check_attach(self, attaching: SignalSafeFuture[None]) -> None:
         link = self.link
         if link.remote_closed:
-            self._end(link_refused(self._what, link.condition))
+            self._end(link_refused(self._description, link.condition))
         elif link.remote_open and not link.refused:
             self._attaching = None
             self._max_bytes = (link.remote.max_message_size or 0) if link.remote is not None else 0
@@ -374,19 +376,19 @@ class AmqpSender(Sender):
             self._context.answered(attaching)
             attaching.set_result(None)
 
-    def _cancel(self, answer: SignalSafeFuture[None], batch: SendBatch) -> None:
+    def _cancel(self, future: SignalSafeFuture[None], batch: SendBatch) -> None:
         """Send no more of this batch, nor of those that were begun behind it, for they were to come after it."""
-        if batch in self._waiting:
-            position = self._waiting.index(batch)
-            waiting = list(self._waiting)
-            stopped = [batch, *(one for one in waiting[position + 1 :] if one.begun and batch.begun)]
-            self._waiting = deque(one for one in waiting if one not in stopped)
-            for one in stopped:
-                one.cancelled = True
-                one.unread = self._paused
-                one.blocked = self._blocked
-                one.written_at = self._clock.monotonic()
-        answer.set_result(None)
+        if batch in self._queued:
+            position = self._queued.index(batch)
+            waiting = list(self._queued)
+            stopped = [batch, *(queued for queued in waiting[position + 1 :] if queued.pipelined and batch.pipelined)]
+            self._queued = deque(queued for queued in waiting if queued not in stopped)
+            for queued in stopped:
+                queued.cancelled = True
+                queued.backpressured = self._paused
+                queued.blocked = self._blocked
+                queued.written_at = self._clock.monotonic()
+        future.set_result(None)
 
     def _abandon(self, batch: SendBatch, _: Any) -> None:
         """Nobody waits for its confirmations any more."""
@@ -397,7 +399,7 @@ class AmqpSender(Sender):
             self.link.abandon(run.number, run.count, notify=notify)
         if runs and self._transaction is not None:
             self._transaction.doomed = TransactionRolledBackError(
-                f"{self._what}: a message of this transaction was not confirmed in time, so the transaction was rolled back"
+                f"{self._description}: a message of this transaction was not confirmed in time, so the transaction was rolled back"
             )
 
     def lost(self, error: JmsClientError) -> None:
@@ -409,10 +411,10 @@ class AmqpSender(Sender):
         attaching, self._attaching = self._attaching, None
         detaching, self._detaching = self._detaching, None
         self._attached = False
-        self._home.left(self)
-        batches = {id(batch): batch for batch in (*(run.batch for run in self._sent), *self._waiting)}
+        self._session.left(self)
+        batches = {id(batch): batch for batch in (*(run.batch for run in self._sent), *self._queued)}
         self._sent.clear()
-        self._waiting.clear()
+        self._queued.clear()
         for batch in batches.values():
             batch.fail(error)
         if attaching is not None:
@@ -432,19 +434,19 @@ class AmqpSender(Sender):
             self._loop.tell(self._detach, SignalSafeFuture(self._clock))
             return
         try:
-            self._loop.ask(self._detach, deadline, f"the detach of {self._what}")
+            self._loop.ask(self._detach, deadline, f"the detach of {self._description}")
         except ConnectionLostError:
             pass  # it has ended while we asked
 
-    def _detach(self, answer: SignalSafeFuture[None], _: Any) -> None:
+    def _detach(self, future: SignalSafeFuture[None], _: Any) -> None:
         if not self._attached or self._evicted:
-            answer.set_result(None)
+            future.set_result(None)
             return
-        self._detaching = self._context.awaited(answer)
+        self._detaching = self._context.awaited(future)
         self.link.close()
 
 
-class BegunBatch(Begun):
+class PipelinedBatch(Begun):
     """What `AmqpSender.begin` handed over."""
 
     def __init__(self, sender: AmqpSender, batch: SendBatch) -> None:
@@ -461,4 +463,4 @@ class BegunBatch(Begun):
         return self._sender.wait_for(self._batch, room_deadline, confirm_timeout)
 
     def stop(self) -> None:
-        self._sender.stop_rest(self._batch)
+        self._sender.cancel_unsent(self._batch)

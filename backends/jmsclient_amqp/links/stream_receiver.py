@@ -22,15 +22,15 @@ _RECREATED: Final = "if the stream was deleted and created again, its first mess
 class StreamReceiver(RedeliveringReceiver):
     """Starts at the destination's offset, or where its predecessor stopped, and warns if messages may be skipped."""
 
-    def __init__(self, context: AmqpContext, home: Home, spec: ReceiverSpec, sink: Sink, source: SourceQueue) -> None:
-        super().__init__(context, home, spec, sink)
+    def __init__(self, context: AmqpContext, session: Home, spec: ReceiverSpec, sink: Sink, source: SourceQueue) -> None:
+        super().__init__(context, session, spec, sink)
         previous = spec.resume.position if isinstance(spec.resume, ResumeState) else None
         start = spec.destination.offset
         self._position = position = previous or StreamPosition("next" if start is None else start, context.clock.wall())
         self.resume_state = ResumeState(source, position)
         self.link.offset = position.encoded(resumed=previous is not None)
         self._expected = position.first_needed
-        self._verifies = position.last is not None
+        self._must_verify_resume = position.last is not None
         self._offsets: dict[int, int] = {}  # by delivery number
         if self._expected is None and position.start in ("next", "last"):
             self._warn(
@@ -40,8 +40,8 @@ class StreamReceiver(RedeliveringReceiver):
             )
 
     def _request(self, count: int, _: Any) -> None:
-        if self._verifies:
-            self._verifies, offset = False, self._expected
+        if self._must_verify_resume:
+            self._must_verify_resume, offset = False, self._expected
             self._loop.after(_RESUME_TIMEOUT, lambda: self._check_resumed(offset))
         super()._request(count, _)
 
@@ -51,7 +51,7 @@ class StreamReceiver(RedeliveringReceiver):
             self._warn(f"does not find offset {offset} again; {_RECREATED}")
 
     def _deliver(self, batch: list[Arrival]) -> None:
-        position, wanted = self._position, []
+        position, deliverable = self._position, []
         for arrival in batch:
             arrival.delivery_count, arrival.count_derived = 1, False
             offset = integer_annotation(arrival, "x-stream-offset")
@@ -68,9 +68,9 @@ class StreamReceiver(RedeliveringReceiver):
                     position.next, position.last = offset + 1, (offset, raw)
                 if not arrival.settled:
                     position.unfinished[offset], self._offsets[arrival.tag] = arrival, offset
-            wanted.append(arrival)
-        if wanted:
-            super()._deliver(wanted)
+            deliverable.append(arrival)
+        if deliverable:
+            super()._deliver(deliverable)
 
     def _check_sequence(self, offset: int, raw: bytes) -> None:
         position = self._position
@@ -79,16 +79,16 @@ class StreamReceiver(RedeliveringReceiver):
             return
         if offset > expected:
             self._warn(f"did not get offsets {expected} to {offset - 1}; retention may have removed those messages")
-            position.unfinished = {key: one for key, one in position.unfinished.items() if not expected <= key < offset}
+            position.unfinished = {key: arrival for key, arrival in position.unfinished.items() if not expected <= key < offset}
         elif offset < expected or (position.last and position.last[0] == offset and position.last[1] != raw):
             self._warn(f"found an unexpected message at offset {offset}; {_RECREATED}")
             position.next, position.unfinished = offset, {}
 
     def _redelivery(self, arrival: Arrival) -> Arrival:
-        again = super()._redelivery(arrival)
+        redelivery = super()._redelivery(arrival)
         if arrival.tag in self._offsets:
-            self._position.unfinished[self._offsets[arrival.tag]] = again
-        return again
+            self._position.unfinished[self._offsets[arrival.tag]] = redelivery
+        return redelivery
 
     def _apply(self, arrivals: list[Arrival], state: DeliveryState) -> None:
         for arrival in arrivals:

@@ -12,27 +12,27 @@ from jmsclient_amqp.engine.performatives import Target
 from jmsclient_amqp.engine.receiving import ReceivingLink
 
 
-class Removal:
+class SubscriptionRemoval:
     """Deletes a durable subscription: finds it by a link of its name without a source, and closes that (I/O thread).
 
     One of no client id belongs to no container, so the broker is told what to look for by what the link desires. If somebody else
     consumes from it the broker keeps it and does not say so: so it is looked for once more."""
 
-    def __init__(self, context: AmqpContext, home: Home, name: str, answer: SignalSafeFuture[None]) -> None:
+    def __init__(self, context: AmqpContext, session: Home, name: str, future: SignalSafeFuture[None]) -> None:
         self._context = context
-        self._home = home
+        self._session = session
         self._name = name
-        self._answer = answer
-        self._global = not context.has_client_id
+        self._future = future
+        self._is_global = not context.has_client_id
         self._found = False
-        self._again = False
+        self._is_verifying = False
         self._link: ReceivingLink | None = None
 
     def begin(self) -> None:
         """Look for the subscription on the broker; what is found is deleted."""
-        name = global_link(self._name) if self._global else self._name
-        desired = ("shared", "global") if self._global else ()
-        self._link = self._home.handle.receiver(name, None, Target(name), desired=desired)
+        name = global_link(self._name) if self._is_global else self._name
+        desired = ("shared", "global") if self._is_global else ()
+        self._link = self._session.handle.receiver(name, None, Target(name), desired=desired)
         self._link.owner = self
 
     def look(self) -> None:
@@ -42,20 +42,20 @@ class Removal:
             return
         if link.remote_closed:
             self._link = None
-            self._gone(link.condition)
+            self._on_detached(link.condition)
         elif not self._found and link.remote_open and not link.refused:
             self._found = True
             link.close()
 
-    def _gone(self, condition: Condition | None) -> None:
+    def _on_detached(self, condition: Condition | None) -> None:
         """The link is: it was refused, or closed by us."""
-        if self._again:
+        if self._is_verifying:
             in_use = f"subscription {self._name!r}: a consumer is open on it"
             self._end(IllegalStateError(in_use) if self._found else None)
         elif not self._found:
             self._end(self._not_found(condition))
-        elif self._global:
-            self._found, self._again = False, True
+        elif self._is_global:
+            self._found, self._is_verifying = False, True
             self.begin()
         else:
             self._end(None)
@@ -72,9 +72,9 @@ class Removal:
         self._end(error)
 
     def _end(self, error: JmsClientError | None) -> None:
-        self._home.left(self)
-        self._context.answered(self._answer)
+        self._session.left(self)
+        self._context.answered(self._future)
         if error is None:
-            self._answer.set_result(None)
+            self._future.set_result(None)
         else:
-            self._answer.fail(error)
+            self._future.fail(error)

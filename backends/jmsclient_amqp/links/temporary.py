@@ -14,30 +14,30 @@ from jmsclient.errors import JmsClientError
 from jmsclient_amqp.connection.context import AmqpContext, Home
 from jmsclient_amqp.connection.errors import link_refused
 from jmsclient_amqp.engine.performatives import Target
-from jmsclient_amqp.links.termini import own_source
+from jmsclient_amqp.links.termini import sender_source
 from jmsclient_amqp.primitives import described, listed, mapped, symbol
 from jmsclient_amqp.products.addresses import TEMPORARY_QUEUE, TEMPORARY_TOPIC
 
 _DELETE_ON_CLOSE: Final = mapped([symbol("lifetime-policy"), described(0x2B, listed([]))])
 
 
-class Temporary:
+class TemporaryNode:
     """One temporary destination."""
 
     def __init__(
-        self, context: AmqpContext, home: Home, kind: Literal["queue", "topic"], answer: SignalSafeFuture[Destination]
+        self, context: AmqpContext, session: Home, kind: Literal["queue", "topic"], future: SignalSafeFuture[Destination]
     ) -> None:
         self._context = context
-        self._home = home
+        self._session = session
         self._kind = kind
-        self._making: SignalSafeFuture[Destination] | None = answer
-        self._deleting: list[SignalSafeFuture[None]] = []
-        self.gone = False
+        self._create_future: SignalSafeFuture[Destination] | None = future
+        self._delete_futures: list[SignalSafeFuture[None]] = []
+        self.deleted = False
         self.address = ""
         """The URI of the destination, once the broker has named it."""
         name = context.link_name("temporary")
         target = Target(dynamic=True, dynamic_node_properties=_DELETE_ON_CLOSE, capabilities=(f"temporary-{kind}",))
-        self._link = home.handle.sender(name, own_source(name), target)
+        self._link = session.handle.sender(name, sender_source(name), target)
         self._link.owner = self
 
     def look(self) -> None:
@@ -45,17 +45,17 @@ class Temporary:
         link = self._link
         if link.remote_closed:
             self._end(link_refused(f"to create a temporary {self._kind}", link.condition))
-        elif self._making is not None and link.remote_open and not link.refused:
-            making, self._making = self._making, None
+        elif self._create_future is not None and link.remote_open and not link.refused:
+            create_future, self._create_future = self._create_future, None
             kind = TEMPORARY_TOPIC if self._kind == "topic" else TEMPORARY_QUEUE
             destination = parse_destination(self._context.product.naming.uri(link.remote_address, kind))
             self.address = destination.address
-            self._context.answered(making)
-            making.set_result(destination)
+            self._context.answered(create_future)
+            create_future.set_result(destination)
 
-    def delete(self, answer: SignalSafeFuture[None]) -> None:
+    def delete(self, future: SignalSafeFuture[None]) -> None:
         """Close the link, and with it the destination."""
-        self._deleting.append(self._context.awaited(answer))
+        self._delete_futures.append(self._context.awaited(future))
         self._link.close()
 
     def lost(self, error: JmsClientError) -> None:
@@ -63,12 +63,12 @@ class Temporary:
         self._end(error)
 
     def _end(self, error: JmsClientError) -> None:
-        self._home.left(self)
-        self.gone = True
-        making, self._making = self._making, None
-        if making is not None:
-            self._context.answered(making)
-            making.fail(error)
-        for answer in self._deleting:
-            self._context.answered(answer)
-            answer.set_result(None)
+        self._session.left(self)
+        self.deleted = True
+        create_future, self._create_future = self._create_future, None
+        if create_future is not None:
+            self._context.answered(create_future)
+            create_future.fail(error)
+        for future in self._delete_futures:
+            self._context.answered(future)
+            future.set_result(None)

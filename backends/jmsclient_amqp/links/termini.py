@@ -61,7 +61,7 @@ def _filters(spec: ReceiverSpec, offset: bytes | None) -> bytes | None:
     return mapped(filters) if filters else None
 
 
-def wanted_filters(spec: ReceiverSpec) -> frozenset[str]:
+def requested_filters(spec: ReceiverSpec) -> frozenset[str]:
     """The names that the broker has to echo."""
     return frozenset(name for name, wanted in ((SELECTOR, spec.selector), (NO_LOCAL, spec.no_local)) if wanted)
 
@@ -72,6 +72,6 @@ def target_of(destination: Destination, address: str, *, durable_queue: bool = F
     return Target(address, durable=DELIVERIES if durable_queue and kind == "queue" else NONE, capabilities=symbols([kind]))
 
 
-def own_source(name: str) -> Source:
+def sender_source(name: str) -> Source:
     """Our end of a link that we send on."""
     return Source(name, outcomes=OUTCOMES)

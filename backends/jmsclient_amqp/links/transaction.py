@@ -16,7 +16,7 @@ from jmsclient_amqp.engine.delivery_states import ACCEPT, ACCEPTED, DECLARED, RE
 from jmsclient_amqp.engine.errors import Condition
 from jmsclient_amqp.engine.performatives import Coordinator
 from jmsclient_amqp.engine.sending import SendingLink
-from jmsclient_amqp.links.termini import own_source
+from jmsclient_amqp.links.termini import sender_source
 from jmsclient_amqp.primitives import binary, described, listed
 
 COORDINATOR: Final = Coordinator(("amqp:local-transactions",))
@@ -28,17 +28,17 @@ class AmqpTransaction:
 
     link: SendingLink | None = None
 
-    def __init__(self, context: AmqpContext, home: Home) -> None:
+    def __init__(self, context: AmqpContext, session: Home) -> None:
         self._context = context
-        self._home = home
+        self._session = session
         self._id: bytes | None = None
         self._declaring: int | None = None  # the number of the declare that is under way
         self._discharging: dict[int, SignalSafeFuture[None] | None] = {}  # what is under way, by number
-        self._waiting: list[Callable[[], None]] = []  # what needs the id
-        self._at_end: list[Callable[[DeliveryState | None], None]] = []  # what joins only when the discharge is sent
-        self._ready: SignalSafeFuture[None] | None = None
-        self._due: tuple[SignalSafeFuture[None] | None, bool] | None = None  # a discharge that waits for credit
-        self.failed: JmsClientError | None = None
+        self._declared_callbacks: list[Callable[[], None]] = []  # what needs the id
+        self._end_callbacks: list[Callable[[DeliveryState | None], None]] = []  # what joins only when the discharge is sent
+        self._begin_future: SignalSafeFuture[None] | None = None
+        self._pending_discharge: tuple[SignalSafeFuture[None] | None, bool] | None = None  # a discharge that waits for credit
+        self.abort_error: JmsClientError | None = None
         """Why what was done so far is undone already."""
         self.doomed: JmsClientError | None = None
         """Why what was done so far must not be committed: a send whose fate is not known belongs to it, or a message that the
@@ -49,16 +49,16 @@ class AmqpTransaction:
     @property
     def open(self) -> bool:
         """Whether something was done in the transaction, or waits for its id or its end."""
-        return self.used or bool(self._waiting or self._at_end)
+        return self.used or bool(self._declared_callbacks or self._end_callbacks)
 
     # -- what carries it --------------------------------------------------------------------------------------------
 
-    def when_declared(self, run: Callable[[], None]) -> None:
-        """Call `run` now, or as soon as the transaction has its id; in the order of the calls."""
+    def when_declared(self, callback: Callable[[], None]) -> None:
+        """Call `callback` now, or as soon as the transaction has its id; in the order of the calls."""
         if self._id is not None:
-            run()
+            callback()
         else:
-            self._waiting.append(run)
+            self._declared_callbacks.append(callback)
             self._attach()
 
     @property
@@ -76,27 +76,27 @@ class AmqpTransaction:
         self.used = True
         return transactional(self._id)
 
-    def at_end(self, tell: Callable[[DeliveryState | None], None]) -> None:
+    def at_end(self, callback: Callable[[DeliveryState | None], None]) -> None:
         """Call this once, right before the discharge is sent: with the state that accepts within the transaction where it is a
         commit, with None where all is undone."""
-        self._at_end.append(tell)
+        self._end_callbacks.append(callback)
 
-    def _tell_end(self, *, undone: bool) -> None:
-        ending, self._at_end = self._at_end, []
-        for tell in ending:
-            tell(None if undone else self.accept)
+    def _run_end_callbacks(self, *, rolled_back: bool) -> None:
+        callbacks, self._end_callbacks = self._end_callbacks, []
+        for callback in callbacks:
+            callback(None if rolled_back else self.accept)
 
     # -- declaring --------------------------------------------------------------------------------------------------
 
-    def begin(self, answer: SignalSafeFuture[None]) -> None:
+    def begin(self, future: SignalSafeFuture[None]) -> None:
         """Attach and declare; the answer is given when there is an id."""
-        self._ready = answer
+        self._begin_future = future
         self._attach()
 
     def _attach(self) -> None:
         if self.link is None:
             name = self._context.link_name("coordinator")
-            self.link = self._home.handle.sender(name, own_source(name), COORDINATOR)
+            self.link = self._session.handle.sender(name, sender_source(name), COORDINATOR)
             self.link.owner = self
             self._declaring = None
 
@@ -108,33 +108,35 @@ class AmqpTransaction:
         for first, count, outcome in link.decided():
             for number in range(first, first + count):
                 if number == self._declaring:
-                    self._declared(outcome)
+                    self._on_declared(outcome)
                 elif number in self._discharging:
-                    self._discharged(self._discharging.pop(number), outcome)
-        if self._due is not None and link.credit > 0:
-            (answer, fail), self._due = self._due, None
-            self._discharge(answer, fail)
+                    self._on_discharged(self._discharging.pop(number), outcome)
+        if self._pending_discharge is not None and link.credit > 0:
+            (future, fail), self._pending_discharge = self._pending_discharge, None
+            self._discharge(future, fail)
         if link.remote_open and not link.refused:
             self._declare()
         if link.remote_closed:
             condition = link.condition
             self.link = None
-            self._lost(TransactionRolledBackError(f"the broker aborted the transaction ({condition or 'without a reason'})"))
+            self._on_coordinator_lost(
+                TransactionRolledBackError(f"the broker aborted the transaction ({condition or 'without a reason'})")
+            )
 
-    def _declared(self, outcome: PeerOutcome) -> None:
+    def _on_declared(self, outcome: PeerOutcome) -> None:
         self._declaring = None
         if outcome.code == DECLARED and isinstance(outcome.value, bytes):
             self._id = outcome.value
-            waiting, self._waiting = self._waiting, []
-            for run in waiting:
-                run()
-            self._tell_ready(None)
+            waiting, self._declared_callbacks = self._declared_callbacks, []
+            for callback in waiting:
+                callback()
+            self._complete_begin(None)
             return
         error = UnsupportedFeatureError(f"the broker did not start a transaction ({outcome.condition or 'without a reason'})")
-        self._lost(error)
+        self._on_coordinator_lost(error)
 
-    def _tell_ready(self, error: JmsClientError | None) -> None:
-        ready, self._ready = self._ready, None
+    def _complete_begin(self, error: JmsClientError | None) -> None:
+        ready, self._begin_future = self._begin_future, None
         if ready is not None:
             self._context.answered(ready)
             if error is None:
@@ -144,38 +146,38 @@ class AmqpTransaction:
 
     # -- discharging ------------------------------------------------------------------------------------------------
 
-    def discharge(self, answer: SignalSafeFuture[None] | None, *, fail: bool) -> None:
+    def discharge(self, future: SignalSafeFuture[None] | None, *, fail: bool) -> None:
         """End the transaction and begin the next. The answer is given when the broker has said what became of the one that
         ended."""
-        failed, self.failed = self.failed, None
+        failed, self.abort_error = self.abort_error, None
         if failed is not None:
-            self._tell_end(undone=True)
+            self._run_end_callbacks(rolled_back=True)
             self._attach()  # what was done is undone already; the next begins
-            if answer is not None:
-                self._context.answered(answer)
+            if future is not None:
+                self._context.answered(future)
                 if fail:
-                    answer.set_result(None)
+                    future.set_result(None)
                 else:
-                    answer.fail(failed)
+                    future.fail(failed)
             return
-        self.when_declared(lambda: self._discharge(answer, fail))
+        self.when_declared(lambda: self._discharge(future, fail))
 
-    def _discharge(self, answer: SignalSafeFuture[None] | None, fail: bool) -> None:
-        link, identity = self.link, self._id
+    def _discharge(self, future: SignalSafeFuture[None] | None, fail: bool) -> None:
+        link, transaction_id = self.link, self._id
         assert link is not None
-        assert identity is not None
+        assert transaction_id is not None
         if link.credit < 1:
-            self._due = (answer, fail)
+            self._pending_discharge = (future, fail)
             return
-        self._tell_end(undone=fail or self.doomed is not None)
-        doomed, self.doomed = self.doomed, None
-        body = described(0x32, listed([binary(identity), b"\x41" if fail or doomed is not None else b"\x42"]))
+        self._run_end_callbacks(rolled_back=fail or self.doomed is not None)
+        rollback_error, self.doomed = self.doomed, None
+        body = described(0x32, listed([binary(transaction_id), b"\x41" if fail or rollback_error is not None else b"\x42"]))
         number = link.send([b"\x00\x53\x77" + body])
-        if doomed is not None and not fail and answer is not None:
-            self._context.answered(answer)
-            answer.fail(doomed)
-            answer = None
-        self._discharging[number] = answer
+        if rollback_error is not None and not fail and future is not None:
+            self._context.answered(future)
+            future.fail(rollback_error)
+            future = None
+        self._discharging[number] = future
         self._id = None
         self.used = False
         self._declare()
@@ -184,23 +186,23 @@ class AmqpTransaction:
         if self.link is not None and self._declaring is None and self._id is None and self.link.credit > 0:
             self._declaring = self.link.send([_DECLARE])
 
-    def _discharged(self, answer: SignalSafeFuture[None] | None, outcome: PeerOutcome) -> None:
-        if answer is None:
+    def _on_discharged(self, future: SignalSafeFuture[None] | None, outcome: PeerOutcome) -> None:
+        if future is None:
             return
-        self._context.answered(answer)
+        self._context.answered(future)
         if outcome.code == ACCEPTED:
-            answer.set_result(None)
+            future.set_result(None)
         elif outcome.code == REJECTED:
             reason: Condition | str = outcome.condition or "without a reason"
-            answer.fail(TransactionRolledBackError(f"the broker did not commit ({reason})"))
+            future.fail(TransactionRolledBackError(f"the broker did not commit ({reason})"))
         else:
-            answer.fail(TransactionInDoubtError("the broker did not report whether it committed"))
+            future.fail(TransactionInDoubtError("the broker did not report whether it committed"))
 
-    def abandon(self, answer: SignalSafeFuture[None]) -> None:
+    def abandon(self, future: SignalSafeFuture[None]) -> None:
         """Nobody waits for this commit any more. The next transaction is to have nothing to do with it: a link of its own."""
-        for number, one in self._discharging.items():
-            if one is answer:
-                self._context.answered(answer)
+        for number, pending in self._discharging.items():
+            if pending is future:
+                self._context.answered(future)
                 self._discharging[number] = None
         if self.link is not None and self._id is None:
             self.link.close()
@@ -210,17 +212,17 @@ class AmqpTransaction:
 
     def lost(self, error: JmsClientError) -> None:
         """What has gone out is in doubt; what has not never will go out, which the connection's end tells whoever waits."""
-        self._lost(error)
+        self._on_coordinator_lost(error)
 
-    def _lost(self, error: JmsClientError) -> None:
+    def _on_coordinator_lost(self, error: JmsClientError) -> None:
         """The coordinator is gone, the connection is not: what was done is undone; a commit that has gone out is in doubt."""
         if self.used:
-            self.failed = error
-        self._id, self._declaring, self._due, self.used = None, None, None, False
-        self._waiting.clear()
+            self.abort_error = error
+        self._id, self._declaring, self._pending_discharge, self.used = None, None, None, False
+        self._declared_callbacks.clear()
         discharging, self._discharging = self._discharging, {}
-        for answer in discharging.values():
-            if answer is not None:
-                self._context.answered(answer)
-                answer.fail(TransactionInDoubtError(f"the outcome of the commit is unknown: {error}"))
-        self._tell_ready(error)
+        for future in discharging.values():
+            if future is not None:
+                self._context.answered(future)
+                future.fail(TransactionInDoubtError(f"the outcome of the commit is unknown: {error}"))
+        self._complete_begin(error)

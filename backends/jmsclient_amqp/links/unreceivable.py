@@ -43,7 +43,7 @@ class UnreceivableDeliveries:
         self._address = address
         self._schedule = schedule
         self._pending: dict[int, _Delivery] = {}  # by delivery number, while the dead letter queue is looked up
-        self._left: list[int] = []
+        self._left_on_queue: list[int] = []
 
     def add_oversized(self, delivery: Oversized) -> None:
         """Report a message over the size limit, and set it aside if that is safe."""
@@ -61,18 +61,18 @@ class UnreceivableDeliveries:
     def release(self) -> None:
         """Return the unsettled deliveries to the broker, because the link is about to close."""
         if not self._context.product.keeps_returned:  # such a broker counts a release as a delivery, but not a detach
-            self._link.settle([*self._left, *self._pending], RELEASE)
+            self._link.settle([*self._left_on_queue, *self._pending], RELEASE)
         self.clear()
 
     def release_expired(self, numbers: range) -> None:
         """Settle the deliveries that the broker has taken back."""
-        self._link.settle([number for number in self._left if number in numbers], RELEASE)
-        self._left = [number for number in self._left if number not in numbers]
+        self._link.settle([number for number in self._left_on_queue if number in numbers], RELEASE)
+        self._left_on_queue = [number for number in self._left_on_queue if number not in numbers]
 
     def clear(self) -> None:
         """Forget the deliveries, because the broker has them back."""
         self._pending.clear()
-        self._left.clear()
+        self._left_on_queue.clear()
         self._context.unreceivable.pop(self, None)
 
     def _add(self, number: int, start: bytes, problem: str, *, settled: bool) -> str:
@@ -84,20 +84,20 @@ class UnreceivableDeliveries:
         if settled:
             return f"{reason}. It is lost: the broker sent it already acknowledged"
         if not self._pending:
-            threading.Thread(target=self._look_up, name="jmsclient-dead-letter-lookup", daemon=True).start()
+            threading.Thread(target=self._find_dead_letter_queue, name="jmsclient-dead-letter-lookup", daemon=True).start()
         self._pending[number] = _Delivery(reason, message_id, persistent)
         return reason
 
-    def _look_up(self) -> None:
+    def _find_dead_letter_queue(self) -> None:
         """Find the dead letter queue. This has its own thread because it waits for the I/O thread."""
         queue = None
         try:
             with suppress(JmsClientError):  # the user may lack the right to ask
                 queue = self._context.dead_letter_queue(self._spec, self._address)
         finally:
-            self._schedule(self._decide, queue)
+            self._schedule(self._reject_or_keep, queue)
 
-    def _decide(self, queue: str | None, _: object) -> None:
+    def _reject_or_keep(self, queue: str | None, _: object) -> None:
         pending, self._pending = self._pending, {}
         if self._link.ours is not OPEN:
             return
@@ -108,7 +108,7 @@ class UnreceivableDeliveries:
                 text = f"{reason}. It was rejected, and the broker moves it to {queue}"
                 emit("amqp", "set_aside", text, level=logging.WARNING, destination=address, message_id=message_id)
             else:
-                self._left.append(number)
+                self._left_on_queue.append(number)
                 self._context.unreceivable.setdefault(self, reason)
                 text = f"{reason}. It stays on its queue, because no dead letter queue is known to take it"
                 emit("amqp", "left_on_queue", text, level=logging.ERROR, destination=address, message_id=message_id)
@@ -116,13 +116,13 @@ class UnreceivableDeliveries:
 
 def _identify(start: bytes) -> tuple[str | None, bool]:
     """Read the message id and the durable flag from the first bytes of a message, as far as they are intact."""
-    persistent, at = False, 0
+    persistent, offset = False, 0
     with suppress(MessageFormatError, IndexError):
         for _ in range(HEADER, PROPERTIES + 1):
-            code, at = read(start, at + 1)
-            if code in (HEADER, PROPERTIES) and isinstance(fields := read(start, at)[0], list) and fields:
+            code, offset = read(start, offset + 1)
+            if code in (HEADER, PROPERTIES) and isinstance(fields := read(start, offset)[0], list) and fields:
                 if code == PROPERTIES:
                     return printable(as_message_id(fields[0]) or "", 200) or None, persistent
                 persistent = fields[0] is True
-            at = skip(start, at)
+            offset = skip(start, offset)
     return None, persistent

@@ -7,41 +7,41 @@ from typing import NamedTuple
 from jmsclient.errors import ConnectionLostError
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Outcome
 from jmsclient_amqp.codec.header import Header
-from jmsclient_amqp.probing.harness import SOON, Hand, Stage, header_of
-from jmsclient_amqp.probing.observation import Found, Known, Seen, brief
+from jmsclient_amqp.probing.harness import SHORT_WAIT, ProbeHarness, ProbeReceiver, header_of
+from jmsclient_amqp.probing.observation import EarlierResults, Observation, Observations, summarize_error
 
 
-class _Refused(NamedTuple):
+class _OutcomeRefusal(NamedTuple):
     """The broker ended the link rather than take an outcome."""
 
-    why: str
+    reason: str
 
 
-def _given_back(stage: Stage, outcome: Outcome) -> tuple[Header, _Refused | None]:
+def _receive_and_settle(harness: ProbeHarness, outcome: Outcome) -> tuple[Header, _OutcomeRefusal | None]:
     """Take the message, settle it so, and tell how it came."""
-    with stage.hand() as one:
-        (message,) = one.take(1)
-        refused: _Refused | None = None
+    with harness.open_receiver() as receiver:
+        (message,) = receiver.take(1)
+        refused: _OutcomeRefusal | None = None
         try:
-            one.settle([message], outcome)
-            one.take(1, SOON / 2, ask=0)  # a broker that does not know the outcome ends the link, a moment later
+            receiver.settle([message], outcome)
+            receiver.take(1, SHORT_WAIT / 2, credit=0)  # a broker that does not know the outcome ends the link, a moment later
         except ConnectionLostError as error:
-            refused = _Refused(brief(error))
+            refused = _OutcomeRefusal(summarize_error(error))
     return header_of(message), refused
 
 
-def counts(stage: Stage, known: Known) -> Found:
+def probe_delivery_counts(harness: ProbeHarness, earlier: EarlierResults) -> Observations:
     """IF-11, RA-14: what a message tells of its failures, and of having been given back unseen."""
-    stage.send()
-    first, refused = _given_back(stage, RETRY)
+    harness.send()
+    first, refused = _receive_and_settle(harness, RETRY)
     failing = RETRY if refused is None else RELEASE
-    headers = [first, _given_back(stage, failing)[0], _given_back(stage, RELEASE)[0]]
-    with stage.hand() as one:
-        (message,) = one.take(1)
+    headers = [first, _receive_and_settle(harness, failing)[0], _receive_and_settle(harness, RELEASE)[0]]
+    with harness.open_receiver() as receiver:
+        (message,) = receiver.take(1)
         headers.append(header_of(message))
-        one.settle([message], ACCEPT)
-    numbers = [one.delivery_count or 0 for one in headers]
-    flags = [one.first_acquirer for one in headers]
+        receiver.settle([message], ACCEPT)
+    numbers = [header.delivery_count or 0 for header in headers]
+    flags = [header.first_acquirer for header in headers]
     failures, released = numbers[:3], numbers[3]
     flagged = failures == [0, 0, 0] and flags == [True, False, False, False]
     exact = failures == [0, 1, 2] and released == 2
@@ -49,36 +49,36 @@ def counts(stage: Stage, known: Known) -> Found:
     text = f"count {', '.join(map(str, failures))} after 0, 1 and 2 failures, then {released} after an unprocessed release"
     flag = f"first acquirer {', '.join(map(str, flags))}"
     return {
-        "modified": Seen(refused is None, "taken" if refused is None else f"refused: {refused.why}"),
-        "delivery_count": Seen(kind, text),
-        "counts": Seen(exact or flagged, text),
-        "first_acquirer": Seen(flagged, flag),
-        "release_without_count": Seen(exact, text if exact else f"{text}; {flag}"),
+        "modified": Observation(refused is None, "taken" if refused is None else f"refused: {refused.reason}"),
+        "delivery_count": Observation(kind, text),
+        "counts": Observation(exact or flagged, text),
+        "first_acquirer": Observation(flagged, flag),
+        "release_without_count": Observation(exact, text if exact else f"{text}; {flag}"),
     }
 
 
-def _tale(header: Header, known: Known) -> object:
+def _redelivery_state(header: Header, earlier: EarlierResults) -> object:
     """What it tells of earlier deliveries, in the way that this broker has."""
-    if known.get("delivery_count") == "exact":
+    if earlier.get("delivery_count") == "exact":
         return header.delivery_count or 0
     return header.delivery_count or 0, header.first_acquirer
 
 
-def losses(stage: Stage, known: Known) -> Found:
+def probe_connection_loss(harness: ProbeHarness, earlier: EarlierResults) -> Observations:
     """IF-11: what a broken link makes of the count of what was on it."""
     raised = []
     for _ in range(3):
-        stage.send()
-        other = stage.connected()
+        harness.send()
+        other = harness.connect()
         try:
-            (message,) = Hand(stage, other, stage.spec()).take(1)
-            before = _tale(header_of(message), known)
+            (message,) = ProbeReceiver(harness, other, harness.spec()).take(1)
+            before = _redelivery_state(header_of(message), earlier)
         finally:
             other.context.loop.cut()
-        with stage.hand() as one:
-            (message,) = one.take(1)
-            raised.append(_tale(header_of(message), known) != before)
-            one.settle([message], ACCEPT)
-        other.close(stage.deadline())
+        with harness.open_receiver() as receiver:
+            (message,) = receiver.take(1)
+            raised.append(_redelivery_state(header_of(message), earlier) != before)
+            receiver.settle([message], ACCEPT)
+        other.close(harness.deadline())
     value = "unspecified" if len(set(raised)) > 1 else "raised" if raised[0] else "not_raised"
-    return {"count_after_loss": Seen(value, f"raised in {sum(raised)} of {len(raised)} attempts")}
+    return {"count_after_loss": Observation(value, f"raised in {sum(raised)} of {len(raised)} attempts")}

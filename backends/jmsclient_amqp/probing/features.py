@@ -6,84 +6,90 @@ from typing import Final
 
 from jmsclient.errors import ConfigurationError, ConnectionLostError, JmsClientError, UnsupportedFeatureError
 from jmsclient.transport.contract import ACCEPT, RELEASE
-from jmsclient_amqp.probing.harness import LATE, SOON, Stage, header_of
-from jmsclient_amqp.probing.observation import Found, Known, Seen, brief, taken
+from jmsclient_amqp.probing.harness import LONG_WAIT, SHORT_WAIT, ProbeHarness, header_of
+from jmsclient_amqp.probing.observation import EarlierResults, Observation, Observations, consume_bodies, summarize_error
 
-_REFUSED: Final = (ConfigurationError, ConnectionLostError, UnsupportedFeatureError)
+_REFUSAL_ERRORS: Final = (ConfigurationError, ConnectionLostError, UnsupportedFeatureError)
 
 
-def browses(stage: Stage, known: Known) -> Found:
+def probe_browsing(harness: ProbeHarness, earlier: EarlierResults) -> Observations:
     """Whether looking leaves messages where they are."""
-    sent = stage.send(2)
+    sent = harness.send(2)
     try:
-        with stage.hand(kind="browse") as one:
-            shown = one.take(2, LATE)
-            one.settle(shown, ACCEPT)  # where that is still to be done, it removes what was to be looked at only
-    except _REFUSED as error:
-        return {"browse": Seen(False, f"refused: {brief(error)}")}
-    with stage.hand() as one:
-        left = one.take(2, LATE)
-        one.settle(left, ACCEPT)
-    works = len(shown) == len(left) == len(sent)
-    return {"browse": Seen(works, f"{len(shown)} of 2 messages shown, {len(left)} left on the queue")}
+        with harness.open_receiver(kind="browse") as receiver:
+            shown = receiver.take(2, LONG_WAIT)
+            receiver.settle(shown, ACCEPT)  # where that is still to be done, it removes what was to be looked at only
+    except _REFUSAL_ERRORS as error:
+        return {"browse": Observation(False, f"refused: {summarize_error(error)}")}
+    with harness.open_receiver() as receiver:
+        remaining = receiver.take(2, LONG_WAIT)
+        receiver.settle(remaining, ACCEPT)
+    works = len(shown) == len(remaining) == len(sent)
+    return {"browse": Observation(works, f"{len(shown)} of 2 messages shown, {len(remaining)} left on the queue")}
 
 
-def selects(stage: Stage, known: Known) -> Found:
+def probe_selectors(harness: ProbeHarness, earlier: EarlierResults) -> Observations:
     """Whether a selector chooses, and not only says that it does."""
-    stage.send(2, properties=lambda number: {"colour": "red" if number else "blue"})
+    harness.send(2, properties=lambda number: {"colour": "red" if number else "blue"})
     try:
-        with stage.hand(selector="colour = 'red'") as one:
-            found = one.take(1, LATE) + one.take(1, SOON)
-            colours = [one.content.properties()["colour"] for one in found]
-    except _REFUSED as error:
-        return {"selectors": Seen(False, f"refused: {brief(error)}")}
-    return {"selectors": Seen(colours == ["red"], f"selected red, received {' and '.join(map(str, colours)) or 'nothing'}")}
+        with harness.open_receiver(selector="colour = 'red'") as receiver:
+            arrivals = receiver.take(1, LONG_WAIT) + receiver.take(1, SHORT_WAIT)
+            colours = [arrival.content.properties()["colour"] for arrival in arrivals]
+    except _REFUSAL_ERRORS as error:
+        return {"selectors": Observation(False, f"refused: {summarize_error(error)}")}
+    return {"selectors": Observation(colours == ["red"], f"selected red, received {' and '.join(map(str, colours)) or 'nothing'}")}
 
 
-def times(stage: Stage, known: Known) -> Found:
+def probe_timing(harness: ProbeHarness, earlier: EarlierResults) -> Observations:
     """Whether a message can come later, and what the time to live says of one that has waited."""
-    now = stage.clock.wall()
-    stage.send(timestamp=now, expiration=now + 60.0)
-    stage.clock.wakeup().wait(SOON * 1.2)
-    with stage.hand() as one:
-        (message,) = one.take(1)
-        left = header_of(message).ttl
-        one.settle([message], ACCEPT)
-    down = left is not None and left < 60_000 - SOON * 1000
-    found = {
-        "counts_down": Seen(down, f"time left of 60 s after {SOON * 1.2:g} s: {'none' if left is None else f'{left / 1000:g} s'}")
+    now = harness.clock.wall()
+    harness.send(timestamp=now, expiration=now + 60.0)
+    harness.clock.wakeup().wait(SHORT_WAIT * 1.2)
+    with harness.open_receiver() as receiver:
+        (message,) = receiver.take(1)
+        ttl = header_of(message).ttl
+        receiver.settle([message], ACCEPT)
+    counts_down = ttl is not None and ttl < 60_000 - SHORT_WAIT * 1000
+    observations = {
+        "counts_down": Observation(
+            counts_down, f"time left of 60 s after {SHORT_WAIT * 1.2:g} s: {'none' if ttl is None else f'{ttl / 1000:g} s'}"
+        )
     }
-    sent_at = stage.clock.monotonic()
-    now = stage.clock.wall()
+    sent_at = harness.clock.monotonic()
+    now = harness.clock.wall()
     try:
-        stage.send(timestamp=now, delivery_time=now + SOON * 2)
+        harness.send(timestamp=now, delivery_time=now + SHORT_WAIT * 2)
     except JmsClientError as error:
-        return found | {"delayed_delivery": Seen(False, f"refused: {brief(error)}")}
-    with stage.hand() as one:
-        came = one.take(1, SOON * 2 + LATE)
-        after = stage.clock.monotonic() - sent_at
-        one.settle(came, ACCEPT)
-    return found | {"delayed_delivery": Seen(bool(came) and after > SOON * 1.8, f"a delay of {SOON * 2:g} s took {after:.1f} s")}
+        return observations | {"delayed_delivery": Observation(False, f"refused: {summarize_error(error)}")}
+    with harness.open_receiver() as receiver:
+        arrivals = receiver.take(1, SHORT_WAIT * 2 + LONG_WAIT)
+        elapsed = harness.clock.monotonic() - sent_at
+        receiver.settle(arrivals, ACCEPT)
+    return observations | {
+        "delayed_delivery": Observation(
+            bool(arrivals) and elapsed > SHORT_WAIT * 1.8, f"a delay of {SHORT_WAIT * 2:g} s took {elapsed:.1f} s"
+        )
+    }
 
 
-def transactions(stage: Stage, known: Known) -> Found:
+def probe_transactions(harness: ProbeHarness, earlier: EarlierResults) -> Observations:
     """Whether sends and accepts are undone by a rollback, and done by a commit."""
     try:
-        session = stage.transport.open_session(transacted=True, deadline=stage.deadline())
-        stage.send(session=session)
-        session.rollback(redelivery_delay=0.0, deadline=stage.deadline())
-        kept = stage.send(session=session)
-        with stage.hand() as one:
-            early = one.take(1, SOON / 4)
-            one.settle(early, RELEASE)
-        session.commit(stage.deadline())
-        session.close(stage.deadline())
-        with stage.hand(transacted=True) as one:
-            found = one.take(1, LATE) + one.take(1, SOON / 2)
-            one.settle(found, ACCEPT)
-            one.session.rollback(redelivery_delay=0.0, deadline=stage.deadline())
+        session = harness.transport.open_session(transacted=True, deadline=harness.deadline())
+        harness.send(session=session)
+        session.rollback(redelivery_delay=0.0, deadline=harness.deadline())
+        committed = harness.send(session=session)
+        with harness.open_receiver() as receiver:
+            early = receiver.take(1, SHORT_WAIT / 4)
+            receiver.settle(early, RELEASE)
+        session.commit(harness.deadline())
+        session.close(harness.deadline())
+        with harness.open_receiver(transacted=True) as receiver:
+            arrivals = receiver.take(1, LONG_WAIT) + receiver.take(1, SHORT_WAIT / 2)
+            receiver.settle(arrivals, ACCEPT)
+            receiver.session.rollback(redelivery_delay=0.0, deadline=harness.deadline())
     except JmsClientError as error:
-        stage.renew()  # some end the connection rather than say no
-        return {"transactions": Seen(False, f"refused: {brief(error)}")}
-    works = not early and [one.content.body() for one in found] == kept == taken(stage, 1)
-    return {"transactions": Seen(works, "rollback and commit worked" if works else "a rollback or a commit had no effect")}
+        harness.reconnect()  # some end the connection rather than say no
+        return {"transactions": Observation(False, f"refused: {summarize_error(error)}")}
+    works = not early and [arrival.content.body() for arrival in arrivals] == committed == consume_bodies(harness, 1)
+    return {"transactions": Observation(works, "rollback and commit worked" if works else "a rollback or a commit had no effect")}

@@ -25,14 +25,14 @@ from jmsclient_amqp.codec.header import Header, Headers
 from jmsclient_amqp.codec.sections import scan
 from jmsclient_amqp.products.profiles import Product
 
-PATIENCE: Final = 10.0
+REQUEST_TIMEOUT: Final = 10.0
 """Seconds in which whatever is asked must be answered."""
-SOON: Final = 1.0
+SHORT_WAIT: Final = 1.0
 """Seconds after which something that is not expected counts as not coming."""
-LATE: Final = 4.0
+LONG_WAIT: Final = 4.0
 """Seconds that a story waits for what should come: a busy broker may take its time."""
-MARK: Final = "jmsclient_probe"
-EVERYTHING: Final = Capabilities(
+MARKER_PROPERTY: Final = "jmsclient_probe"
+ALL_CAPABILITIES: Final = Capabilities(
     take_on_arrival=True,
     release_without_count=True,
     delivery_count="exact",
@@ -49,7 +49,7 @@ EVERYTHING: Final = Capabilities(
 Connect = Callable[..., Any]
 
 
-def without_habits(product: Product) -> Product:
+def without_quirks(product: Product) -> Product:
     """The row as if nothing were known of how the broker treats messages."""
     return replace(
         product,
@@ -69,7 +69,7 @@ def header_of(arrival: Arrival) -> Header:
     return Headers().of(raw, scan(raw).header)
 
 
-class StrangersError(Exception):
+class ForeignMessageError(Exception):
     """The queue has messages of others. No JmsClientError, for no story may take it for an answer of the broker."""
 
 
@@ -80,33 +80,33 @@ class _ProbeListener:
         """Nobody reconnects."""
 
 
-class Hand:
+class ProbeReceiver:
     """One receiver of a story, in a session of its own."""
 
-    def __init__(self, stage: Stage, transport: Transport, spec: ReceiverSpec, *, transacted: bool = False) -> None:
-        self._stage = stage
+    def __init__(self, harness: ProbeHarness, transport: Transport, spec: ReceiverSpec, *, transacted: bool = False) -> None:
+        self._harness = harness
         self._destination = spec.destination
-        self._clock = stage.clock
-        self._token = stage.token
-        self._wakeup = stage.clock.wakeup()
-        self._came: list[Arrival] = []
+        self._clock = harness.clock
+        self._token = harness.token
+        self._wakeup = harness.clock.wakeup()
+        self._received: list[Arrival] = []
         self._taken = 0
         self.error: Exception | None = None
-        self.asks_again = 0
+        self.extra_credit = 0
         """How many more messages are asked for as soon as the first come, by the thread that reads: the others are on their way
         then."""
-        self.session = transport.open_session(transacted=transacted, deadline=stage.deadline())
+        self.session = transport.open_session(transacted=transacted, deadline=harness.deadline())
         try:
-            self.receiver = self.session.open_receiver(spec, self, stage.deadline())
+            self.receiver = self.session.open_receiver(spec, self, harness.deadline())
         except JmsClientError:
-            self.session.close(stage.deadline())
+            self.session.close(harness.deadline())
             raise
 
     def delivered(self, batch: list[Arrival]) -> None:
-        self._came += batch
-        again, self.asks_again = self.asks_again, 0
-        if again:
-            self.receiver.request(again)
+        self._received += batch
+        credit, self.extra_credit = self.extra_credit, 0
+        if credit:
+            self.receiver.request(credit)
         self._wakeup.wake()
 
     def closed(self, error: Exception | None) -> None:
@@ -116,109 +116,109 @@ class Hand:
     def recall(self) -> None:
         """Nothing is given back here: a story settles what it has received in a moment."""
 
-    def take(self, count: int, within: float = PATIENCE, *, ask: int | None = None) -> list[Arrival]:
-        """Up to `count` messages, of which `ask` (None: all) are asked for now; fewer where no more come `within` so many seconds.
+    def take(self, count: int, timeout: float = REQUEST_TIMEOUT, *, credit: int | None = None) -> list[Arrival]:
+        """Up to `count` messages, of which `credit` (None: all) are asked for now; fewer where no more come `timeout` so many seconds.
         Raises StrangersError, and why the link broke."""
-        if ask != 0:
-            self.receiver.request(ask or count)
-        deadline = self._clock.deadline(within)
-        while len(self._came) < self._taken + count and self.error is None:
-            left = self._clock.remaining(deadline)
-            if left is not None and left <= 0:
+        if credit != 0:
+            self.receiver.request(credit or count)
+        deadline = self._clock.deadline(timeout)
+        while len(self._received) < self._taken + count and self.error is None:
+            remaining = self._clock.remaining(deadline)
+            if remaining is not None and remaining <= 0:
                 break
-            self._wakeup.wait(left)
-        found = self._came[self._taken : self._taken + count]
-        self._taken += len(found)
-        strangers = [one for one in found if one.content.properties().get(MARK) != self._token]
-        if strangers:
-            self.receiver.settle(strangers, RELEASE)
-            self.receiver.settle(found, ACCEPT)
-            raise StrangersError(f"message {strangers[0].content.message_id} belongs to another application and was released")
-        if not found and self.error is not None:
+            self._wakeup.wait(remaining)
+        arrivals = self._received[self._taken : self._taken + count]
+        self._taken += len(arrivals)
+        foreign = [arrival for arrival in arrivals if arrival.content.properties().get(MARKER_PROPERTY) != self._token]
+        if foreign:
+            self.receiver.settle(foreign, RELEASE)
+            self.receiver.settle(arrivals, ACCEPT)
+            raise ForeignMessageError(f"message {foreign[0].content.message_id} belongs to another application and was released")
+        if not arrivals and self.error is not None:
             raise self.error
-        return found
+        return arrivals
 
-    def drain(self, within: float) -> list[Arrival]:
+    def drain(self, timeout: float) -> list[Arrival]:
         """Everything that comes until the broker has answered a drain."""
-        self.receiver.drain(self._clock.deadline(within))
-        return self.take(len(self._came) - self._taken, 0.0, ask=0)
+        self.receiver.drain(self._clock.deadline(timeout))
+        return self.take(len(self._received) - self._taken, 0.0, credit=0)
 
     def settle(self, arrivals: list[Arrival], outcome: Outcome) -> None:
         """Settle these, and wait until the broker has worked that off."""
-        for one in arrivals:
-            one.handed_over = True
+        for arrival in arrivals:
+            arrival.handed_over = True
         self.receiver.settle(arrivals, outcome)
-        self.session.flush(self._clock.deadline(PATIENCE))
-        if outcome is ACCEPT and self._destination == self._stage.queue:
-            self._stage.waiting -= len(arrivals)
+        self.session.flush(self._clock.deadline(REQUEST_TIMEOUT))
+        if outcome is ACCEPT and self._destination == self._harness.queue:
+            self._harness.expected_depth -= len(arrivals)
 
     def close(self) -> None:
-        self.session.close(self._clock.deadline(PATIENCE))
+        self.session.close(self._clock.deadline(REQUEST_TIMEOUT))
 
 
-class Stage:
+class ProbeHarness:
     """See the module."""
 
     def __init__(self, connect: Connect, endpoint: Endpoint) -> None:
         self.clock: Clock = endpoint.clock
         self.token = secrets.token_hex(8)
         self.queue: Destination = Queue(f"jmsclient.probe.{self.token}")
-        self.waiting = 0
+        self.expected_depth = 0
         """How many messages of ours should be on our queue; anything but 0 where that is not certain."""
-        self.made_by_use = False
+        self.auto_created = False
         """The queue is there because we sent to it."""
         self.temporary = False
         """The queue goes with our connection."""
-        self.dead: Queue | None = None
+        self.dead_letter_queue: Queue | None = None
         """Where what was rejected goes, as far as that is known."""
-        self.own_dead = False
+        self.owns_dead_letter_queue = False
         """Nobody else's messages are where ours go when they are rejected."""
         self.administration: Administration | None = None
         """The administration that made our queue, and can delete it; None where there is none."""
-        self.left: list[str] = []
+        self.leftovers: list[str] = []
         self.product: Product
         """What the library goes by with this broker: this, and the capabilities."""
         self.capabilities: Capabilities
         self._connect = connect
         self._endpoint = endpoint
-        self._numbers = 0
-        self.transport = self.connected()
+        self._sent_count = 0
+        self.transport = self.connect()
 
     def assumed(self, name: str) -> Value:
         """What the library takes for granted, of one finding."""
-        holder = self.capabilities if hasattr(self.capabilities, name) else self.product
-        found: Value = getattr(holder, name, True)
-        return found
+        source = self.capabilities if hasattr(self.capabilities, name) else self.product
+        value: Value = getattr(source, name, True)
+        return value
 
     def deadline(self) -> float | None:
-        return self.clock.deadline(PATIENCE)
+        return self.clock.deadline(REQUEST_TIMEOUT)
 
-    def connected(self, client_id: str | None = None) -> Any:
+    def connect(self, client_id: str | None = None) -> Any:
         """Another connection, which takes nothing for granted."""
         transport = self._connect(replace(self._endpoint, client_id=client_id), _ProbeListener(), deadline=self.deadline())
         context = transport.context
         self.product, self.capabilities = context.product, context.capabilities
-        context.product = without_habits(context.product)
-        context.capabilities = transport.capabilities = EVERYTHING
+        context.product = without_quirks(context.product)
+        context.capabilities = transport.capabilities = ALL_CAPABILITIES
         return transport
 
-    def renew(self) -> None:
+    def reconnect(self) -> None:
         """After something broke: the connection may be of no use any more."""
         with suppress(JmsClientError):
             self.transport.close(self.deadline())
-        self.transport = self.connected()
+        self.transport = self.connect()
         if self.administration is not None:
-            self.administration = self.administered()
+            self.administration = self.open_administration()
         if self.temporary:  # it went with its connection
-            self.make_temporary()
-        self.waiting = -1
-        self.sweep()
+            self.use_temporary_queue()
+        self.expected_depth = -1
+        self.purge()
 
-    def administered(self) -> Administration:
+    def open_administration(self) -> Administration:
         """The administration of the broker. Raises UnsupportedFeatureError where none is known."""
         return administration_of(self.transport.context, self.transport.open_session)
 
-    def make_temporary(self) -> None:
+    def use_temporary_queue(self) -> None:
         """Have a queue that lives as long as our connection, and that others may not be able to take from."""
         self.queue = self.transport.create_temporary("queue", self.deadline())
         self.temporary = True
@@ -231,40 +231,40 @@ class Stage:
 
     def send(self, count: int = 1, *, session: Any = None, to: Destination | None = None, **fields: Any) -> list[str]:
         """So many messages in one go; `fields` are those of PlainContent, or calls that make one from the number. Their bodies."""
-        home = session or self.transport.open_session(transacted=False, deadline=self.deadline())
-        where = to or self.queue
+        send_session = session or self.transport.open_session(transacted=False, deadline=self.deadline())
+        destination = to or self.queue
         contents = []
         for number in range(count):
-            self._numbers += 1
-            given = {name: value(number) if callable(value) else value for name, value in fields.items()}
-            properties = {MARK: self.token, **given.pop("properties", {})}
-            identity = f"ID:{self.token}-{self._numbers}"
-            given |= {"message_id": identity, "properties": properties, "destination": where.address}
-            contents.append(PlainContent(kind=MessageKind.TEXT, body=str(self._numbers), **given))
-        sender = home.open_sender(where, self.deadline())
+            self._sent_count += 1
+            values = {name: value(number) if callable(value) else value for name, value in fields.items()}
+            properties = {MARKER_PROPERTY: self.token, **values.pop("properties", {})}
+            message_id = f"ID:{self.token}-{self._sent_count}"
+            values |= {"message_id": message_id, "properties": properties, "destination": destination.address}
+            contents.append(PlainContent(kind=MessageKind.TEXT, body=str(self._sent_count), **values))
+        sender = send_session.open_sender(destination, self.deadline())
         try:
-            sender.send(contents, room_deadline=self.deadline(), confirm_timeout=PATIENCE)
-            self.waiting += count if to is None else 0
+            sender.send(contents, room_deadline=self.deadline(), confirm_timeout=REQUEST_TIMEOUT)
+            self.expected_depth += count if to is None else 0
         finally:
             if session is None:
-                home.close(self.deadline())
-        return [str(one.body()) for one in contents]
+                send_session.close(self.deadline())
+        return [str(content.body()) for content in contents]
 
     @contextmanager
-    def hand(self, transport: Any = None, *, transacted: bool = False, **spec: Any) -> Iterator[Hand]:
+    def open_receiver(self, transport: Any = None, *, transacted: bool = False, **spec: Any) -> Iterator[ProbeReceiver]:
         """A receiver on our queue, unless `spec` names another destination."""
-        one = Hand(self, transport or self.transport, self.spec(**spec), transacted=transacted)
+        receiver = ProbeReceiver(self, transport or self.transport, self.spec(**spec), transacted=transacted)
         try:
-            yield one
+            yield receiver
         finally:
             with suppress(JmsClientError):  # the broker has ended it already
-                one.close()
+                receiver.close()
 
-    def sweep(self) -> None:
+    def purge(self) -> None:
         """Take what is left of ours, so that nothing of one measurement is met by the next. Where none should be, none is looked
         for."""
-        if self.waiting:
-            with self.hand() as one:
-                while found := one.take(100, SOON / 2):
-                    one.settle(found, ACCEPT)
-            self.waiting = 0
+        if self.expected_depth:
+            with self.open_receiver() as receiver:
+                while arrivals := receiver.take(100, SHORT_WAIT / 2):
+                    receiver.settle(arrivals, ACCEPT)
+            self.expected_depth = 0

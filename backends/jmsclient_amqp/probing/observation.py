@@ -7,28 +7,28 @@ from typing import NamedTuple
 
 from jmsclient.transport.contract import ACCEPT
 from jmsclient.transport.probe import Value
-from jmsclient_amqp.probing.harness import Stage
+from jmsclient_amqp.probing.harness import ProbeHarness
 
 
-class Seen(NamedTuple):
+class Observation(NamedTuple):
     """An answer, and what happened in a few words."""
 
     value: Value
     text: str
 
 
-Found = dict[str, Seen]
-Known = Mapping[str, Value]
+Observations = dict[str, Observation]
+EarlierResults = Mapping[str, Value]
 
 
-def brief(error: Exception) -> str:
+def summarize_error(error: Exception) -> str:
     """The first line, and not all of that."""
     return str(error).partition("\n")[0][:160]
 
 
-def taken(stage: Stage, count: int) -> list[str]:
+def consume_bodies(harness: ProbeHarness, count: int) -> list[str]:
     """Take so many messages from our queue; their bodies, in the order in which they came."""
-    with stage.hand() as one:
-        found = one.take(count)
-        one.settle(found, ACCEPT)
-    return [str(message.content.body()) for message in found]
+    with harness.open_receiver() as receiver:
+        arrivals = receiver.take(count)
+        receiver.settle(arrivals, ACCEPT)
+    return [str(message.content.body()) for message in arrivals]

@@ -12,43 +12,49 @@ from jmsclient.destination import Queue
 from jmsclient.errors import ConfigurationError, IllegalStateError, JmsClientError
 from jmsclient.transport.contract import Endpoint
 from jmsclient.transport.probe import Finding, ProbeReport, ProbeRequest, Value
-from jmsclient_amqp.probing.harness import MARK, SOON, Connect, Stage, StrangersError
-from jmsclient_amqp.probing.observation import Found, Seen
-from jmsclient_amqp.probing.scenarios import STORIES, Story
+from jmsclient_amqp.probing.harness import MARKER_PROPERTY, SHORT_WAIT, Connect, ForeignMessageError, ProbeHarness
+from jmsclient_amqp.probing.observation import Observation, Observations
+from jmsclient_amqp.probing.scenarios import SCENARIOS, Scenario
 from jmsclient_amqp.products.measured import document_of
 
 _DRAIN_TIMEOUT: Final = "2"
 """Seconds: here nobody needs to be patient with a broker that does not answer a drain."""
-_REDELIVERIES: Final = 3
+_REDELIVERY_LIMIT: Final = 3
 
 
 def probe(connect: Connect, endpoint: Endpoint, request: ProbeRequest) -> ProbeReport:
     """Raises as connecting does, and ConfigurationError where there is no queue to measure with."""
-    quick = Endpoint(**{**_fields(endpoint), "parameters": {**endpoint.parameters, "drain_timeout": _DRAIN_TIMEOUT}})
-    stage = Stage(connect, quick)
+    probe_endpoint = Endpoint(**{**_fields(endpoint), "parameters": {**endpoint.parameters, "drain_timeout": _DRAIN_TIMEOUT}})
+    harness = ProbeHarness(connect, probe_endpoint)
     try:
-        _prepare(stage, request)
-        found: Found = {}
+        _prepare_queue(harness, request)
+        observations: Observations = {}
         findings = []
-        for story in STORIES:
-            request.tell(next(iter(story.questions.values())))
-            found |= _played(stage, story, {name: seen.value for name, seen in found.items()})
+        for scenario in SCENARIOS:
+            request.tell(next(iter(scenario.questions.values())))
+            observations |= _run_scenario(
+                harness, scenario, {name: observation.value for name, observation in observations.items()}
+            )
             findings += [
                 Finding(
-                    name=name, question=question, measured=found[name].value, assumed=stage.assumed(name), seen=found[name].text
+                    name=name,
+                    question=question,
+                    measured=observations[name].value,
+                    assumed=harness.assumed(name),
+                    seen=observations[name].text,
                 )
-                for name, question in story.questions.items()
+                for name, question in scenario.questions.items()
             ]
-    except StrangersError as error:
-        ours = f"any remaining probe messages have the property {MARK} = '{stage.token}'"
-        raise IllegalStateError(f"{stage.queue.address} is in use by another application: {error}; {ours}") from error
+    except ForeignMessageError as error:
+        hint = f"any remaining probe messages have the property {MARKER_PROPERTY} = '{harness.token}'"
+        raise IllegalStateError(f"{harness.queue.address} is in use by another application: {error}; {hint}") from error
     finally:
-        with suppress(JmsClientError, StrangersError):
-            _clean_up(stage)
+        with suppress(JmsClientError, ForeignMessageError):
+            _clean_up(harness)
         with suppress(JmsClientError):
-            stage.transport.close(stage.deadline())
+            harness.transport.close(harness.deadline())
     return ProbeReport(
-        peer=stage.transport.peer, findings=tuple(findings), left=tuple(stage.left), document=_document(stage, findings)
+        peer=harness.transport.peer, findings=tuple(findings), left=tuple(harness.leftovers), document=_document(harness, findings)
     )
 
 
@@ -59,71 +65,73 @@ def _fields(endpoint: Endpoint) -> dict[str, Any]:
 # -- a queue ------------------------------------------------------------------------------------------------------------
 
 
-def _prepare(stage: Stage, request: ProbeRequest) -> None:
+def _prepare_queue(harness: ProbeHarness, request: ProbeRequest) -> None:
     """Have a queue to measure with: the one that was named, one that administration makes, or one that is made by using it."""
     if request.error_queue is not None:
-        stage.dead, stage.own_dead = Queue(request.error_queue), False
+        harness.dead_letter_queue, harness.owns_dead_letter_queue = Queue(request.error_queue), False
     if request.queue is not None:
-        stage.queue = Queue(request.queue)
-        _check_empty(stage)
+        harness.queue = Queue(request.queue)
+        _check_empty(harness)
         return
     with suppress(JmsClientError):
-        administration = stage.administered()
-        dead = Queue(f"{stage.queue.name}.dead")
-        administration.create_queue(stage.queue.name, redelivery_limit=_REDELIVERIES, error_destination=dead.name)
-        stage.dead, stage.own_dead, stage.administration = dead, True, administration
+        administration = harness.open_administration()
+        dead_letter_queue = Queue(f"{harness.queue.name}.dead")
+        administration.create_queue(
+            harness.queue.name, redelivery_limit=_REDELIVERY_LIMIT, error_destination=dead_letter_queue.name
+        )
+        harness.dead_letter_queue, harness.owns_dead_letter_queue, harness.administration = dead_letter_queue, True, administration
         return
     try:
-        stage.send()
-        stage.made_by_use = True
-        stage.sweep()
+        harness.send()
+        harness.auto_created = True
+        harness.purge()
     except JmsClientError as refusal:
         try:
-            stage.make_temporary()
+            harness.use_temporary_queue()
         except JmsClientError:
             raise ConfigurationError(
                 f"the probe cannot create a queue ({refusal}): specify an empty, unused one with --queue NAME"
             ) from refusal
 
 
-def _check_empty(stage: Stage) -> None:
+def _check_empty(harness: ProbeHarness) -> None:
     try:
-        with stage.hand() as one:
-            one.take(1, SOON)
-    except StrangersError as error:
-        raise ConfigurationError(f"--queue {stage.queue.name}: it is not empty ({error})") from error
+        with harness.open_receiver() as receiver:
+            receiver.take(1, SHORT_WAIT)
+    except ForeignMessageError as error:
+        raise ConfigurationError(f"--queue {harness.queue.name}: it is not empty ({error})") from error
 
 
-def _clean_up(stage: Stage) -> None:
+def _clean_up(harness: ProbeHarness) -> None:
     try:
-        stage.sweep()
+        harness.purge()
     except JmsClientError as error:
-        stage.left.append(f"messages on {stage.queue.address}: {error}")
-    if stage.administration is None:
-        if stage.made_by_use:
-            stage.left.append(f"the empty queue {stage.queue.address}: it cannot be deleted over AMQP")
+        harness.leftovers.append(f"messages on {harness.queue.address}: {error}")
+    if harness.administration is None:
+        if harness.auto_created:
+            harness.leftovers.append(f"the empty queue {harness.queue.address}: it cannot be deleted over AMQP")
         return
-    for one in (stage.queue, stage.dead):
+    for queue in (harness.queue, harness.dead_letter_queue):
         try:
-            stage.administration.delete_destination(one)  # type: ignore[arg-type]  # both were made
+            harness.administration.delete_destination(queue)  # type: ignore[arg-type]  # both were made
         except JmsClientError as error:
-            stage.left.append(f"{one}: {error}")
+            harness.leftovers.append(f"{queue}: {error}")
 
 
 # -- what was found -----------------------------------------------------------------------------------------------------
 
 
-def _played(stage: Stage, story: Story, known: dict[str, Value]) -> Found:
+def _run_scenario(harness: ProbeHarness, scenario: Scenario, earlier: dict[str, Value]) -> Observations:
     try:
-        found = story.play(stage, known)
-        stage.sweep()
+        observations = scenario.run(harness, earlier)
+        harness.purge()
     except (JmsClientError, ValueError) as error:  # a message that should have come did not
-        stage.renew()
-        return dict.fromkeys(story.questions, Seen(None, f"not measured: {error or type(error).__name__}"))
-    return found
+        harness.reconnect()
+        return dict.fromkeys(scenario.questions, Observation(None, f"not measured: {error or type(error).__name__}"))
+    return observations
 
 
-def _document(stage: Stage, findings: list[Finding]) -> dict[str, Any]:
-    found = {one.name: one.measured for one in findings}
-    relied_on = {one.name: one.measured for one in findings if one.measured is not None and not one.careful}
-    return document_of(stage.transport.peer, found, relied_on)
+def _document(harness: ProbeHarness, findings: list[Finding]) -> dict[str, Any]:
+    measured = {finding.name: finding.measured for finding in findings}
+    relied_on = {finding.name: finding.measured for finding in findings if finding.measured is not None and not finding.careful}
+    return document_of(harness.transport.peer, measured, relied_on)

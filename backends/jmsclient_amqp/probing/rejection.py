@@ -5,49 +5,50 @@ from __future__ import annotations
 from typing import Final
 
 from jmsclient.transport.contract import ACCEPT, Outcome, Verb
-from jmsclient_amqp.probing.harness import LATE, MARK, Stage
-from jmsclient_amqp.probing.observation import Found, Known, Seen
+from jmsclient_amqp.probing.harness import LONG_WAIT, MARKER_PROPERTY, ProbeHarness
+from jmsclient_amqp.probing.observation import EarlierResults, Observation, Observations
 
 REJECT: Final = Outcome(verb=Verb.DEAD_LETTER, reason="jmsclient probe")
 
 
-_TRIES: Final = 12
+_MAX_REJECTIONS: Final = 12
 """Rejections after which a broker is taken to offer a message for ever."""
 
 
-def rejects(stage: Stage, known: Known) -> Found:
+def probe_rejection(harness: ProbeHarness, earlier: EarlierResults) -> Observations:
     """TR-45: what becomes of a message that is rejected."""
-    (sent,) = stage.send()
-    for tries in range(_TRIES):
-        with stage.hand() as one:
-            found = one.take(1, LATE)
-            one.settle(found, REJECT)
-        if not found:
-            return {"reject": _gone(stage, known, sent, tries)}
-    return {"reject": Seen("requeue", f"still redelivered after {_TRIES} rejections")}
+    (sent,) = harness.send()
+    for rejections in range(_MAX_REJECTIONS):
+        with harness.open_receiver() as receiver:
+            arrivals = receiver.take(1, LONG_WAIT)
+            receiver.settle(arrivals, REJECT)
+        if not arrivals:
+            return {"reject": _locate_rejected(harness, earlier, sent, rejections)}
+    return {"reject": Observation("requeue", f"still redelivered after {_MAX_REJECTIONS} rejections")}
 
 
-def _gone(stage: Stage, known: Known, sent: str, tries: int) -> Seen:
+def _locate_rejected(harness: ProbeHarness, earlier: EarlierResults, sent: str, rejections: int) -> Observation:
     """What became of a message that is no more on its queue after so many rejections: whether it is on the queue for that."""
-    if tries > 1:
-        return Seen("until_limit", f"removed after {tries} rejections")
-    looks = stage.own_dead or known.get("selectors") is True
-    if stage.dead is None or not looks:
-        stage.left.append(
-            f"one rejected message, possibly on the broker's dead letter queue; its property {MARK} is {stage.token!r}"
+    if rejections > 1:
+        return Observation("until_limit", f"removed after {rejections} rejections")
+    can_check = harness.owns_dead_letter_queue or earlier.get("selectors") is True
+    if harness.dead_letter_queue is None or not can_check:
+        harness.leftovers.append(
+            f"one rejected message, possibly on the broker's dead letter queue; its property {MARKER_PROPERTY} is {harness.token!r}"
         )
-    if stage.dead is None:
-        return Seen(None, "removed immediately; use --error-queue NAME to check whether it is dead-lettered")
-    if not looks:
-        return Seen(
+    if harness.dead_letter_queue is None:
+        return Observation(None, "removed immediately; use --error-queue NAME to check whether it is dead-lettered")
+    if not can_check:
+        return Observation(
             None,
             "removed immediately; the error queue was not checked because it holds other messages and does not support selectors",
         )
-    selector = None if stage.own_dead else f"{MARK} = '{stage.token}'"
-    with stage.hand(destination=stage.dead, selector=selector) as one:
-        found = one.take(1, LATE)
-        one.settle(found, ACCEPT)
-    there = [str(one.content.body()) for one in found] == [sent]
-    return Seen(
-        "dead_letter" if there else "discard", f"removed immediately, {'and' if there else 'and not'} found on {stage.dead.address}"
+    selector = None if harness.owns_dead_letter_queue else f"{MARKER_PROPERTY} = '{harness.token}'"
+    with harness.open_receiver(destination=harness.dead_letter_queue, selector=selector) as receiver:
+        arrivals = receiver.take(1, LONG_WAIT)
+        receiver.settle(arrivals, ACCEPT)
+    is_dead_lettered = [str(arrival.content.body()) for arrival in arrivals] == [sent]
+    return Observation(
+        "dead_letter" if is_dead_lettered else "discard",
+        f"removed immediately, {'and' if is_dead_lettered else 'and not'} found on {harness.dead_letter_queue.address}",
     )

@@ -9,10 +9,10 @@ from typing import Any, Final
 from jmsclient.destination import Topic
 from jmsclient.errors import JmsClientError, SendError
 from jmsclient.transport.contract import ACCEPT, Transport
-from jmsclient_amqp.probing.harness import LATE, SOON, Stage
-from jmsclient_amqp.probing.observation import Found, Known, Seen, brief
+from jmsclient_amqp.probing.harness import LONG_WAIT, SHORT_WAIT, ProbeHarness
+from jmsclient_amqp.probing.observation import EarlierResults, Observation, Observations, summarize_error
 
-TOPICS: Final = {
+TOPIC_QUESTIONS: Final = {
     "topics": "topics",
     "releases_unheard": "does not confirm sends to a topic without subscribers",
     "durable_subscriptions": "durable subscriptions",
@@ -20,70 +20,77 @@ TOPICS: Final = {
 }
 
 
-def topics(stage: Stage, known: Known) -> Found:
+def probe_topics(harness: ProbeHarness, earlier: EarlierResults) -> Observations:
     """What topics and their subscriptions do, and whether a message that nobody will ever get is confirmed all the same."""
-    topic = Topic(f"jmsclient.probe.{stage.token}.topic")
-    if stage.administration is not None:
-        stage.administration.create_topic(topic.name)
-    found = {"topics": _answer(stage, _published, topic)}
-    if found["topics"].value:
-        found["releases_unheard"] = _unheard(stage, topic)
-        found["durable_subscriptions"] = _answer(stage, _durable, topic)
-        found["shared_subscriptions"] = _answer(stage, _shared, topic)
-    if stage.administration is not None:
+    topic = Topic(f"jmsclient.probe.{harness.token}.topic")
+    if harness.administration is not None:
+        harness.administration.create_topic(topic.name)
+    observations = {"topics": _run_on_own_connection(harness, _probe_publish, topic)}
+    if observations["topics"].value:
+        observations["releases_unheard"] = _probe_no_subscribers(harness, topic)
+        observations["durable_subscriptions"] = _run_on_own_connection(harness, _probe_durable, topic)
+        observations["shared_subscriptions"] = _run_on_own_connection(harness, _probe_shared, topic)
+    if harness.administration is not None:
         with suppress(JmsClientError):  # some have nothing to delete there
-            stage.administration.delete_destination(topic)
-    return dict.fromkeys(TOPICS, Seen(None, "topics are not supported")) | found
+            harness.administration.delete_destination(topic)
+    return dict.fromkeys(TOPIC_QUESTIONS, Observation(None, "topics are not supported")) | observations
 
 
-def _answer(stage: Stage, story: Callable[[Stage, Transport, Topic], Seen], topic: Topic) -> Seen:
+def _run_on_own_connection(
+    harness: ProbeHarness, scenario: Callable[[ProbeHarness, Transport, Topic], Observation], topic: Topic
+) -> Observation:
     """What a story saw on a connection of its own, with a client id; a broker that refuses, or breaks it off, does not offer it."""
-    other = stage.connected(client_id=f"jmsclient.probe.{stage.token}")
+    transport = harness.connect(client_id=f"jmsclient.probe.{harness.token}")
     try:
-        return story(stage, other, topic)
+        return scenario(harness, transport, topic)
     except JmsClientError as error:
-        return Seen(False, f"refused: {brief(error)}")
+        return Observation(False, f"refused: {summarize_error(error)}")
     finally:
         with suppress(JmsClientError):
-            other.close(stage.deadline())
+            transport.close(harness.deadline())
 
 
-def _published(stage: Stage, other: Transport, topic: Topic) -> Seen:
-    with stage.hand(other, destination=topic, kind="topic") as one, stage.hand(other, destination=topic, kind="topic") as two:
-        for hand in (one, two):
-            hand.receiver.request(2)
-        stage.send(to=topic)
-        copies = len(one.take(1, LATE, ask=0) + two.take(1, LATE, ask=0) + one.take(1, SOON / 2, ask=0))
-    return Seen(copies == 2, f"two subscribers got {copies} copies of a message")
+def _probe_publish(harness: ProbeHarness, transport: Transport, topic: Topic) -> Observation:
+    with (
+        harness.open_receiver(transport, destination=topic, kind="topic") as first,
+        harness.open_receiver(transport, destination=topic, kind="topic") as second,
+    ):
+        for subscriber in (first, second):
+            subscriber.receiver.request(2)
+        harness.send(to=topic)
+        copies = len(
+            first.take(1, LONG_WAIT, credit=0) + second.take(1, LONG_WAIT, credit=0) + first.take(1, SHORT_WAIT / 2, credit=0)
+        )
+    return Observation(copies == 2, f"two subscribers got {copies} copies of a message")
 
 
-def _unheard(stage: Stage, topic: Topic) -> Seen:
+def _probe_no_subscribers(harness: ProbeHarness, topic: Topic) -> Observation:
     try:
-        stage.send(to=topic)
+        harness.send(to=topic)
     except SendError as error:
-        return Seen(True, f"not confirmed: {brief(error)}")
-    return Seen(False, "confirmed and discarded")
+        return Observation(True, f"not confirmed: {summarize_error(error)}")
+    return Observation(False, "confirmed and discarded")
 
 
-def _durable(stage: Stage, other: Transport, topic: Topic) -> Seen:
-    name = f"durable.{stage.token}"
+def _probe_durable(harness: ProbeHarness, transport: Transport, topic: Topic) -> Observation:
+    name = f"durable.{harness.token}"
     spec: dict[str, Any] = {"destination": topic, "kind": "durable", "name": name}
-    with stage.hand(other, **spec):
+    with harness.open_receiver(transport, **spec):
         pass
-    stage.send(to=topic)
-    with stage.hand(other, **spec) as one:
-        kept = one.take(1, LATE)
-        one.settle(kept, ACCEPT)
-    session = other.open_session(transacted=False, deadline=stage.deadline())
-    session.unsubscribe(name, stage.deadline())
-    return Seen(bool(kept), f"a message sent while the subscriber was offline was {'kept' if kept else 'lost'}")
+    harness.send(to=topic)
+    with harness.open_receiver(transport, **spec) as subscriber:
+        kept = subscriber.take(1, LONG_WAIT)
+        subscriber.settle(kept, ACCEPT)
+    session = transport.open_session(transacted=False, deadline=harness.deadline())
+    session.unsubscribe(name, harness.deadline())
+    return Observation(bool(kept), f"a message sent while the subscriber was offline was {'kept' if kept else 'lost'}")
 
 
-def _shared(stage: Stage, other: Transport, topic: Topic) -> Seen:
-    spec: dict[str, Any] = {"destination": topic, "kind": "shared", "name": f"shared.{stage.token}"}
-    with stage.hand(other, **spec) as one, stage.hand(other, **spec) as two:
-        for hand in (one, two):
-            hand.receiver.request(8)
-        stage.send(8, to=topic)
-        copies = len(one.take(8, SOON, ask=0)) + len(two.take(8, SOON, ask=0))
-    return Seen(copies == 8, f"two consumers of one subscription got {copies} copies of 8 messages")
+def _probe_shared(harness: ProbeHarness, transport: Transport, topic: Topic) -> Observation:
+    spec: dict[str, Any] = {"destination": topic, "kind": "shared", "name": f"shared.{harness.token}"}
+    with harness.open_receiver(transport, **spec) as first, harness.open_receiver(transport, **spec) as second:
+        for subscriber in (first, second):
+            subscriber.receiver.request(8)
+        harness.send(8, to=topic)
+        copies = len(first.take(8, SHORT_WAIT, credit=0)) + len(second.take(8, SHORT_WAIT, credit=0))
+    return Observation(copies == 8, f"two consumers of one subscription got {copies} copies of 8 messages")

@@ -339,7 +339,7 @@ def test_settings_that_are_left_out_stay(connection: Connection, admin: Administ
     admin.create_queue(name, messages_maximum=2)
     admin.create_queue(name, redelivery_limit=3)
     control = ArtemisControl(connection._core.transport.present.context)  # type: ignore[attr-defined]
-    settings = control.structure(BROKER, "getAddressSettingsAsJSON", name)
+    settings = control.call_json(BROKER, "getAddressSettingsAsJSON", name)
     assert (settings["maxSizeMessages"], settings["addressFullMessagePolicy"], settings["maxDeliveryAttempts"]) == (2, "FAIL", 4)
 
 

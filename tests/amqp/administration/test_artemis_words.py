@@ -6,7 +6,14 @@ import pytest
 
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError, InvalidSelectorError
 from jmsclient_amqp.administration.artemis.settings import address_settings
-from jmsclient_amqp.administration.artemis.vocabulary import IDS_AT_ONCE, management_filter, refusal, selectors, shown_id, stored_id
+from jmsclient_amqp.administration.artemis.vocabulary import (
+    MAX_IDS_PER_FILTER,
+    jms_id,
+    management_filter,
+    refusal,
+    selectors,
+    stored_id,
+)
 
 
 @pytest.mark.parametrize(
@@ -27,10 +34,10 @@ def test_an_id_in_a_filter(message_id: str, stored: str) -> None:
 
 def test_an_id_of_a_listing_leads_back_to_its_message() -> None:
     for listed in ("ID:ID:x1", "ID:x2", "ID:77"):
-        shown = shown_id(listed)
+        shown = jms_id(listed)
         assert shown is not None
         assert stored_id(shown) == "ID:" + listed.removeprefix("ID:").removeprefix("ID:")
-    assert shown_id(None) is None
+    assert jms_id(None) is None
 
 
 @pytest.mark.parametrize(
@@ -51,10 +58,10 @@ def test_a_selector_as_a_filter(selector: str | None, written: str) -> None:
 
 
 def test_ids_are_selected_so_many_at_once() -> None:
-    ids = tuple(f"ID:{n}'" for n in range(IDS_AT_ONCE + 1))
+    ids = tuple(f"ID:{n}'" for n in range(MAX_IDS_PER_FILTER + 1))
     first, second = selectors("n = 1 OR n = 2", ids)
-    assert str(first).count("ID:") == IDS_AT_ONCE
-    assert second == f"(n = 1 OR n = 2) AND JMSMessageID IN ('ID:{IDS_AT_ONCE}''')"
+    assert str(first).count("ID:") == MAX_IDS_PER_FILTER
+    assert second == f"(n = 1 OR n = 2) AND JMSMessageID IN ('ID:{MAX_IDS_PER_FILTER}''')"
     assert [*selectors(None, None)] == [None]
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from jmsclient.message import MessageKind, PlainContent
-from jmsclient_amqp.administration.forwarder import forwarded
+from jmsclient_amqp.administration.forwarder import encode_forwarded
 from jmsclient_amqp.codec.encoding import encode
 from jmsclient_amqp.codec.sections import ANNOTATIONS, HEADER, scan
 from jmsclient_amqp.primitives import described, listed, mapped, symbol, text, uint
@@ -42,10 +42,10 @@ OURS = [symbol("x-opt-jms-msg-type"), b"\x51\x05", symbol("x-opt-jms-dest"), b"\
 def test_the_brokers_notes_are_left_out(notes: list[bytes]) -> None:
     header = described(HEADER, listed([b"\x41", b"\x50\x07", uint(2000), b"\x42", uint(4)]))  # delivered four times
     came = header + described(ANNOTATIONS, mapped([*notes, *OURS])) + SENT[BEGINS:]
-    assert forwarded(came) == SENT
+    assert encode_forwarded(came) == SENT
 
 
 def test_a_message_without_header_and_annotations_gets_the_header_that_it_meant() -> None:
     bare = SENT[BEGINS:]
-    assert forwarded(bare).endswith(bare)
-    assert forwarded(bare)[: -len(bare)] == described(HEADER, listed([b"\x42"]))
+    assert encode_forwarded(bare).endswith(bare)
+    assert encode_forwarded(bare)[: -len(bare)] == described(HEADER, listed([b"\x42"]))

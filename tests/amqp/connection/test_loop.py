@@ -128,7 +128,7 @@ def test_who_asks_as_the_thread_ends_is_told_and_not_left_to_wait(pair: tuple[so
     loop.join()
     if isinstance(waiting, SendBatch):
         assert waiting.wakeup.wait(0)
-        assert waiting.over
+        assert waiting.finished
         assert waiting.error is loop.error
     else:
         with pytest.raises(EngineError):

@@ -135,7 +135,7 @@ def test_if_30_the_next_part_is_on_its_way_while_one_waits(peer: Peer, connectio
 
 def test_the_bytes_under_way_are_bounded(peer: Peer, connection: jmsclient.Connection, monkeypatch: pytest.MonkeyPatch) -> None:
     """Where two parts would be too much, one goes after the other."""
-    monkeypatch.setattr(sending, "AHEAD", PART * 12)
+    monkeypatch.setattr(sending, "MAX_PIPELINED_BYTES", PART * 12)
     deciding = Deciding(peer)
     producer = attached(connection)
     deciding.at_least = PART

@@ -166,7 +166,7 @@ def test_if_30_a_large_batch_is_handed_to_the_engine_in_portions(
     peer: Peer, connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Outcomes of the first are read before the last are written, and all come out well and in order."""
-    monkeypatch.setattr(sending, "PORTION", 3000)
+    monkeypatch.setattr(sending, "MAX_WRITE_BYTES", 3000)
     peer.credit = 1000
     client = connect(peer.url)
     sender = client.session.open_sender(QUEUE, client.deadline())

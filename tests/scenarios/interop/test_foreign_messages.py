@@ -14,7 +14,7 @@ from jmsclient.message import text_codec
 from jmsclient.message.unreadable import UNREADABLE
 from jmsclient.operations.browse import fields_of
 from jmsclient.trigger.declaration.bodies import body_argument, converter
-from jmsclient_amqp.administration.forwarder import forwarded
+from jmsclient_amqp.administration.forwarder import encode_forwarded
 from jmsclient_amqp.primitives import NULL, binary, described, listed, long, mapped, symbol, text, timestamp, uint, ulong
 from tests.support.amqp.foreign_messages import copy, data, fields, park, receive, section, send
 
@@ -94,7 +94,7 @@ def test_an_odd_value_hides_no_other_and_keeps_its_type_in_copies(encoded, expec
     tail = data(b"a") + data(b"b") + section(0x78, {"x-checksum": long(7)})
     message = receive(annotations + section(0x74, {"odd": encoded, "uuid": text("u")}) + tail)
     assert [message.headers[name] for name in ("odd", "uuid", "x-tenant")] == [expected, "u", "north"]
-    for raw in (copy(message.content), copy(park(message.content)), forwarded(message.content.encoded())):
+    for raw in (copy(message.content), copy(park(message.content)), encode_forwarded(message.content.encoded())):
         assert annotations in raw
         assert text("odd") + encoded in raw
         assert raw.endswith(tail)

@@ -28,19 +28,19 @@ from jmsclient.transport.administration import (
 from jmsclient.transport.contract import Outcome, Verb
 from jmsclient_amqp.administration.artemis.control import BROKER, ArtemisControl
 from jmsclient_amqp.administration.artemis.queues import ArtemisQueues, ListedQueue
-from jmsclient_amqp.administration.artemis.settings import FOR_QUEUES, FOR_TOPICS, address_settings
+from jmsclient_amqp.administration.artemis.settings import QUEUE_SETTINGS, TOPIC_SETTINGS, address_settings
 from jmsclient_amqp.administration.artemis.vocabulary import management_filter, selectors
 from jmsclient_amqp.administration.browser import Browser
 from jmsclient_amqp.administration.partial import (
-    UNKNOWN,
+    UNKNOWN_STATISTICS,
+    DestinationLike,
     PartialAdministration,
-    Place,
     becomes_true,
-    checked_state,
+    check_state,
     checked_verb,
-    why_not,
+    unknown_owner_message,
 )
-from jmsclient_amqp.administration.results import Taking
+from jmsclient_amqp.administration.results import ResultCollector
 from jmsclient_amqp.connection.context import AmqpContext
 
 
@@ -48,7 +48,7 @@ class ArtemisAdministration(PartialAdministration):
     """See the module."""
 
     product = "Artemis"
-    reasons = {  # noqa: RUF012  nobody changes it
+    unsupported_reasons = {  # noqa: RUF012  nobody changes it
         "reset_statistics": "keeps no high-water marks that could be reset",
         "pause_production": "blocks senders only after a delay and does not report that state; use pause_consumption",
         "pause_insertion": "cannot pause insertion; use pause_consumption",
@@ -64,145 +64,159 @@ class ArtemisAdministration(PartialAdministration):
     def destinations(self) -> list[Destination]:
         return self._queues.destinations()
 
-    def statistics(self, destination: Place) -> DestinationStatistics:
-        where = parse_destination(destination)
-        lines = self._queues.lines(where)
+    def statistics(self, destination: DestinationLike) -> DestinationStatistics:
+        parsed = parse_destination(destination)
+        queues = self._queues.queues_of(parsed)
 
         def total(name: str) -> int:
-            return sum(line.number(name) for line in lines)
+            return sum(queue.counter(name) for queue in queues)
 
-        sizes = [self._control.read(line.resource, "persistentSize", "deliveringSize", "scheduledSize") for line in lines]
-        kept, delivering, scheduled = (sum(one[part] for one in sizes) for part in range(3))
+        sizes = [self._control.read(queue.resource, "persistentSize", "deliveringSize", "scheduledSize") for queue in queues]
+        stored, delivering, scheduled = (sum(size[part] for size in sizes) for part in range(3))
         pending = total("deliveringCount") + total("scheduledCount")
         return replace(
-            UNKNOWN,
+            UNKNOWN_STATISTICS,
             messages_current=max(0, total("messageCount") - pending),
             messages_pending=pending,
             messages_received=total("messagesAdded"),
-            bytes_current=max(0, kept - delivering - scheduled),
+            bytes_current=max(0, stored - delivering - scheduled),
             bytes_pending=delivering + scheduled,
             messages_acknowledged=total("messagesAcked"),
             messages_expired=total("messagesExpired"),
             messages_deleted=total("messagesKilled"),
             consumers_current=total("consumerCount"),
             pending_by_kind=replace(
-                UNKNOWN.pending_by_kind, unborn=total("scheduledCount"), unacknowledged=total("deliveringCount"), paused=0
+                UNKNOWN_STATISTICS.pending_by_kind,
+                unborn=total("scheduledCount"),
+                unacknowledged=total("deliveringCount"),
+                paused=0,
             ),
             insertion_paused=False,
-            consumption_paused=self._is_paused(where) if isinstance(where, Topic) else lines[0].listed["paused"] == "true",
+            consumption_paused=self._is_paused(parsed) if isinstance(parsed, Topic) else queues[0].attributes["paused"] == "true",
         )
 
-    def messages(self, destination: Place, selector: str | None = None, state: str | None = None) -> list[MessageInfo]:
-        where, selection = parse_destination(destination), compile_selector(selector)
-        checked_state(state)
-        found: list[MessageInfo] = []
-        for line in self._queues.lines(where):
+    def messages(self, destination: DestinationLike, selector: str | None = None, state: str | None = None) -> list[MessageInfo]:
+        parsed, selection = parse_destination(destination), compile_selector(selector)
+        check_state(state)
+        messages: list[MessageInfo] = []
+        for queue in self._queues.queues_of(parsed):
             if state in (None, "visible"):
-                found += self._queues.visible(line, None if selection is None else selection.text)
+                messages += self._queues.visible(queue, None if selection is None else selection.text)
             if state in (None, "delayed"):
-                found += self._queues.delayed(line, selection)
+                messages += self._queues.delayed(queue, selection)
             if state in (None, "receive"):
-                found += self._queues.held(line, selection)
-        return found
+                messages += self._queues.held(queue, selection)
+        return messages
 
-    def holders(self, destination: Place | None = None) -> list[MessageHolder]:
+    def holders(self, destination: DestinationLike | None = None) -> list[MessageHolder]:
         return self._queues.holders(None if destination is None else parse_destination(destination))
 
     # -- pausing ----------------------------------------------------------------------------------------------------
 
-    def pause_consumption(self, destination: Place | None = None) -> bool:
-        return self._switch(destination, paused=True)
+    def pause_consumption(self, destination: DestinationLike | None = None) -> bool:
+        return self._set_paused(destination, paused=True)
 
-    def resume_consumption(self, destination: Place | None = None) -> bool:
-        return self._switch(destination, paused=False)
+    def resume_consumption(self, destination: DestinationLike | None = None) -> bool:
+        return self._set_paused(destination, paused=False)
 
-    def _is_paused(self, where: Destination) -> bool:
-        return bool(self._control.read(_switched(where), "paused")[0])
+    def _is_paused(self, destination: Destination) -> bool:
+        return bool(self._control.read(_pausable_resource(destination), "paused")[0])
 
-    def _switch(self, destination: Place | None, *, paused: bool) -> bool:
+    def _set_paused(self, destination: DestinationLike | None, *, paused: bool) -> bool:
         if destination is None:
             raise UnsupportedFeatureError("Artemis pauses only one existing destination at a time: specify the destination")
-        where = parse_destination(destination)
-        self._queues.lines(where)  # raises where it is not there
-        if self._is_paused(where) is paused:
+        parsed = parse_destination(destination)
+        self._queues.queues_of(parsed)  # raises where it is not there
+        if self._is_paused(parsed) is paused:
             return False
         operation = "pause" if paused else "resume"
-        self._control.call(_switched(where), operation)
-        if self._is_paused(where) is not paused:
-            raise IllegalStateError(f"{operation} {where.address}: Artemis reported success, but the state did not change")
+        self._control.call(_pausable_resource(parsed), operation)
+        if self._is_paused(parsed) is not paused:
+            raise IllegalStateError(f"{operation} {parsed.address}: Artemis reported success, but the state did not change")
         return True
 
     # -- changing messages ------------------------------------------------------------------------------------------
 
     def move(
-        self, destination: Place, target: Place, selector: str | None = None, *, message_ids: Sequence[str] | None = None
+        self,
+        destination: DestinationLike,
+        target: DestinationLike,
+        selector: str | None = None,
+        *,
+        message_ids: Sequence[str] | None = None,
     ) -> ManagementResult:
-        where = parse_destination(destination)
-        (into,) = self._queues.lines(checked_target(where, target))
-        if into.listed.get("purgeOnNoConsumers") == "true" or into.listed.get("enabled") == "false":
+        source = parse_destination(destination)
+        (target_queue,) = self._queues.queues_of(checked_target(source, target))
+        if target_queue.attributes.get("purgeOnNoConsumers") == "true" or target_queue.attributes.get("enabled") == "false":
             raise IllegalStateError(
-                f"move: {into.destination.address} is disabled or purges itself without consumers, so Artemis may discard the "
-                "moved messages; choose another queue"
+                f"move: {target_queue.destination.address} is disabled or purges itself without consumers, so Artemis may "
+                "discard the moved messages; choose another queue"
             )
-        settings = self._control.structure(BROKER, "getAddressSettingsAsJSON", into.listed["address"])
+        settings = self._control.call_json(BROKER, "getAddressSettingsAsJSON", target_queue.attributes["address"])
         if settings.get("addressFullMessagePolicy") == "DROP":
             raise IllegalStateError(
-                f"move: {into.destination.address} discards messages when full, and Artemis would count them as moved; "
+                f"move: {target_queue.destination.address} discards messages when full, and Artemis would count them as moved; "
                 "first set its addressFullMessagePolicy to a value other than DROP"
             )
-        return self._take_away("move", where, selector, checked_ids(message_ids), "moveMessages", into.name)
+        return self._remove("move", source, selector, checked_ids(message_ids), "moveMessages", target_queue.name)
 
     def delete(
-        self, destination: Place, selector: str | None = None, *, message_ids: Sequence[str] | None = None
+        self, destination: DestinationLike, selector: str | None = None, *, message_ids: Sequence[str] | None = None
     ) -> ManagementResult:
-        where, wanted = parse_destination(destination), checked_ids(message_ids)
-        if compile_selector(selector) is None and wanted is None:
+        source, ids = parse_destination(destination), checked_ids(message_ids)
+        if compile_selector(selector) is None and ids is None:
             raise ConfigurationError("delete: give a selector or message_ids; to delete everything, use drain")
-        return self._take_away("delete", where, selector, wanted, "removeMessages")
+        return self._remove("delete", source, selector, ids, "removeMessages")
 
-    def drain(self, destination: Place) -> ManagementResult:
-        return self._take_away("drain", parse_destination(destination), None, None, "removeMessages")
+    def drain(self, destination: DestinationLike) -> ManagementResult:
+        return self._remove("drain", parse_destination(destination), None, None, "removeMessages")
 
-    def _take_away(
-        self, what: str, where: Destination, selector: str | None, wanted: tuple[str, ...] | None, operation: str, *more: str
+    def _remove(
+        self,
+        action: str,
+        source: Destination,
+        selector: str | None,
+        message_ids: tuple[str, ...] | None,
+        operation: str,
+        *arguments: str,
     ) -> ManagementResult:
         """Have Artemis take away what is chosen and nobody holds."""
-        lines, selection = self._queues.lines(where), compile_selector(selector)
-        if not self._is_paused(where):
-            raise IllegalStateError(f"{what}: consumption of {where.address} is not paused; call pause_consumption first")
-        taking = Taking(wanted, selective=selection is not None)
-        for line in lines:
-            before = self._free(line, selection, taking)
-            count, why = self._act(line, selection, taking, operation, more)
-            now = line._replace(listed=self._control.listed("listQueues", "name", line.name)[0])
-            stayed = Counter(before) & Counter(self._free(now, selection, taking))
-            gone = Counter(before) - stayed
-            taking.done += gone.elements()
-            taking.unnamed += max(0, count - gone.total())
-            taking.refuse(stayed.elements(), why)
-            for held in self._queues.held(now, selection):
-                if taking.wants(held.message_id):
-                    taking.refuse([held.message_id], held.state)
-        return taking.result()
+        queues, selection = self._queues.queues_of(source), compile_selector(selector)
+        if not self._is_paused(source):
+            raise IllegalStateError(f"{action}: consumption of {source.address} is not paused; call pause_consumption first")
+        collector = ResultCollector(message_ids, has_selector=selection is not None)
+        for queue in queues:
+            before = self._removable_ids(queue, selection, collector)
+            count, reason = self._run_operation(queue, selection, collector, operation, arguments)
+            refreshed = queue._replace(attributes=self._control.list_all("listQueues", "name", queue.name)[0])
+            stayed = Counter(before) & Counter(self._removable_ids(refreshed, selection, collector))
+            removed = Counter(before) - stayed
+            collector.done += removed.elements()
+            collector.unnamed += max(0, count - removed.total())
+            collector.refuse(stayed.elements(), reason)
+            for held in self._queues.held(refreshed, selection):
+                if collector.includes(held.message_id):
+                    collector.refuse([held.message_id], held.state)
+        return collector.result()
 
-    def _free(self, line: ListedQueue, selection: Selector | None, taking: Taking) -> list[str | None]:
+    def _removable_ids(self, queue: ListedQueue, selection: Selector | None, collector: ResultCollector) -> list[str | None]:
         """The ids of what is to go and nobody holds. Of a whole queue the first messages only: to name all would be to fetch
         all."""
-        if taking.whole:
-            found = self._queues.first_visible(line)
+        if collector.selects_all:
+            visible = self._queues.first_visible(queue)
         else:
-            found = [one for part in _parts(selection, taking) for one in self._queues.visible(line, part)]
-        delayed = [one for one in self._queues.delayed(line, selection) if taking.wants(one.message_id)]
-        return [one.message_id for one in (*found, *delayed)]
+            visible = [message for part in _selector_chunks(selection, collector) for message in self._queues.visible(queue, part)]
+        delayed = [message for message in self._queues.delayed(queue, selection) if collector.includes(message.message_id)]
+        return [message.message_id for message in (*visible, *delayed)]
 
-    def _act(
-        self, line: ListedQueue, selection: Selector | None, taking: Taking, operation: str, more: Sequence[str]
+    def _run_operation(
+        self, queue: ListedQueue, selection: Selector | None, collector: ResultCollector, operation: str, arguments: Sequence[str]
     ) -> tuple[int, str]:
         """How many Artemis says that it took away, and why not the others."""
         count = 0
         try:
-            for part in _parts(selection, taking):
-                count += self._control.call(line.resource, operation, management_filter(part), *more)
+            for part in _selector_chunks(selection, collector):
+                count += self._control.call(queue.resource, operation, management_filter(part), *arguments)
         except IllegalStateError as error:  # such as a full target: what went before that is gone, the rest stays
             return count, str(error)
         return count, "stayed; Artemis gave no reason"
@@ -217,7 +231,7 @@ class ArtemisAdministration(PartialAdministration):
             )
         consumer = self._queues.consumer(owner_or_message)
         if consumer is None:
-            raise InvalidDestinationError(why_not(self, self.product, owner_or_message))
+            raise InvalidDestinationError(unknown_owner_message(self, self.product, owner_or_message))
         self._control.call(BROKER, "closeConsumerWithID", consumer["session"], consumer["id"])
         if not becomes_true(lambda: self._queues.consumer(owner_or_message) is None):
             raise IllegalStateError(f"{owner_or_message}: Artemis did not close this consumer, which still holds its messages")
@@ -225,51 +239,51 @@ class ArtemisAdministration(PartialAdministration):
 
     # -- making -----------------------------------------------------------------------------------------------------
 
-    def _make_queue(self, where: Queue, wishes: dict[str, Any]) -> None:
-        self._check_settings(where, wishes, FOR_QUEUES)
-        self._set(where, wishes)
-        self._create(where.name)
-        if wishes.get("consumption_paused_at_startup"):
-            self._control.call(_switched(where), "pause", True)  # outlasts a restart
+    def _create_queue(self, queue: Queue, settings: dict[str, Any]) -> None:
+        self._check_settings(queue, settings, QUEUE_SETTINGS)
+        self._apply_settings(queue, settings)
+        self._ensure_queue(queue.name)
+        if settings.get("consumption_paused_at_startup"):
+            self._control.call(_pausable_resource(queue), "pause", True)  # outlasts a restart
 
-    def _make_topic(self, where: Topic, wishes: dict[str, Any]) -> None:
-        self._check_settings(where, wishes, FOR_TOPICS)
-        self._set(where, wishes)
-        if not self._control.listed("listAddresses", "name", where.name):
-            self._control.call(BROKER, "createAddress", where.name, "MULTICAST")
+    def _create_topic(self, topic: Topic, settings: dict[str, Any]) -> None:
+        self._check_settings(topic, settings, TOPIC_SETTINGS)
+        self._apply_settings(topic, settings)
+        if not self._control.list_all("listAddresses", "name", topic.name):
+            self._control.call(BROKER, "createAddress", topic.name, "MULTICAST")
 
-    def _set(self, where: Destination, wishes: dict[str, Any]) -> None:
-        dead_letters = wishes["error_destination"]
-        if dead_letters is None:
+    def _apply_settings(self, destination: Destination, settings: dict[str, Any]) -> None:
+        dead_letter_queue = settings["error_destination"]
+        if dead_letter_queue is None:
             raise UnsupportedFeatureError(
-                f"{where.address}: error_destination=None is not supported, because Artemis would fall back to its "
+                f"{destination.address}: error_destination=None is not supported, because Artemis would fall back to its "
                 "default address settings"
             )
-        before = self._control.structure(BROKER, "getAddressSettingsAsJSON", where.name)
-        wanted = address_settings(before, wishes)
-        if wanted != before:
-            self._control.call(BROKER, "addAddressSettings", where.name, json.dumps(wanted))
-        if dead_letters != where.name:
-            self._create(dead_letters)
+        current = self._control.call_json(BROKER, "getAddressSettingsAsJSON", destination.name)
+        updated = address_settings(current, settings)
+        if updated != current:
+            self._control.call(BROKER, "addAddressSettings", destination.name, json.dumps(updated))
+        if dead_letter_queue != destination.name:
+            self._ensure_queue(dead_letter_queue)
 
-    def _create(self, name: str) -> None:
+    def _ensure_queue(self, name: str) -> None:
         """Make a queue, or leave the one there is."""
         self._control.call(BROKER, "createQueue", json.dumps({"name": name, "routing-type": "ANYCAST"}), True)
 
-    def delete_destination(self, destination: Place) -> None:
-        where = parse_destination(destination)
-        lines = self._queues.lines(where)
-        if isinstance(where, Topic):
-            self._control.call(BROKER, "deleteAddress", where.name)
+    def delete_destination(self, destination: DestinationLike) -> None:
+        parsed = parse_destination(destination)
+        queues = self._queues.queues_of(parsed)
+        if isinstance(parsed, Topic):
+            self._control.call(BROKER, "deleteAddress", parsed.name)
         else:
-            self._control.call(BROKER, "destroyQueue", lines[0].name, False, True)
+            self._control.call(BROKER, "destroyQueue", queues[0].name, False, True)
 
 
-def _switched(where: Destination) -> str:
+def _pausable_resource(destination: Destination) -> str:
     """The resource whose consumption is paused: of a topic all subscriptions, also those that are to come."""
-    return f"address.{where.name}" if isinstance(where, Topic) else f"queue.{where.name.rpartition('::')[2]}"
+    return f"address.{destination.name}" if isinstance(destination, Topic) else f"queue.{destination.name.rpartition('::')[2]}"
 
 
-def _parts(selection: Selector | None, taking: Taking) -> list[str | None]:
+def _selector_chunks(selection: Selector | None, collector: ResultCollector) -> list[str | None]:
     """What chooses the messages, in as many selectors as the ids need."""
-    return [*selectors(None if selection is None else selection.text, taking.wanted)]
+    return [*selectors(None if selection is None else selection.text, collector.message_ids)]

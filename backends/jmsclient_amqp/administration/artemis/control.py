@@ -10,16 +10,23 @@ import json
 from typing import Any, Final, cast
 
 from jmsclient.errors import IllegalStateError, MessageFormatError
-from jmsclient_amqp.administration.artemis.vocabulary import ADDRESS, RIGHTS, refusal
-from jmsclient_amqp.administration.management_node import LONG, PATIENCE, ManagementNode, Request, Response, Told
+from jmsclient_amqp.administration.artemis.vocabulary import ADDRESS, REQUIRED_PERMISSIONS, refusal
+from jmsclient_amqp.administration.management_node import (
+    BULK_TIMEOUT,
+    REQUEST_TIMEOUT,
+    BrokerAttributes,
+    ManagementNode,
+    Request,
+    Response,
+)
 from jmsclient_amqp.connection.context import AmqpContext
 
 BROKER: Final = "broker"
-_PAGE: Final = 1000
-_STUMBLED: Final = "Cannot invoke"
+_PAGE_SIZE: Final = 1000
+_NULL_POINTER_TEXT: Final = "Cannot invoke"
 """How Java says that there is nothing where something was."""
-_TRIES: Final = 5
-_LONG: Final = ("moveMessages", "removeMessages", "destroyQueue")
+_MAX_RETRIES: Final = 5
+_BULK_OPERATIONS: Final = ("moveMessages", "removeMessages", "destroyQueue")
 
 
 class ArtemisControl:
@@ -27,56 +34,56 @@ class ArtemisControl:
     ConfigurationError without the rights."""
 
     def __init__(self, context: AmqpContext) -> None:
-        self._node = ManagementNode(context, ADDRESS, RIGHTS)
+        self._node = ManagementNode(context, ADDRESS, REQUIRED_PERMISSIONS)
 
     def call(self, resource: str, operation: str, *arguments: Any) -> Any:
         """The result of an operation."""
-        patience = LONG if operation in _LONG else PATIENCE
-        request = Request({"_AMQ_ResourceName": resource, "_AMQ_OperationName": operation}, json.dumps(arguments), patience)
-        return _value(f"{operation} of {resource}", self._node.ask(request)[0])
+        timeout = BULK_TIMEOUT if operation in _BULK_OPERATIONS else REQUEST_TIMEOUT
+        request = Request({"_AMQ_ResourceName": resource, "_AMQ_OperationName": operation}, json.dumps(arguments), timeout)
+        return _result_of(f"{operation} of {resource}", self._node.call(request)[0])
 
-    def structure(self, resource: str, operation: str, *arguments: Any) -> Any:
+    def call_json(self, resource: str, operation: str, *arguments: Any) -> Any:
         """The result of an operation that answers with a JSON text."""
-        return _decoded(self.call(resource, operation, *arguments))
+        return _parse_json(self.call(resource, operation, *arguments))
 
     def read(self, resource: str, *attributes: str) -> list[Any]:
         """The values of these attributes, asked for all at once."""
-        requests = [Request({"_AMQ_ResourceName": resource, "_AMQ_Attribute": one}, "[]") for one in attributes]
-        responses = self._node.ask(*requests)
-        return [_value(f"{one} of {resource}", response) for one, response in zip(attributes, responses, strict=True)]
+        requests = [Request({"_AMQ_ResourceName": resource, "_AMQ_Attribute": name}, "[]") for name in attributes]
+        responses = self._node.call(*requests)
+        return [_result_of(f"{name} of {resource}", response) for name, response in zip(attributes, responses, strict=True)]
 
-    def listed(self, operation: str, field: str = "", value: str = "") -> list[dict[str, Any]]:
+    def list_all(self, operation: str, field: str = "", value: str = "") -> list[dict[str, Any]]:
         """All that an operation of the broker lists, or those whose `field` has that value. Every value in it is a text."""
-        wanted = json.dumps({"field": field, "operation": "EQUALS", "value": value}) if field else ""
-        found: list[dict[str, Any]] = []
+        query = json.dumps({"field": field, "operation": "EQUALS", "value": value}) if field else ""
+        entries: list[dict[str, Any]] = []
         page = 0
         while True:
             page += 1
-            answer = self._page(operation, wanted, page)
-            found += answer["data"]
-            if len(answer["data"]) < _PAGE:
-                return found
+            response = self._fetch_page(operation, query, page)
+            entries += response["data"]
+            if len(response["data"]) < _PAGE_SIZE:
+                return entries
 
-    def _page(self, operation: str, wanted: str, page: int) -> dict[str, Any]:
+    def _fetch_page(self, operation: str, query: str, page: int) -> dict[str, Any]:
         """The broker stumbles over what ends while it lists, such as a session: then it is asked again."""
-        for _ in range(_TRIES):
+        for _ in range(_MAX_RETRIES):
             try:
-                return cast("dict[str, Any]", self.structure(BROKER, operation, wanted, page, _PAGE))
+                return cast("dict[str, Any]", self.call_json(BROKER, operation, query, page, _PAGE_SIZE))
             except IllegalStateError as error:
-                if _STUMBLED not in str(error):
+                if _NULL_POINTER_TEXT not in str(error):
                     raise
-        return cast("dict[str, Any]", self.structure(BROKER, operation, wanted, page, _PAGE))
+        return cast("dict[str, Any]", self.call_json(BROKER, operation, query, page, _PAGE_SIZE))
 
 
-def _value(what: str, response: Response) -> Any:
-    value = _decoded(response.body)[0] if response.body else None
+def _result_of(description: str, response: Response) -> Any:
+    value = _parse_json(response.body)[0] if response.body else None
     if not response.properties.get("_AMQ_OperationSucceeded"):
-        raise refusal(what, str(value))
+        raise refusal(description, str(value))
     return value
 
 
-def _decoded(text: Any) -> Any:
+def _parse_json(text: Any) -> Any:
     try:
-        return json.loads(text, object_hook=Told)
+        return json.loads(text, object_hook=BrokerAttributes)
     except (TypeError, ValueError, RecursionError) as error:
         raise MessageFormatError(f"the broker's management response is not valid JSON: {text!r:.200}") from error

@@ -19,11 +19,11 @@ from jmsclient_amqp.administration.artemis.vocabulary import content_of
 from jmsclient_amqp.administration.browser import Browser, info_of
 from jmsclient_amqp.connection.container_id import machine_of
 
-OWNER: Final = "consumer-"
+OWNER_PREFIX: Final = "consumer-"
 """What is in front of the number that Artemis gives a consumer."""
-_TEMPORARY: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+_TEMPORARY_NAME: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 """How Artemis names temporary destinations; a listing of addresses does not say which are."""
-_HOLDER: Final = re.compile(r"\[id=[^:]*:([^:]*):(\d+),")
+_CONSUMER_NAME: Final = re.compile(r"\[id=[^:]*:([^:]*):(\d+),")
 """In the name of whoever holds messages: its session, and which consumer it is there."""
 
 
@@ -31,24 +31,24 @@ class ListedQueue(NamedTuple):
     """A queue as Artemis lists it: that of a queue, or of one subscription of a topic."""
 
     destination: Destination
-    listed: Mapping[str, Any]
+    attributes: Mapping[str, Any]
 
     @property
     def name(self) -> str:
-        return str(self.listed["name"])
+        return str(self.attributes["name"])
 
     @property
     def resource(self) -> str:
         return f"queue.{self.name}"
 
     @property
-    def queue(self) -> Queue:
+    def client_queue(self) -> Queue:
         """The queue as clients name it."""
-        address = self.listed["address"]
+        address = self.attributes["address"]
         return Queue(self.name if address == self.name else f"{address}::{self.name}")
 
-    def number(self, name: str) -> int:
-        return int(self.listed[name])
+    def counter(self, name: str) -> int:
+        return int(self.attributes[name])
 
 
 class ArtemisQueues:
@@ -61,67 +61,73 @@ class ArtemisQueues:
     def destinations(self) -> list[Destination]:
         """The destinations of the broker, without temporary ones and its own."""
         queues = [
-            ListedQueue(Queue(one["name"]), one).queue
-            for one in self._control.listed("listQueues")
-            if one["routingType"] == "ANYCAST" and one["temporary"] == one["internalQueue"] == "false"
+            ListedQueue(Queue(entry["name"]), entry).client_queue
+            for entry in self._control.list_all("listQueues")
+            if entry["routingType"] == "ANYCAST" and entry["temporary"] == entry["internalQueue"] == "false"
         ]
         topics = [
-            Topic(one["name"])
-            for one in self._control.listed("listAddresses")
-            if "MULTICAST" in one["routingTypes"]
-            and one["internal"] == "false"
-            and not one["name"].startswith(("activemq.", "$"))
-            and not _TEMPORARY.fullmatch(one["name"])
+            Topic(entry["name"])
+            for entry in self._control.list_all("listAddresses")
+            if "MULTICAST" in entry["routingTypes"]
+            and entry["internal"] == "false"
+            and not entry["name"].startswith(("activemq.", "$"))
+            and not _TEMPORARY_NAME.fullmatch(entry["name"])
         ]
-        return sorted([*queues, *topics], key=lambda one: one.address)
+        return sorted([*queues, *topics], key=lambda destination: destination.address)
 
-    def lines(self, where: Destination) -> list[ListedQueue]:
+    def queues_of(self, destination: Destination) -> list[ListedQueue]:
         """The queues of a destination. Raises InvalidDestinationError where it is not there."""
-        if not isinstance(where, Topic):
-            found = self._control.listed("listQueues", "name", where.name.rpartition("::")[2])
-            if not found:
-                raise InvalidDestinationError(f"there is no queue {where.address}")
-            return [ListedQueue(where, found[0])]
-        found = [one for one in self._control.listed("listQueues", "address", where.name) if one["routingType"] == "MULTICAST"]
-        if not found and not self._control.listed("listAddresses", "name", where.name):
-            raise InvalidDestinationError(f"there is no topic {where.address}")
-        return [ListedQueue(where, one) for one in found]
+        if not isinstance(destination, Topic):
+            entries = self._control.list_all("listQueues", "name", destination.name.rpartition("::")[2])
+            if not entries:
+                raise InvalidDestinationError(f"there is no queue {destination.address}")
+            return [ListedQueue(destination, entries[0])]
+        entries = [
+            entry
+            for entry in self._control.list_all("listQueues", "address", destination.name)
+            if entry["routingType"] == "MULTICAST"
+        ]
+        if not entries and not self._control.list_all("listAddresses", "name", destination.name):
+            raise InvalidDestinationError(f"there is no topic {destination.address}")
+        return [ListedQueue(destination, entry) for entry in entries]
 
     # -- messages ---------------------------------------------------------------------------------------------------
 
-    def visible(self, line: ListedQueue, selector: str | None) -> list[MessageInfo]:
+    def visible(self, queue: ListedQueue, selector: str | None) -> list[MessageInfo]:
         """All that a consumer could take."""
-        return self._browser.look(line.queue, selector, lambda arrival, wall: info_of(arrival, line.destination, wall))
+        return self._browser.browse(queue.client_queue, selector, lambda arrival, wall: info_of(arrival, queue.destination, wall))
 
-    def first_visible(self, line: ListedQueue) -> list[MessageInfo]:
+    def first_visible(self, queue: ListedQueue) -> list[MessageInfo]:
         """The first visible messages, 200 at most, without fetching their bodies."""
-        return [self._info(line, one, "visible") for one in self._control.structure(line.resource, "listMessagesAsJSON", "")]
+        return [self._info(queue, entry, "visible") for entry in self._control.call_json(queue.resource, "listMessagesAsJSON", "")]
 
-    def delayed(self, line: ListedQueue, selection: Selector | None) -> list[MessageInfo]:
+    def delayed(self, queue: ListedQueue, selection: Selector | None) -> list[MessageInfo]:
         """The messages whose time has not come."""
-        if not line.number("scheduledCount"):
+        if not queue.counter("scheduledCount"):
             return []
-        listed = self._control.structure(line.resource, "listScheduledMessagesAsJSON")
-        return [self._info(line, one, "delayed") for one in listed if _selected(line, one, selection)]
+        entries = self._control.call_json(queue.resource, "listScheduledMessagesAsJSON")
+        return [self._info(queue, entry, "delayed") for entry in entries if _is_selected(queue, entry, selection)]
 
-    def held(self, line: ListedQueue, selection: Selector | None) -> list[MessageInfo]:
+    def held(self, queue: ListedQueue, selection: Selector | None) -> list[MessageInfo]:
         """The messages that consumers have, with their owners."""
-        if not line.number("deliveringCount"):
+        if not queue.counter("deliveringCount"):
             return []
-        consumers = self._control.structure(line.resource, "listConsumersAsJSON")
-        owners = {(one["sessionID"], str(one["consumerID"])): f"{OWNER}{one['sequentialId']}" for one in consumers}
-        found = []
-        for holder in self._control.structure(line.resource, "listDeliveringMessagesAsJSON"):
-            named = _HOLDER.search(holder["consumerName"])
-            owner = owners.get((named[1], named[2])) if named else None
-            found += [self._info(line, one, "receive", owner) for one in holder["elements"] if _selected(line, one, selection)]
-        return found
+        consumers = self._control.call_json(queue.resource, "listConsumersAsJSON")
+        owners = {(entry["sessionID"], str(entry["consumerID"])): f"{OWNER_PREFIX}{entry['sequentialId']}" for entry in consumers}
+        messages = []
+        for holder in self._control.call_json(queue.resource, "listDeliveringMessagesAsJSON"):
+            match = _CONSUMER_NAME.search(holder["consumerName"])
+            owner = owners.get((match[1], match[2])) if match else None
+            messages += [
+                self._info(queue, entry, "receive", owner) for entry in holder["elements"] if _is_selected(queue, entry, selection)
+            ]
+        return messages
 
-    def _info(self, line: ListedQueue, listed: Mapping[str, Any], state: str, owner: str | None = None) -> MessageInfo:
-        content = content_of(listed, line.destination)
+    def _info(self, queue: ListedQueue, entry: Mapping[str, Any], state: str, owner: str | None = None) -> MessageInfo:
+        content = content_of(entry, queue.destination)
         return MessageInfo(
             message_id=content.message_id,
-            destination=line.destination.address,
+            destination=queue.destination.address,
             state=state,
             owner=owner,
             age=None if content.timestamp is None else max(0.0, self._browser.clock.wall() - content.timestamp),
@@ -135,38 +141,38 @@ class ArtemisQueues:
 
     def consumer(self, owner: str) -> Mapping[str, Any] | None:
         """The consumer of that name, as Artemis lists it."""
-        number = owner.removeprefix(OWNER)
+        number = owner.removeprefix(OWNER_PREFIX)
         if number == owner or not number.isdecimal():
             return None
-        return next(iter(self._control.listed("listConsumers", "id", number)), None)
+        return next(iter(self._control.list_all("listConsumers", "id", number)), None)
 
-    def holders(self, where: Destination | None) -> list[MessageHolder]:
+    def holders(self, destination: Destination | None) -> list[MessageHolder]:
         """Who has messages in transit."""
-        names = None if where is None else {line.name for line in self.lines(where)}
-        found = [
-            _holder(one)
-            for one in self._control.listed("listConsumers")
-            if int(one["messagesInTransit"]) and (names is None or one["queue"] in names)
+        names = None if destination is None else {queue.name for queue in self.queues_of(destination)}
+        holders = [
+            _holder(entry)
+            for entry in self._control.list_all("listConsumers")
+            if int(entry["messagesInTransit"]) and (names is None or entry["queue"] in names)
         ]
-        return longest_first(found)
+        return longest_first(holders)
 
 
-def _selected(line: ListedQueue, listed: Mapping[str, Any], selection: Selector | None) -> bool:
-    return selection is None or selection(content_of(listed, line.destination))
+def _is_selected(queue: ListedQueue, entry: Mapping[str, Any], selection: Selector | None) -> bool:
+    return selection is None or selection(content_of(entry, queue.destination))
 
 
-def _holder(listed: Mapping[str, Any]) -> MessageHolder:
-    host, process = machine_of(listed["clientID"])
-    kind = Topic if listed["queueType"] == "multicast" else Queue
+def _holder(entry: Mapping[str, Any]) -> MessageHolder:
+    host, process = machine_of(entry["clientID"])
+    kind = Topic if entry["queueType"] == "multicast" else Queue
     return MessageHolder(
-        owner=f"{OWNER}{listed['id']}",
-        destination=kind(listed["address"]).address,
-        messages=int(listed["messagesInTransit"]),
-        client=listed["clientID"] or None,
-        address=listed["remoteAddress"] or None,
+        owner=f"{OWNER_PREFIX}{entry['id']}",
+        destination=kind(entry["address"]).address,
+        messages=int(entry["messagesInTransit"]),
+        client=entry["clientID"] or None,
+        address=entry["remoteAddress"] or None,
         host=host,
         process=process,
-        since=int(listed["lastDeliveredTime"]) / 1000 or None,
+        since=int(entry["lastDeliveredTime"]) / 1000 or None,
         outcomes=("release",),
         ends="consumer",
     )

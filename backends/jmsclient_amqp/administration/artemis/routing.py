@@ -21,11 +21,11 @@ def find_route(control: ArtemisControl, destination: Destination, messages: Sequ
         ConfigurationError: The user may not list queues.
     """
     address, _, name = destination.name.rpartition("::")
-    queues = [] if address else control.listed("listQueues", "address", name)
-    if anycast := [one for one in queues if one["routingType"] == "ANYCAST"]:
+    queues = [] if address else control.list_all("listQueues", "address", name)
+    if anycast := [queue for queue in queues if queue["routingType"] == "ANYCAST"]:
         _check_stored(destination, anycast, messages)
         return destination
-    named = [one for one in control.listed("listQueues", "name", name) if address in ("", one["address"])]
+    named = [queue for queue in control.list_all("listQueues", "name", name) if address in ("", queue["address"])]
     if named:
         _check_stored(destination, named, messages)
         kind = Queue if named[0]["routingType"] == "ANYCAST" else Topic  # the routing type must match, even with a full name
@@ -36,9 +36,9 @@ def find_route(control: ArtemisControl, destination: Destination, messages: Sequ
 
 
 def _check_stored(destination: Destination, queues: Sequence[Mapping[str, Any]], messages: Sequence[Content]) -> None:
-    if any(one.get("purgeOnNoConsumers") == "true" or one.get("enabled") == "false" for one in queues):
+    if any(queue.get("purgeOnNoConsumers") == "true" or queue.get("enabled") == "false" for queue in queues):
         raise NotAQueueError(f"{destination.address} is disabled or purges itself without consumers, so it may discard a message")
-    if not all(any(_matches(one.get("filter"), message) for one in queues) for message in messages):
+    if not all(any(_matches(queue.get("filter"), message) for queue in queues) for message in messages):
         raise NotAQueueError(f"{destination.address} has a filter that may discard the message")
 
 

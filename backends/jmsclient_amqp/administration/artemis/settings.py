@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-_PAGE: Final = 10 << 20
+_DEFAULT_PAGE_BYTES: Final = 10 << 20
 """Bytes of a page where nothing else is said; an address that holds less is refused."""
 
 
@@ -16,14 +16,14 @@ def _milliseconds(*names: str) -> Callable[[Any], dict[str, Any]]:
     return lambda value: dict.fromkeys(names, round(value * 1000))
 
 
-def _room(name: str) -> Callable[[Any], dict[str, Any]]:
+def _size_limit(name: str) -> Callable[[Any], dict[str, Any]]:
     """What does not fit is refused, not put aside on disk."""
     return lambda value: {name: value, "addressFullMessagePolicy": "FAIL"}
 
 
-_OF_AN_ADDRESS: Final[dict[str, Callable[[Any], dict[str, Any]]]] = {
-    "messages_maximum": _room("maxSizeMessages"),
-    "bytes_maximum": _room("maxSizeBytes"),
+_ADDRESS_SETTINGS: Final[dict[str, Callable[[Any], dict[str, Any]]]] = {
+    "messages_maximum": _size_limit("maxSizeMessages"),
+    "bytes_maximum": _size_limit("maxSizeBytes"),
     "redelivery_delay": _milliseconds("redeliveryDelay"),
     "redelivery_multiplier": lambda value: {"redeliveryMultiplier": value},
     "redelivery_delay_maximum": _milliseconds("maxRedeliveryDelay"),
@@ -31,19 +31,19 @@ _OF_AN_ADDRESS: Final[dict[str, Callable[[Any], dict[str, Any]]]] = {
     "error_destination": lambda value: {"deadLetterAddress": value},
     "time_to_live_override": _milliseconds("minExpiryDelay", "maxExpiryDelay"),
 }
-FOR_TOPICS: Final = frozenset((*_OF_AN_ADDRESS, "expiration_policy"))
-FOR_QUEUES: Final = FOR_TOPICS | {"consumption_paused_at_startup"}
+TOPIC_SETTINGS: Final = frozenset((*_ADDRESS_SETTINGS, "expiration_policy"))
+QUEUE_SETTINGS: Final = TOPIC_SETTINGS | {"consumption_paused_at_startup"}
 
 
-def address_settings(before: Mapping[str, Any], wishes: Mapping[str, Any]) -> dict[str, Any]:
+def address_settings(current: Mapping[str, Any], requested: Mapping[str, Any]) -> dict[str, Any]:
     """All that is to be set for an address which has these settings, for Artemis forgets what is left out."""
-    settings = dict(before)
-    for name, value in wishes.items():
-        if name in _OF_AN_ADDRESS:
-            settings |= _OF_AN_ADDRESS[name](value)
-    if wishes.get("expiration_policy") == "redirect":
-        settings["expiryAddress"] = wishes["error_destination"]
-    most = settings.get("maxSizeBytes", -1)
-    if 0 < most < _PAGE:
-        settings["pageSizeBytes"] = min(most, settings.get("pageSizeBytes", _PAGE))
+    settings = dict(current)
+    for name, value in requested.items():
+        if name in _ADDRESS_SETTINGS:
+            settings |= _ADDRESS_SETTINGS[name](value)
+    if requested.get("expiration_policy") == "redirect":
+        settings["expiryAddress"] = requested["error_destination"]
+    max_bytes = settings.get("maxSizeBytes", -1)
+    if 0 < max_bytes < _DEFAULT_PAGE_BYTES:
+        settings["pageSizeBytes"] = min(max_bytes, settings.get("pageSizeBytes", _DEFAULT_PAGE_BYTES))
     return settings

@@ -21,27 +21,27 @@ from jmsclient.message import MessageKind, PlainContent
 from jmsclient_amqp.administration.sent_ids import listed_id, sent_id
 
 ADDRESS: Final = "activemq.management"
-RIGHTS: Final = (
+REQUIRED_PERMISSIONS: Final = (
     f"to administer Artemis, a user needs `manage` and `send` on {ADDRESS}, and permission to create temporary "
     "queues (`createNonDurableQueue`, `createAddress`, `consume`)"
 )
-IDS_AT_ONCE: Final = 200
+MAX_IDS_PER_FILTER: Final = 200
 """Ids that one filter names: each filter is a walk through the queue, and has to fit into a request."""
-_IS_ID: Final = "JMSMessageID"
-_NAMES: Final = {
-    _IS_ID: "AMQUserID",
+_ID_FIELD: Final = "JMSMessageID"
+_FILTER_FIELDS: Final = {
+    _ID_FIELD: "AMQUserID",
     "JMSPriority": "AMQPriority",
     "JMSTimestamp": "AMQTimestamp",
     "JMSExpiration": "AMQExpiration",
     "JMSDeliveryMode": "AMQDurable",
 }
 """Header fields in a filter; under their JMS name they match nothing, without an error."""
-_MODES: Final = {"'PERSISTENT'": "'DURABLE'", "'NON_PERSISTENT'": "'NON_DURABLE'"}
+_DELIVERY_MODES: Final = {"'PERSISTENT'": "'DURABLE'", "'NON_PERSISTENT'": "'NON_DURABLE'"}
 _WORD: Final = re.compile(r"""'(?:[^']|'')*'|"[^"]*"|[A-Za-z_$][\w$.]*""")
-_OF_THE_BROKER: Final = frozenset(
+_BROKER_FIELDS: Final = frozenset(
     ("address", "creationTime", "durable", "expiration", "messageID", "priority", "timestamp", "to", "userID")
 )
-_REFUSALS: Final[tuple[tuple[str, type[JmsClientError]], ...]] = (
+_ERROR_PREFIXES: Final[tuple[tuple[str, type[JmsClientError]], ...]] = (
     ("AMQ229020", InvalidSelectorError),
     ("AMQ229017", InvalidDestinationError),  # no such queue
     ("AMQ229049", InvalidDestinationError),  # the same, of the target of a move
@@ -53,10 +53,10 @@ _REFUSALS: Final[tuple[tuple[str, type[JmsClientError]], ...]] = (
 )
 
 
-def refusal(what: str, text: str) -> JmsClientError:
+def refusal(description: str, text: str) -> JmsClientError:
     """The error for a request that was answered with a no."""
-    kind = next((one for start, one in _REFUSALS if text.startswith(start)), IllegalStateError)
-    return kind(f"{what}: Artemis refused it: {text}")
+    kind = next((error_type for prefix, error_type in _ERROR_PREFIXES if text.startswith(prefix)), IllegalStateError)
+    return kind(f"{description}: Artemis refused it: {text}")
 
 
 # -- ids ----------------------------------------------------------------------------------------------------------------
@@ -68,7 +68,7 @@ def stored_id(message_id: str) -> str:
     return sent if sent.startswith("ID:") else f"ID:{sent}"
 
 
-def shown_id(user_id: str | None) -> str | None:
+def jms_id(user_id: str | None) -> str | None:
     """The id of a message in a listing, which has `ID:` in front of whatever was sent."""
     return None if user_id is None else listed_id(user_id.removeprefix("ID:"))
 
@@ -81,9 +81,9 @@ def selectors(selector: str | None, message_ids: tuple[str, ...] | None) -> Iter
     if message_ids is None:
         yield selector
         return
-    for start in range(0, len(message_ids), IDS_AT_ONCE):
-        named = ", ".join(_quoted(stored_id(one)) for one in message_ids[start : start + IDS_AT_ONCE])
-        yield f"{_IS_ID} IN ({named})" if selector is None else f"({selector}) AND {_IS_ID} IN ({named})"
+    for start in range(0, len(message_ids), MAX_IDS_PER_FILTER):
+        id_list = ", ".join(_quoted(stored_id(message_id)) for message_id in message_ids[start : start + MAX_IDS_PER_FILTER])
+        yield f"{_ID_FIELD} IN ({id_list})" if selector is None else f"({selector}) AND {_ID_FIELD} IN ({id_list})"
 
 
 def _quoted(text: str) -> str:
@@ -92,33 +92,33 @@ def _quoted(text: str) -> str:
 
 def management_filter(selector: str | None) -> str:
     """The selector of a link as management understands it."""
-    of_mode = False
+    in_mode_comparison = False
 
-    def translated(found: re.Match[str]) -> str:
-        nonlocal of_mode
-        word = found[0]
+    def translate(match: re.Match[str]) -> str:
+        nonlocal in_mode_comparison
+        word = match[0]
         if word.upper() in ("AND", "OR"):
-            of_mode = False
+            in_mode_comparison = False
         elif word == "JMSDeliveryMode":
-            of_mode = True
-        return _NAMES.get(word) or (_MODES.get(word, word) if of_mode else word)
+            in_mode_comparison = True
+        return _FILTER_FIELDS.get(word) or (_DELIVERY_MODES.get(word, word) if in_mode_comparison else word)
 
-    return _WORD.sub(translated, selector or "")
+    return _WORD.sub(translate, selector or "")
 
 
 # -- messages -----------------------------------------------------------------------------------------------------------
 
 
-def content_of(listed: Mapping[str, Any], where: Destination) -> PlainContent:
+def content_of(entry: Mapping[str, Any], destination: Destination) -> PlainContent:
     """A message of a listing, for a selector to look at: long texts are cut, type and correlation id are not told."""
     return PlainContent(
         kind=MessageKind.MESSAGE,
         body=None,
-        properties={name: value for name, value in listed.items() if name not in _OF_THE_BROKER and not name.startswith("x-opt-")},
-        message_id=shown_id(listed.get("userID")),
-        destination=where.address,
-        persistent=bool(listed.get("durable")),
-        priority=int(listed.get("priority", 4)),
-        timestamp=listed["timestamp"] / 1000 if listed.get("timestamp") else None,
-        expiration=listed["expiration"] / 1000 if listed.get("expiration") else None,
+        properties={name: value for name, value in entry.items() if name not in _BROKER_FIELDS and not name.startswith("x-opt-")},
+        message_id=jms_id(entry.get("userID")),
+        destination=destination.address,
+        persistent=bool(entry.get("durable")),
+        priority=int(entry.get("priority", 4)),
+        timestamp=entry["timestamp"] / 1000 if entry.get("timestamp") else None,
+        expiration=entry["expiration"] / 1000 if entry.get("expiration") else None,
     )

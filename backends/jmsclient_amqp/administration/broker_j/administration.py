@@ -27,24 +27,24 @@ from jmsclient.transport.administration import (
 from jmsclient.transport.contract import Outcome, Verb
 from jmsclient_amqp.administration.broker_j.control import CONFLICT, CONNECTION, EXCHANGE, QUEUE, BrokerJControl
 from jmsclient_amqp.administration.broker_j.queues import STATES, BrokerJQueues
-from jmsclient_amqp.administration.broker_j.settings import FOR_QUEUES, attributes
+from jmsclient_amqp.administration.broker_j.settings import QUEUE_SETTINGS, attributes
 from jmsclient_amqp.administration.browser import Browser
 from jmsclient_amqp.administration.partial import (
-    UNKNOWN,
+    UNKNOWN_STATISTICS,
+    DestinationLike,
     PartialAdministration,
-    Place,
     becomes_true,
-    checked_state,
+    check_state,
     checked_verb,
-    why_not,
+    unknown_owner_message,
 )
-from jmsclient_amqp.administration.results import Taking
+from jmsclient_amqp.administration.results import ResultCollector
 from jmsclient_amqp.administration.sent_ids import listed_id, sent_id
 from jmsclient_amqp.connection.context import AmqpContext
 
-_NAMED: Final = 200
+_MAX_REPORTED_IDS: Final = 200
 """So many messages are named where a whole queue is taken away; the others are counted."""
-_NUMBERS: Final = {
+_STATISTIC_NAMES: Final = {
     "messages_received": "totalEnqueuedMessages",
     "messages_high": "availableMessagesHighWatermark",
     "messages_expired": "totalExpiredMessages",
@@ -58,25 +58,25 @@ _NUMBERS: Final = {
 """What a statistic is called there."""
 
 
-_WHY: Final = {**STATES, "Available": "stayed: the target had no room, or the message arrived during the move"}
+_SKIP_REASONS: Final = {**STATES, "Available": "stayed: the target had no room, or the message arrived during the move"}
 
 
-class _Chosen(NamedTuple):
+class _RemovalCandidates(NamedTuple):
     """What is to leave a queue, as it was listed before. `free`: the numbers of those that nobody holds, None for all that there
     are; `busy`: the queue has consumers, which may be faster."""
 
     name: str
     messages: list[dict[str, Any]]
-    free: list[int] | None
-    busy: bool
-    taking: Taking
+    available: list[int] | None
+    has_consumers: bool
+    collector: ResultCollector
 
 
 class BrokerJAdministration(PartialAdministration):
     """See the module."""
 
     product = "Qpid Broker-J"
-    reasons = {  # noqa: RUF012  nobody changes it
+    unsupported_reasons = {  # noqa: RUF012  nobody changes it
         **dict.fromkeys(
             ("pause_production", "pause_insertion", "pause_consumption"),
             "does not support pausing; move and delete work with active consumers and skip the messages that they hold",
@@ -88,129 +88,143 @@ class BrokerJAdministration(PartialAdministration):
         self._control = BrokerJControl(context)
         self._queues = BrokerJQueues(self._control, browser)
 
-    def _name(self, destination: Place) -> str:
+    def _existing_queue_name(self, destination: DestinationLike) -> str:
         """The name of the queue that is meant. Raises InvalidDestinationError where there is none."""
-        where = parse_destination(destination)
-        if isinstance(where, Topic):
+        parsed = parse_destination(destination)
+        if isinstance(parsed, Topic):
             raise UnsupportedFeatureError(
-                f"{where.address}: Broker-J does not list a topic's subscriptions; each is a queue, see destinations()"
+                f"{parsed.address}: Broker-J does not list a topic's subscriptions; each is a queue, see destinations()"
             )
-        self._control.on(where.name, "READ")
-        return where.name
+        self._control.call_queue(parsed.name, "READ")
+        return parsed.name
 
     # -- looking ----------------------------------------------------------------------------------------------------
 
     def destinations(self) -> list[Destination]:
         return self._queues.destinations()
 
-    def statistics(self, destination: Place) -> DestinationStatistics:
+    def statistics(self, destination: DestinationLike) -> DestinationStatistics:
         """Numbers of a queue. Of a topic none are known: its subscriptions are queues of their own."""
-        where = parse_destination(destination)
-        if isinstance(where, Topic):
-            self._control.ask("READ", type=EXCHANGE, index="object-path", key=where.name)  # raises where it is not there
-            return replace(UNKNOWN, production_paused=False, insertion_paused=False, consumption_paused=False)
-        name = self._name(where)
-        delayed = self._queues.delayed(name)
-        found = self._control.statistics(name, *_NUMBERS.values(), "availableMessages", "unacknowledgedMessages")
-        held = found["unacknowledgedMessages"]
+        parsed = parse_destination(destination)
+        if isinstance(parsed, Topic):
+            self._control.request("READ", type=EXCHANGE, index="object-path", key=parsed.name)  # raises where it is not there
+            return replace(UNKNOWN_STATISTICS, production_paused=False, insertion_paused=False, consumption_paused=False)
+        name = self._existing_queue_name(parsed)
+        delayed = self._queues.count_delayed(name)
+        values = self._control.statistics(name, *_STATISTIC_NAMES.values(), "availableMessages", "unacknowledgedMessages")
+        held = values["unacknowledgedMessages"]
         return replace(
-            UNKNOWN,
-            **{ours: found[theirs] for ours, theirs in _NUMBERS.items()},
-            messages_current=max(0, found["availableMessages"] - delayed),
+            UNKNOWN_STATISTICS,
+            **{field: values[statistic] for field, statistic in _STATISTIC_NAMES.items()},
+            messages_current=max(0, values["availableMessages"] - delayed),
             messages_pending=held + delayed,
-            pending_by_kind=replace(UNKNOWN.pending_by_kind, unborn=delayed, unacknowledged=held, paused=0),
+            pending_by_kind=replace(UNKNOWN_STATISTICS.pending_by_kind, unborn=delayed, unacknowledged=held, paused=0),
             production_paused=False,
             insertion_paused=False,
             consumption_paused=False,
         )
 
-    def reset_statistics(self, destination: Place) -> None:
+    def reset_statistics(self, destination: DestinationLike) -> None:
         """Set the high-water marks to the current values; the totals begin at 0 as well."""
-        self._control.on(self._name(destination), "resetStatistics")
+        self._control.call_queue(self._existing_queue_name(destination), "resetStatistics")
 
-    def messages(self, destination: Place, selector: str | None = None, state: str | None = None) -> list[MessageInfo]:
+    def messages(self, destination: DestinationLike, selector: str | None = None, state: str | None = None) -> list[MessageInfo]:
         """Every message; with a selector only those that can be taken, for Broker-J shows no properties of the others."""
         selection = compile_selector(selector)
-        checked_state(state)
-        name = self._name(destination)
-        found = self._queues.messages(name) if selection is None else self._queues.selected(name, selection)
-        return [one for one in found if state in (None, one.state)]
+        check_state(state)
+        name = self._existing_queue_name(destination)
+        messages = self._queues.messages(name) if selection is None else self._queues.selected(name, selection)
+        return [message for message in messages if state in (None, message.state)]
 
-    def holders(self, destination: Place | None = None) -> list[MessageHolder]:
-        return self._queues.holders(None if destination is None else self._name(destination))
+    def holders(self, destination: DestinationLike | None = None) -> list[MessageHolder]:
+        return self._queues.holders(None if destination is None else self._existing_queue_name(destination))
 
     # -- changing messages ------------------------------------------------------------------------------------------
 
     def move(
-        self, destination: Place, target: Place, selector: str | None = None, *, message_ids: Sequence[str] | None = None
+        self,
+        destination: DestinationLike,
+        target: DestinationLike,
+        selector: str | None = None,
+        *,
+        message_ids: Sequence[str] | None = None,
     ) -> ManagementResult:
-        wanted = checked_ids(message_ids)
-        name = self._name(destination)
-        into = self._name(checked_target(Queue(name), target))
-        return self._take_away(self._choose(name, selector, wanted), into)
+        ids = checked_ids(message_ids)
+        name = self._existing_queue_name(destination)
+        target_name = self._existing_queue_name(checked_target(Queue(name), target))
+        return self._move_and_verify(self._find_candidates(name, selector, ids), target_name)
 
     def delete(
-        self, destination: Place, selector: str | None = None, *, message_ids: Sequence[str] | None = None
+        self, destination: DestinationLike, selector: str | None = None, *, message_ids: Sequence[str] | None = None
     ) -> ManagementResult:
-        wanted = checked_ids(message_ids)
-        if compile_selector(selector) is None and wanted is None:
+        ids = checked_ids(message_ids)
+        if compile_selector(selector) is None and ids is None:
             raise ConfigurationError("delete: give a selector or message_ids; to delete everything, use drain")
-        return self._delete(self._choose(self._name(destination), selector, wanted))
+        return self._delete(self._find_candidates(self._existing_queue_name(destination), selector, ids))
 
-    def drain(self, destination: Place) -> ManagementResult:
-        return self._delete(self._choose(self._name(destination), None, None))
+    def drain(self, destination: DestinationLike) -> ManagementResult:
+        return self._delete(self._find_candidates(self._existing_queue_name(destination), None, None))
 
-    def _delete(self, chosen: _Chosen) -> ManagementResult:
+    def _delete(self, candidates: _RemovalCandidates) -> ManagementResult:
         """Move what is chosen to a queue that nobody consumes from, and delete that."""
-        grave = f"jmsclient.deleted.{secrets.token_hex(8)}"
-        self._control.ask("CREATE", {"name": grave, "durable": True}, type=QUEUE)
+        scratch_queue = f"jmsclient.deleted.{secrets.token_hex(8)}"
+        self._control.request("CREATE", {"name": scratch_queue, "durable": True}, type=QUEUE)
         try:
-            result = self._take_away(chosen, grave)
-            self._control.on(grave, "DELETE")
+            result = self._move_and_verify(candidates, scratch_queue)
+            self._control.call_queue(scratch_queue, "DELETE")
         except ConfigurationError as error:
-            raise ConfigurationError(f"{error}; the messages removed so far are on {Queue(grave).address}") from error
+            raise ConfigurationError(f"{error}; the messages removed so far are on {Queue(scratch_queue).address}") from error
         return result
 
-    def _choose(self, name: str, selector: str | None, wanted: tuple[str, ...] | None) -> _Chosen:
+    def _find_candidates(self, name: str, selector: str | None, message_ids: tuple[str, ...] | None) -> _RemovalCandidates:
         """Look at the queue. Of a whole one the first messages are enough, unless consumers may hold some of the others."""
         selection = compile_selector(selector)
-        taking = Taking(wanted, selective=selection is not None)
-        busy = self._control.number(name, "consumerCount") > 0
-        messages = self._queues.listed(name, _NAMED if taking.whole and not busy else None)
+        collector = ResultCollector(message_ids, has_selector=selection is not None)
+        has_consumers = self._control.statistic(name, "consumerCount") > 0
+        messages = self._queues.list_entries(name, _MAX_REPORTED_IDS if collector.selects_all and not has_consumers else None)
         if selection is not None:
-            selected = {sent_id(str(one.message_id)) for one in self._queues.selected(name, selection)}
-            messages = [one for one in messages if one.get("messageId") in selected]
-        messages = [one for one in messages if taking.wants(listed_id(one.get("messageId")))]
-        free = None if taking.whole and not busy else [one["id"] for one in messages if one["state"] == "Available"]
-        return _Chosen(name, messages, free, busy, taking)
+            selected = {sent_id(str(message.message_id)) for message in self._queues.selected(name, selection)}
+            messages = [message for message in messages if message.get("messageId") in selected]
+        messages = [message for message in messages if collector.includes(listed_id(message.get("messageId")))]
+        available = (
+            None
+            if collector.selects_all and not has_consumers
+            else [message["id"] for message in messages if message["state"] == "Available"]
+        )
+        return _RemovalCandidates(name, messages, available, has_consumers, collector)
 
-    def _take_away(self, chosen: _Chosen, into: str) -> ManagementResult:
+    def _move_and_verify(self, candidates: _RemovalCandidates, target: str) -> ManagementResult:
         """Have Broker-J move what is free, and see what became of it: a message keeps its number."""
-        taking = chosen.taking
-        gone = self._moved(chosen, into)
-        left = {one["id"]: one for one in self._queues.listed(chosen.name)}
-        gone = [number for number in gone if number not in left]
-        taken = set(gone) - {one["id"] for one in self._queues.listed(into)} if chosen.busy else set()
-        stayed = [*left.values()]
-        if not taking.whole:
-            moved = set(gone)
-            stayed = [left.get(one["id"], one) for one in chosen.messages if one["id"] not in moved]
-        names = {one["id"]: listed_id(one.get("messageId")) for one in chosen.messages[: _NAMED if taking.whole else None]}
-        arrived = [number for number in gone if number not in taken]
-        taking.done = [names[number] for number in arrived if number in names]
-        taking.unnamed = len(arrived) - len(taking.done)
-        for one in stayed:
-            taking.refuse([listed_id(one.get("messageId"))], _WHY[one["state"]])
-        taking.refuse([names.get(number) for number in sorted(taken)], "a consumer received it, before or after the move")
-        return taking.result()
+        collector = candidates.collector
+        removed = self._request_move(candidates, target)
+        remaining = {message["id"]: message for message in self._queues.list_entries(candidates.name)}
+        removed = [number for number in removed if number not in remaining]
+        consumed = (
+            set(removed) - {message["id"] for message in self._queues.list_entries(target)} if candidates.has_consumers else set()
+        )
+        stayed = [*remaining.values()]
+        if not collector.selects_all:
+            moved = set(removed)
+            stayed = [remaining.get(message["id"], message) for message in candidates.messages if message["id"] not in moved]
+        ids = {
+            message["id"]: listed_id(message.get("messageId"))
+            for message in candidates.messages[: _MAX_REPORTED_IDS if collector.selects_all else None]
+        }
+        arrived = [number for number in removed if number not in consumed]
+        collector.done = [ids[number] for number in arrived if number in ids]
+        collector.unnamed = len(arrived) - len(collector.done)
+        for message in stayed:
+            collector.refuse([listed_id(message.get("messageId"))], _SKIP_REASONS[message["state"]])
+        collector.refuse([ids.get(number) for number in sorted(consumed)], "a consumer received it, before or after the move")
+        return collector.result()
 
-    def _moved(self, chosen: _Chosen, into: str) -> list[int]:
+    def _request_move(self, candidates: _RemovalCandidates, target: str) -> list[int]:
         """The numbers of what Broker-J says that it moved."""
-        if chosen.free == []:  # to Broker-J that would be all
+        if candidates.available == []:  # to Broker-J that would be all
             return []
-        some = {} if chosen.free is None else {"messageIds": chosen.free}
-        claimed: list[int] = self._control.on(chosen.name, "moveMessages", destination=into, **some)
-        return claimed
+        arguments = {} if candidates.available is None else {"messageIds": candidates.available}
+        reported: list[int] = self._control.call_queue(candidates.name, "moveMessages", destination=target, **arguments)
+        return reported
 
     def recover_stuck(self, owner_or_message: str, outcome: Outcome | str = "retry") -> int:
         if not isinstance(owner_or_message, str) or not owner_or_message:
@@ -222,37 +236,39 @@ class BrokerJAdministration(PartialAdministration):
             )
         connection = self._queues.connections().get(owner_or_message)
         if connection is None:
-            raise InvalidDestinationError(why_not(self, self.product, owner_or_message))
-        held = sum(one.messages for one in self.holders() if one.owner == owner_or_message)
-        self._control.ask("DELETE", type=CONNECTION, identity=connection["identity"])
+            raise InvalidDestinationError(unknown_owner_message(self, self.product, owner_or_message))
+        held = sum(holder.messages for holder in self.holders() if holder.owner == owner_or_message)
+        self._control.request("DELETE", type=CONNECTION, identity=connection["identity"])
         if not becomes_true(lambda: owner_or_message not in self._queues.connections()):
             raise IllegalStateError(f"{owner_or_message}: Broker-J did not close this connection, which still holds its messages")
         return held
 
     # -- making -----------------------------------------------------------------------------------------------------
 
-    def _make_queue(self, where: Queue, wishes: dict[str, Any]) -> None:
-        self._check_settings(where, wishes, FOR_QUEUES)
-        dead_letters = wishes["error_destination"]
-        if dead_letters == where.name:  # what it gives up stays on it
-            wishes = {**wishes, "error_destination": None, "redelivery_limit": -1}
-        elif dead_letters is not None:
-            self._control.ask("CREATE", {"name": dead_letters, "durable": True}, CONFLICT, type=QUEUE)
-        settings = attributes(wishes)
-        made = self._control.ask("CREATE", {"name": where.name, "durable": True, **settings}, CONFLICT, type=QUEUE)
-        if made.status == CONFLICT:
-            self._control.on(where.name, "UPDATE", settings)
+    def _create_queue(self, queue: Queue, settings: dict[str, Any]) -> None:
+        self._check_settings(queue, settings, QUEUE_SETTINGS)
+        dead_letter_queue = settings["error_destination"]
+        if dead_letter_queue == queue.name:  # what it gives up stays on it
+            settings = {**settings, "error_destination": None, "redelivery_limit": -1}
+        elif dead_letter_queue is not None:
+            self._control.request("CREATE", {"name": dead_letter_queue, "durable": True}, CONFLICT, type=QUEUE)
+        queue_attributes = attributes(settings)
+        reply = self._control.request("CREATE", {"name": queue.name, "durable": True, **queue_attributes}, CONFLICT, type=QUEUE)
+        if reply.status == CONFLICT:
+            self._control.call_queue(queue.name, "UPDATE", queue_attributes)
 
-    def _make_topic(self, where: Topic, wishes: dict[str, Any]) -> None:
-        self._check_settings(where, wishes.keys() - {"error_destination"}, ())
-        self._control.ask("CREATE", {"name": where.name, "qpid-type": "fanout", "durable": True}, CONFLICT, type=EXCHANGE)
+    def _create_topic(self, topic: Topic, settings: dict[str, Any]) -> None:
+        self._check_settings(topic, settings.keys() - {"error_destination"}, ())
+        self._control.request("CREATE", {"name": topic.name, "qpid-type": "fanout", "durable": True}, CONFLICT, type=EXCHANGE)
 
-    def delete_destination(self, destination: Place) -> None:
-        where = parse_destination(destination)
-        if isinstance(where, Topic):
-            self._control.ask("DELETE", type=EXCHANGE, index="object-path", key=where.name)
+    def delete_destination(self, destination: DestinationLike) -> None:
+        parsed = parse_destination(destination)
+        if isinstance(parsed, Topic):
+            self._control.request("DELETE", type=EXCHANGE, index="object-path", key=parsed.name)
             return
-        if self._control.number(where.name, "consumerCount"):
-            raise IllegalStateError(f"delete_destination: {where.address} has consumers; close them first")
-        self._control.on(where.name, "clearQueue")  # or its messages would become dead letters, as those that are delayed do
-        self._control.on(where.name, "DELETE")
+        if self._control.statistic(parsed.name, "consumerCount"):
+            raise IllegalStateError(f"delete_destination: {parsed.address} has consumers; close them first")
+        self._control.call_queue(
+            parsed.name, "clearQueue"
+        )  # or its messages would become dead letters, as those that are delayed do
+        self._control.call_queue(parsed.name, "DELETE")

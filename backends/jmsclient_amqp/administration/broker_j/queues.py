@@ -14,16 +14,16 @@ from jmsclient.destination import Destination, Queue, Topic
 from jmsclient.errors import InvalidDestinationError
 from jmsclient.selector import Selector
 from jmsclient.transport.administration import MessageHolder, MessageInfo, longest_first
-from jmsclient_amqp.administration.broker_j.control import CONNECTION, CONSUMER, EXCHANGE, QUEUE, BrokerJControl, seconds_of
+from jmsclient_amqp.administration.broker_j.control import CONNECTION, CONSUMER, EXCHANGE, QUEUE, BrokerJControl, parse_timestamp
 from jmsclient_amqp.administration.browser import Browser, info_of
 from jmsclient_amqp.administration.sent_ids import listed_id
 from jmsclient_amqp.connection.container_id import machine_of
 
-OWNER: Final = "connection-"
+OWNER_PREFIX: Final = "connection-"
 """What is in front of the number that Broker-J gives a connection."""
 STATES: Final = {"Available": "visible", "Held": "delayed", "Acquired": "receive"}
 """What a state is called there; in the order in which messages are told."""
-_CONNECTION: Final = re.compile(r"\[(\d+)\] (.*)")
+_CONNECTION_NAME: Final = re.compile(r"\[(\d+)\] (.*)")
 
 
 class QueueConsumer(NamedTuple):
@@ -42,102 +42,110 @@ class BrokerJQueues:
 
     def names(self) -> list[str]:
         """The queues that outlive their connection; a durable subscription is one."""
-        found = self._control.query(QUEUE, "name", "lifetimePolicy")
-        return [one["name"] for one in found if one["lifetimePolicy"] in (None, "PERMANENT")]
+        queues = self._control.query(QUEUE, "name", "lifetimePolicy")
+        return [queue["name"] for queue in queues if queue["lifetimePolicy"] in (None, "PERMANENT")]
 
     def destinations(self) -> list[Destination]:
         """The destinations of the broker, without temporary ones and its own."""
-        topics = [Topic(one["name"]) for one in self._control.query(EXCHANGE, "name") if not one["name"].startswith("amq.")]
-        return sorted([*map(Queue, self.names()), *topics], key=lambda one: one.address)
+        topics = [
+            Topic(exchange["name"]) for exchange in self._control.query(EXCHANGE, "name") if not exchange["name"].startswith("amq.")
+        ]
+        return sorted([*map(Queue, self.names()), *topics], key=lambda destination: destination.address)
 
     # -- messages ---------------------------------------------------------------------------------------------------
 
-    def listed(self, name: str, most: int | None = None) -> list[dict[str, Any]]:
-        """The messages of a queue as Broker-J lists them, head first; `most`: no more than the first so many."""
-        some = {} if most is None else {"first": 0, "last": most - 1}
-        return [one for one in self._control.on(name, "getMessageInfo", **some) if one["state"] in STATES]
+    def list_entries(self, name: str, limit: int | None = None) -> list[dict[str, Any]]:
+        """The messages of a queue as Broker-J lists them, head first; `limit`: no more than the first so many."""
+        bounds = {} if limit is None else {"first": 0, "last": limit - 1}
+        return [entry for entry in self._control.call_queue(name, "getMessageInfo", **bounds) if entry["state"] in STATES]
 
-    def delayed(self, name: str) -> int:
+    def count_delayed(self, name: str) -> int:
         """How many wait for their time. Only a queue that was told to holds any back, and only a walk through it finds them."""
-        holds = str(self._control.on(name, "READ").get("holdOnPublishEnabled")).lower() == "true"
-        return sum(one["state"] == "Held" for one in self.listed(name)) if holds else 0
+        supports_delay = str(self._control.call_queue(name, "READ").get("holdOnPublishEnabled")).lower() == "true"
+        return sum(entry["state"] == "Held" for entry in self.list_entries(name)) if supports_delay else 0
 
     def selected(self, name: str, selection: Selector) -> list[MessageInfo]:
         """The messages that a selector chooses among those that can be taken; of others Broker-J shows no properties. The queue is
         there: browsing would make it."""
-        where = Queue(name)
-        return self._browser.look(where, selection.text, lambda arrival, wall: info_of(arrival, where, wall))
+        queue = Queue(name)
+        return self._browser.browse(queue, selection.text, lambda arrival, wall: info_of(arrival, queue, wall))
 
     def messages(self, name: str) -> list[MessageInfo]:
         """All messages of a queue, by state."""
-        links = self._links()
-        found = self.listed(name)
-        return [self._info(name, one, links) for state in STATES for one in found if one["state"] == state]
+        consumers = self._consumers()
+        entries = self.list_entries(name)
+        return [self._info(name, entry, consumers) for state in STATES for entry in entries if entry["state"] == state]
 
-    def _info(self, name: str, one: Mapping[str, Any], links: Mapping[str, QueueConsumer]) -> MessageInfo:
-        arrived = seconds_of(one["arrivalTime"])
-        link = links.get(one.get("deliveredToConsumerId", ""))
+    def _info(self, name: str, entry: Mapping[str, Any], consumers: Mapping[str, QueueConsumer]) -> MessageInfo:
+        arrived = parse_timestamp(entry["arrivalTime"])
+        consumer = consumers.get(entry.get("deliveredToConsumerId", ""))
         return MessageInfo(
-            message_id=listed_id(one.get("messageId")),
+            message_id=listed_id(entry.get("messageId")),
             destination=Queue(name).address,
-            state=STATES[one["state"]],
-            owner=None if link is None else link.owner,
+            state=STATES[entry["state"]],
+            owner=None if consumer is None else consumer.owner,
             age=None if arrived is None else max(0.0, self._browser.clock.wall() - arrived),
-            delivery_count=int(one["deliveryCount"]),
-            priority=int(one["priority"]),
-            persistent=bool(one["persistent"]),
-            size=int(one["size"]) + int(one["headerSize"]),
+            delivery_count=int(entry["deliveryCount"]),
+            priority=int(entry["priority"]),
+            persistent=bool(entry["persistent"]),
+            size=int(entry["size"]) + int(entry["headerSize"]),
         )
 
     # -- who holds them ---------------------------------------------------------------------------------------------
 
-    def _links(self) -> dict[str, QueueConsumer]:
+    def _consumers(self) -> dict[str, QueueConsumer]:
         """The consumers of all queues, by identity. A consumer's name there is the number of its connection, that of its session,
         and its own."""
-        parts = {one["identity"]: one["name"].split("|", 2) for one in self._control.query(CONSUMER, "identity", "name")}
-        return {identity: QueueConsumer(OWNER + part[0], part[-1]) for identity, part in parts.items()}
+        parts = {
+            consumer["identity"]: consumer["name"].split("|", 2) for consumer in self._control.query(CONSUMER, "identity", "name")
+        }
+        return {identity: QueueConsumer(OWNER_PREFIX + part[0], part[-1]) for identity, part in parts.items()}
 
     def connections(self) -> dict[str, dict[str, str]]:
         """The connections by owner's name: the identity of each, and the address that it comes from."""
-        found = {}
-        for one in self._control.query(None, "identity", "type", "name"):
-            named = _CONNECTION.fullmatch(str(one["name"])) if one["type"] == CONNECTION else None
-            if named:
-                found[OWNER + named[1]] = {"identity": one["identity"], "address": named[2]}
-        return found
+        connections = {}
+        for entry in self._control.query(None, "identity", "type", "name"):
+            match = _CONNECTION_NAME.fullmatch(str(entry["name"])) if entry["type"] == CONNECTION else None
+            if match:
+                connections[OWNER_PREFIX + match[1]] = {"identity": entry["identity"], "address": match[2]}
+        return connections
 
     def holders(self, name: str | None) -> list[MessageHolder]:
         """Who has messages of a queue (None: of any)."""
         names = self.names() if name is None else [name]
-        busy = [one for one in names if self._unacknowledged(one, listed=name is None)]
+        busy = [queue for queue in names if self._unacknowledged(queue, missing_ok=name is None)]
         if not busy:
             return []
-        links, connections = self._links(), self.connections()
-        found: list[MessageHolder] = []
+        consumers, connections = self._consumers(), self.connections()
+        holders: list[MessageHolder] = []
         for queue in busy:
-            holding = [links.get(one.get("deliveredToConsumerId", "")) for one in self.listed(queue) if one["state"] == "Acquired"]
-            counts = Counter(link.owner for link in holding if link is not None)
-            named = {link.owner: link.name for link in holding if link is not None}
-            found += [
-                self._holder(queue, owner, count, named[owner], connections[owner])
+            holding = [
+                consumers.get(entry.get("deliveredToConsumerId", ""))
+                for entry in self.list_entries(queue)
+                if entry["state"] == "Acquired"
+            ]
+            counts = Counter(consumer.owner for consumer in holding if consumer is not None)
+            link_names = {consumer.owner: consumer.name for consumer in holding if consumer is not None}
+            holders += [
+                self._holder(queue, owner, count, link_names[owner], connections[owner])
                 for owner, count in counts.items()
                 if owner in connections
             ]
-        return longest_first(found)
+        return longest_first(holders)
 
-    def _unacknowledged(self, queue: str, *, listed: bool) -> int:
-        """How many messages of a queue somebody holds. A subscription's queue that was `listed` may be gone by now, or cannot be
+    def _unacknowledged(self, queue: str, *, missing_ok: bool) -> int:
+        """How many messages of a queue somebody holds. A subscription's queue that was `missing_ok` may be gone by now, or cannot be
         asked by its name: then nobody is known."""
         try:
-            return self._control.number(queue, "unacknowledgedMessages")
+            return self._control.statistic(queue, "unacknowledgedMessages")
         except InvalidDestinationError:
-            if not listed:
+            if not missing_ok:
                 raise
             return 0
 
-    def _holder(self, queue: str, owner: str, count: int, link: str, connection: Mapping[str, str]) -> MessageHolder:
-        host, process = machine_of(link)
-        told = self._control.ask("getStatistics", type=CONNECTION, identity=connection["identity"]).body
+    def _holder(self, queue: str, owner: str, count: int, link_name: str, connection: Mapping[str, str]) -> MessageHolder:
+        host, process = machine_of(link_name)
+        statistics = self._control.request("getStatistics", type=CONNECTION, identity=connection["identity"]).body
         return MessageHolder(
             owner=owner,
             destination=Queue(queue).address,
@@ -145,7 +153,7 @@ class BrokerJQueues:
             address=connection["address"],
             host=host,
             process=process,
-            since=seconds_of(told.get("lastOutboundMessageTime")),
+            since=parse_timestamp(statistics.get("lastOutboundMessageTime")),
             outcomes=("retry",),
             ends="connection",
         )

@@ -16,12 +16,12 @@ _ATTRIBUTES: Final[dict[str, Callable[[Any], dict[str, Any]]]] = {
     "expiration_policy": lambda value: {"expiryPolicy": "ROUTE_TO_ALTERNATE" if value == "redirect" else "DELETE"},
     "time_to_live_override": lambda value: dict.fromkeys(("minimumMessageTtl", "maximumMessageTtl"), round(value * 1000)),
 }
-FOR_QUEUES: Final = frozenset(_ATTRIBUTES)
+QUEUE_SETTINGS: Final = frozenset(_ATTRIBUTES)
 
 
-def attributes(wishes: Mapping[str, Any]) -> dict[str, Any]:
+def attributes(settings: Mapping[str, Any]) -> dict[str, Any]:
     """The attributes that a queue with these settings has."""
-    found: dict[str, Any] = {}
-    for name, value in wishes.items():
-        found |= _ATTRIBUTES[name](value)
-    return found
+    result: dict[str, Any] = {}
+    for name, value in settings.items():
+        result |= _ATTRIBUTES[name](value)
+    return result

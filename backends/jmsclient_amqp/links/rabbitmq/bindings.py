@@ -23,20 +23,20 @@ class Binding(NamedTuple):
 class Bindings:
     """The binding requests of one connection. `ask` is `DeclaredQueues.ask`."""
 
-    def __init__(self, ask: Callable[..., RabbitMqReply]) -> None:
-        self._ask = ask
+    def __init__(self, request: Callable[..., RabbitMqReply]) -> None:
+        self._request = request
 
     def find(self, binding: Binding, deadline: float | None) -> list[Mapping[str, Any]]:
         """Return the broker's entries for the binding, one per set of arguments. This needs no rights."""
         exchange, key, queue = (quote(part, safe="") for part in binding)
         path = f"/bindings?src={exchange}&dstq={queue}&key={key}"
-        return list(self._ask("GET", path, None, deadline, f"to look up the binding of {binding}").body or ())
+        return list(self._request("GET", path, None, deadline, f"to look up the binding of {binding}").body or ())
 
     def add(self, binding: Binding, deadline: float | None, **arguments: str) -> None:
         """Create the binding. Idempotent."""
         body = {"source": binding.exchange, "destination_queue": binding.queue, "binding_key": binding.key, "arguments": arguments}
-        self._ask("POST", "/bindings", body, deadline, f"to bind {binding}")
+        self._request("POST", "/bindings", body, deadline, f"to bind {binding}")
 
     def remove(self, entry: Mapping[str, Any], deadline: float | None) -> None:
         """Delete an entry that `find` returned."""
-        self._ask("DELETE", entry["location"], None, deadline, "to delete a binding")
+        self._request("DELETE", entry["location"], None, deadline, "to delete a binding")

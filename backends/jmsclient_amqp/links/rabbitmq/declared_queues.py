@@ -24,18 +24,22 @@ from jmsclient_amqp.connection.context import AmqpContext, SourceQueue
 from jmsclient_amqp.connection.errors import link_refused, queue_unavailable
 from jmsclient_amqp.links.rabbitmq.bindings import Binding, Bindings
 from jmsclient_amqp.links.rabbitmq.link_pair import BLOCKS_PUBLISHERS, BlockedError, LinkPair, RabbitMqReply, RefusedError
-from jmsclient_amqp.links.rabbitmq.subscription_names import TOPICS, SubscriptionNames
+from jmsclient_amqp.links.rabbitmq.subscription_names import TOPIC_EXCHANGE, SubscriptionNames
 from jmsclient_amqp.products.addresses import DEAD_LETTER_EXCHANGE
 
-DEAD_LETTERS: Final = "DLQ"
-_SHARED: Final = {"durable": True, "auto_delete": True, "arguments": {"x-queue-type": "classic", "x-expires": 60_000}}
+DEAD_LETTER_QUEUE: Final = "DLQ"
+_SHARED_QUEUE_SETTINGS: Final = {
+    "durable": True,
+    "auto_delete": True,
+    "arguments": {"x-queue-type": "classic", "x-expires": 60_000},
+}
 """A non-durable shared subscription. RabbitMQ 4.3 refuses transient queues; the expiry removes one that a broker crash left."""
 _ALARM_INTERVAL: Final = 0.5
-_LAST_LOOK: Final = 2.0
+_CONSUMER_EXIT_TIMEOUT: Final = 2.0
 """Seconds in which the consumer of a subscription may go that was closed, or whose link was lost, a moment ago."""
-_ELECTION: Final = 10.0
+_ELECTION_TIMEOUT: Final = 10.0
 """Seconds in which a quorum queue may get its leader. Then the link is tried anyway, and the broker says what is wrong."""
-_LOOK_INTERVAL: Final = 0.05
+_POLL_INTERVAL: Final = 0.05
 
 
 class DeclaredQueues:
@@ -46,8 +50,8 @@ class DeclaredQueues:
         self._declare = context.settings.declare
         self._pair = LinkPair(context)
         self._warned: set[str] = set()
-        self._bindings = Bindings(self.ask)
-        self._names = SubscriptionNames(context.container if context.has_client_id else "", self.look, self._bindings)
+        self._bindings = Bindings(self.request)
+        self._names = SubscriptionNames(context.container if context.has_client_id else "", self.get_queue, self._bindings)
         self._postponed: set[tuple[str, Destination]] = set()
 
     # -- for links --------------------------------------------------------------------------------------------------
@@ -55,21 +59,21 @@ class DeclaredQueues:
     def for_sender(self, destination: Destination, deadline: float | None) -> None:
         """See that there is something to send to."""
         if not isinstance(destination, Topic) and not self._context.product.naming.exchange(destination):
-            self._existing(self._queue_name(destination), deadline)
+            self._ensure_queue(self._queue_name(destination), deadline)
 
     def for_receiver(self, spec: ReceiverSpec, deadline: float | None) -> SourceQueue:
         """Declare and bind the queue of a receiver as necessary. During a resource alarm, assume that it exists."""
         try:
             if isinstance(spec.destination, Topic):
-                return _found(self._for_subscriber(spec, deadline))
+                return _source_queue(self._declare_subscription(spec, deadline))
             name = self._queue_name(spec.destination)
-            queue = self._existing(name, deadline, stream=spec.destination.offset is not None)
+            queue = self._ensure_queue(name, deadline, stream=spec.destination.offset is not None)
             self._bind(name, spec.destination, deadline)
-            return _found(queue)
+            return _source_queue(queue)
         except BlockedError:
             if spec.kind == "topic":
                 raise
-            return self._uninspected(spec)
+            return self._assume_source(spec)
 
     def _queue_name(self, destination: Destination) -> str:
         if destination.name.startswith(DEAD_LETTER_EXCHANGE):
@@ -88,29 +92,29 @@ class DeclaredQueues:
 
     # -- during a resource alarm ------------------------------------------------------------------------------------
 
-    def _uninspected(self, spec: ReceiverSpec) -> SourceQueue:
+    def _assume_source(self, spec: ReceiverSpec) -> SourceQueue:
         destination = spec.destination
         name = self._queue_name(destination) if spec.name is None else self._names.unique(spec.name, durable=spec.kind != "shared")
-        known = getattr(spec.resume, "source", None)
-        if isinstance(known, SourceQueue):
-            source, name = known, unquote(known.address.rpartition("/")[2])
+        previous = getattr(spec.resume, "source", None)
+        if isinstance(previous, SourceQueue):
+            source, name = previous, unquote(previous.address.rpartition("/")[2])
         else:
-            source = SourceQueue(address=queue_path(name), dead_letters=Queue(DEAD_LETTERS))
+            source = SourceQueue(address=queue_path(name), dead_letters=Queue(DEAD_LETTER_QUEUE))
             text = (
                 f"queue {name!r} is consumed without inspecting it: {BLOCKS_PUBLISHERS}. Missing bindings are added afterwards, "
-                f"the default error destination is {DEAD_LETTERS}, and a stream without an offset skips its earlier messages"
+                f"the default error destination is {DEAD_LETTER_QUEUE}, and a stream without an offset skips its earlier messages"
             )
             emit("amqp", "blocked", text, level=logging.WARNING, destination=destination.address)
         if (name, destination) not in self._postponed:
             self._postponed.add((name, destination))
             arguments = (name, destination, source)
-            threading.Thread(target=self._after_alarm, args=arguments, name="jmsclient-declare", daemon=True).start()
+            threading.Thread(target=self._retry_after_alarm, args=arguments, name="jmsclient-declare", daemon=True).start()
         return source
 
-    def _after_alarm(self, name: str, destination: Destination, assumed: SourceQueue) -> None:
+    def _retry_after_alarm(self, name: str, destination: Destination, assumed: SourceQueue) -> None:
         while not self._context.dead:
             try:
-                self._catch_up(name, destination, assumed)
+                self._verify_and_bind(name, destination, assumed)
             except BlockedError:
                 self._context.clock.wakeup().wait(_ALARM_INTERVAL)
                 continue
@@ -121,81 +125,87 @@ class DeclaredQueues:
             break
         self._postponed.discard((name, destination))
 
-    def _catch_up(self, name: str, destination: Destination, assumed: SourceQueue) -> None:
-        queue = self.look(name, None)
+    def _verify_and_bind(self, name: str, destination: Destination, assumed: SourceQueue) -> None:
+        queue = self.get_queue(name, None)
         if queue is None:
             return  # the attach has failed too
         self._bind(name, destination, None)
-        if isinstance(destination, Topic) and not self._bindings.find(Binding(TOPICS, destination.name, name), None):
+        if isinstance(destination, Topic) and not self._bindings.find(Binding(TOPIC_EXCHANGE, destination.name, name), None):
             raise IllegalStateError(f"queue {name!r} is subscribed to another topic than {destination.address}")
         if queue.get("type") == "stream" and assumed.type is None and destination.offset is None:
             raise IllegalStateError(f"queue {name!r} is a stream, so released messages are skipped; give it an offset")
 
     # -- queues -----------------------------------------------------------------------------------------------------
 
-    def _existing(self, name: str, deadline: float | None, *, stream: bool = False) -> Mapping[str, Any]:
+    def _ensure_queue(self, name: str, deadline: float | None, *, stream: bool = False) -> Mapping[str, Any]:
         """The queue of that name, made where it is missing."""
-        queue = self.look(name, deadline)
+        queue = self.get_queue(name, deadline)
         if queue is None and stream:
             if self._declare == "no":
                 raise InvalidDestinationError(f"there is no stream {name!r}, and ?declare=no creates none; create it first")
-            return self._make(name, {"durable": True, "arguments": {"x-queue-type": "stream"}}, deadline)
+            return self._create(name, {"durable": True, "arguments": {"x-queue-type": "stream"}}, deadline)
         if queue is None:
             if self._declare == "no":
-                raise InvalidDestinationError(f"there is no queue {name!r}, and ?declare=no creates none; {self._by_hand(name)}")
-            if name != DEAD_LETTERS and self.look(DEAD_LETTERS, deadline) is None:
-                self._make_lasting(DEAD_LETTERS, deadline)
-            queue = self._make_lasting(name, deadline)
-        elif name != DEAD_LETTERS:
+                raise InvalidDestinationError(
+                    f"there is no queue {name!r}, and ?declare=no creates none; {self._manual_instructions(name)}"
+                )
+            if name != DEAD_LETTER_QUEUE and self.get_queue(DEAD_LETTER_QUEUE, deadline) is None:
+                self._create_durable(DEAD_LETTER_QUEUE, deadline)
+            queue = self._create_durable(name, deadline)
+        elif name != DEAD_LETTER_QUEUE:
             self._warn_of_drops(name, queue)
-        return self._running(queue, deadline)
+        return self._wait_for_leader(queue, deadline)
 
-    def _running(self, queue: Mapping[str, Any], deadline: float | None) -> Mapping[str, Any]:
+    def _wait_for_leader(self, queue: Mapping[str, Any], deadline: float | None) -> Mapping[str, Any]:
         """Wait until a quorum queue has a leader. The broker shows a queue that another connection is still making, and ends the
         session of a consumer that attaches to it (`noproc`)."""
         clock = self._context.clock
-        last = clock.monotonic() + _ELECTION
-        while queue.get("type") == "quorum" and "leader" not in queue and clock.monotonic() < last:
-            clock.wakeup().wait(_LOOK_INTERVAL)
-            queue = self.look(queue["name"], deadline) or queue
+        wait_until = clock.monotonic() + _ELECTION_TIMEOUT
+        while queue.get("type") == "quorum" and "leader" not in queue and clock.monotonic() < wait_until:
+            clock.wakeup().wait(_POLL_INTERVAL)
+            queue = self.get_queue(queue["name"], deadline) or queue
         return queue
 
-    def look(self, name: str, deadline: float | None) -> Mapping[str, Any] | None:
+    def get_queue(self, name: str, deadline: float | None) -> Mapping[str, Any] | None:
         """What the broker tells of a queue; None: there is none of that name."""
-        reply = self.ask("GET", queue_path(name), None, deadline, f"to inspect queue {name!r}", but=(404,))
+        reply = self.request("GET", queue_path(name), None, deadline, f"to inspect queue {name!r}", allowed_statuses=(404,))
         return None if reply.status == 404 else reply.body
 
-    def _make_lasting(self, name: str, deadline: float | None) -> Mapping[str, Any]:
+    def _create_durable(self, name: str, deadline: float | None) -> Mapping[str, Any]:
         try:
-            return self._make(name, {"durable": True, "arguments": self.arguments(name)}, deadline)
+            return self._create(name, {"durable": True, "arguments": self.default_arguments(name)}, deadline)
         except ConfigurationError as error:
-            raise ConfigurationError(f"there is no queue {name!r}, and {error}; {self._by_hand(name)}") from error
+            raise ConfigurationError(f"there is no queue {name!r}, and {error}; {self._manual_instructions(name)}") from error
 
-    def _make(self, name: str, wishes: Mapping[str, Any], deadline: float | None) -> Mapping[str, Any]:
-        reply = self.declare(name, wishes, deadline)
+    def _create(self, name: str, settings: Mapping[str, Any], deadline: float | None) -> Mapping[str, Any]:
+        reply = self.declare(name, settings, deadline)
         if reply.status != 409:
             return reply.body  # type: ignore[no-any-return]
-        return self.look(name, deadline) or self._make(name, wishes, deadline)  # somebody else was faster, with other wishes
+        return self.get_queue(name, deadline) or self._create(
+            name, settings, deadline
+        )  # somebody else was faster, with other wishes
 
-    def declare(self, name: str, wishes: Mapping[str, Any], deadline: float | None) -> RabbitMqReply:
+    def declare(self, name: str, settings: Mapping[str, Any], deadline: float | None) -> RabbitMqReply:
         """Ask for a queue. The reply's status is 201 for a new one, 200 where it was there, and 409 where it differs."""
-        put = partial(self.ask, "PUT", queue_path(name), wishes, deadline, f"to create queue {name!r}", but=(409,))
+        put = partial(
+            self.request, "PUT", queue_path(name), settings, deadline, f"to create queue {name!r}", allowed_statuses=(409,)
+        )
         try:
             return put()
         except IllegalStateError:  # of two connections that make one queue at the same moment, the second gets an internal error
             return put()
 
-    def arguments(self, name: str) -> dict[str, Any]:
+    def default_arguments(self, name: str) -> dict[str, Any]:
         """The arguments with which a queue of that name is made, where nobody wants others."""
         quorum = self._declare != "classic"
-        if name == DEAD_LETTERS:  # nothing behind it would take what it gave up
+        if name == DEAD_LETTER_QUEUE:  # nothing behind it would take what it gave up
             return {"x-queue-type": "quorum", "x-delivery-limit": -1} if quorum else {"x-queue-type": "classic"}
-        safe = {"x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish"} if quorum else {}
-        there = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": DEAD_LETTERS}
-        return {"x-queue-type": "quorum" if quorum else "classic", **there, **safe}
+        at_least_once = {"x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish"} if quorum else {}
+        routing = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": DEAD_LETTER_QUEUE}
+        return {"x-queue-type": "quorum" if quorum else "classic", **routing, **at_least_once}
 
-    def _by_hand(self, name: str) -> str:
-        arguments = json.dumps(self.arguments(name))
+    def _manual_instructions(self, name: str) -> str:
+        arguments = json.dumps(self.default_arguments(name))
         return f"create it with: rabbitmqadmin declare queue name={name} durable=true arguments='{arguments}'"
 
     def _warn_of_drops(self, name: str, queue: Mapping[str, Any]) -> None:
@@ -210,54 +220,54 @@ class DeclaredQueues:
 
     # -- subscriptions ----------------------------------------------------------------------------------------------
 
-    def _for_subscriber(self, spec: ReceiverSpec, deadline: float | None) -> Mapping[str, Any]:
+    def _declare_subscription(self, spec: ReceiverSpec, deadline: float | None) -> Mapping[str, Any]:
         topic = spec.destination.name
         if spec.name is None:
             name = f"jmsclient.subscription.{secrets.token_hex(8)}"
-            queue = self._make(name, {"durable": False, "exclusive": True, "auto_delete": True}, deadline)
+            queue = self._create(name, {"durable": False, "exclusive": True, "auto_delete": True}, deadline)
         else:
             shared = spec.kind == "shared"
             name = self._names.unique(spec.name, durable=False) if shared else self._names.durable(spec.name, topic, deadline)
-            queue = self._running(self._subscribed(name, spec, deadline), deadline)
-        if not self._bindings.find(binding := Binding(TOPICS, topic, name), deadline):
+            queue = self._wait_for_leader(self._ensure_subscription_queue(name, spec, deadline), deadline)
+        if not self._bindings.find(binding := Binding(TOPIC_EXCHANGE, topic, name), deadline):
             self._bindings.add(binding, deadline)
         return queue
 
-    def _subscribed(self, name: str, spec: ReceiverSpec, deadline: float | None) -> Mapping[str, Any]:
+    def _ensure_subscription_queue(self, name: str, spec: ReceiverSpec, deadline: float | None) -> Mapping[str, Any]:
         """The queue of a subscription that others may have, or have had. One of that name to another topic is replaced when nobody
         uses it."""
         durable = spec.kind != "shared"
-        queue = self.look(name, deadline)
+        queue = self.get_queue(name, deadline)
         if queue is not None:
-            same = bool(self._bindings.find(Binding(TOPICS, spec.destination.name, name), deadline))
+            same = bool(self._bindings.find(Binding(TOPIC_EXCHANGE, spec.destination.name, name), deadline))
             if spec.kind == "durable" or not same:
                 self._check_unused(str(spec.name), name, deadline)
             if same:
                 return queue
             self.delete(name, deadline)
         if durable:
-            return self._make_lasting(name, deadline)
-        return self._make(name, _SHARED, deadline)
+            return self._create_durable(name, deadline)
+        return self._create(name, _SHARED_QUEUE_SETTINGS, deadline)
 
     def unsubscribe(self, name: str, deadline: float | None) -> None:
         """Delete a subscription, as a session's `unsubscribe` does."""
         queue = self._names.durable(name, None, deadline)
-        if self.look(queue, deadline) is None:
+        if self.get_queue(queue, deadline) is None:
             raise InvalidDestinationError(f"there is no durable subscription {name!r}")
         self._check_unused(name, queue, deadline)
         self.delete(queue, deadline)
 
     def _check_unused(self, subscription: str, name: str, deadline: float | None) -> None:
         clock = self._context.clock
-        last = clock.monotonic() + _LAST_LOOK
-        while (self.look(name, deadline) or {}).get("consumer_count"):
-            if clock.monotonic() >= last:
+        wait_until = clock.monotonic() + _CONSUMER_EXIT_TIMEOUT
+        while (self.get_queue(name, deadline) or {}).get("consumer_count"):
+            if clock.monotonic() >= wait_until:
                 raise IllegalStateError(f"subscription {subscription!r}: a consumer is open on it")
-            clock.wakeup().wait(_LOOK_INTERVAL)
+            clock.wakeup().wait(_POLL_INTERVAL)
 
     def delete(self, name: str, deadline: float | None) -> None:
         """Delete a queue, or nothing where it is gone, without asking whether anybody uses it."""
-        self.ask("DELETE", queue_path(name), None, deadline, f"to delete queue {name!r}")
+        self.request("DELETE", queue_path(name), None, deadline, f"to delete queue {name!r}")
 
     # -- temporary destinations -------------------------------------------------------------------------------------
 
@@ -266,7 +276,7 @@ class DeclaredQueues:
         name = f"jmsclient.temporary.{secrets.token_hex(8)}"
         if kind == "topic":
             return Topic(name)
-        self._make(name, {"durable": False, "exclusive": True}, deadline)
+        self._create(name, {"durable": False, "exclusive": True}, deadline)
         return Queue(name)
 
     def delete_temporary(self, destination: Destination, deadline: float | None) -> None:
@@ -276,19 +286,25 @@ class DeclaredQueues:
 
     # -- questions --------------------------------------------------------------------------------------------------
 
-    def ask(
-        self, method: str, path: str, body: Mapping[str, Any] | None, deadline: float | None, what: str, but: tuple[int, ...] = ()
+    def request(
+        self,
+        method: str,
+        path: str,
+        body: Mapping[str, Any] | None,
+        deadline: float | None,
+        purpose: str,
+        allowed_statuses: tuple[int, ...] = (),
     ) -> RabbitMqReply:
-        """Raises what says why the broker would not, unless its status is one of `but`."""
+        """Raises what says why the broker would not, unless its status is one of `allowed_statuses`."""
         try:
-            reply = self._pair.ask(method, path, body, deadline)
+            reply = self._pair.call(method, path, body, deadline)
         except BlockedError as error:
-            raise BlockedError(f"unable {what}: {error}; try again when it has cleared") from None
+            raise BlockedError(f"unable {purpose}: {error}; try again when it has cleared") from None
         except RefusedError as error:
-            raise link_refused(what, error.condition) from None
-        if reply.status >= 300 and reply.status not in but:
+            raise link_refused(purpose, error.condition) from None
+        if reply.status >= 300 and reply.status not in allowed_statuses:
             reason = f"{reply.body} ({reply.status})"
-            raise queue_unavailable(what, reason) or InvalidDestinationError(f"the broker refused {what}: {reason}")
+            raise queue_unavailable(purpose, reason) or InvalidDestinationError(f"the broker refused {purpose}: {reason}")
         return reply
 
 
@@ -303,14 +319,14 @@ def _may_drop(queue: Mapping[str, Any]) -> bool:
     return queue.get("type") == "quorum" and "x-dead-letter-exchange" not in arguments and arguments.get("x-delivery-limit") != -1
 
 
-def _found(queue: Mapping[str, Any]) -> SourceQueue:
+def _source_queue(queue: Mapping[str, Any]) -> SourceQueue:
     arguments = queue.get("arguments", {})
-    dead = arguments.get("x-dead-letter-routing-key") if arguments.get("x-dead-letter-exchange") == "" else None
+    dead_letter_key = arguments.get("x-dead-letter-routing-key") if arguments.get("x-dead-letter-exchange") == "" else None
     timeout = arguments.get("x-consumer-timeout")
     return SourceQueue(
         address=queue_path(str(queue["name"])),
         type=str(queue.get("type")),
-        dead_letters=Queue(str(dead or DEAD_LETTERS)),
+        dead_letters=Queue(str(dead_letter_key or DEAD_LETTER_QUEUE)),
         may_drop_released=_may_drop(queue) and bool(queue.get("message_count")),
         hold_limit=timeout / 1000 if isinstance(timeout, int) else None,
     )

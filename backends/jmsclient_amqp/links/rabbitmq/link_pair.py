@@ -58,7 +58,7 @@ class LinkPair(RequestChannel[RabbitMqRequest, RabbitMqReply]):
     def __init__(self, context: AmqpContext) -> None:
         super().__init__(context, "a queue management request", max_open=1)
 
-    def ask(self, method: str, path: str, body: Mapping[str, Any] | None, deadline: float | None) -> RabbitMqReply:
+    def call(self, method: str, path: str, body: Mapping[str, Any] | None, deadline: float | None) -> RabbitMqReply:
         """Send a request and wait for its response. Call it from any thread except the I/O thread.
 
         Raises:

@@ -16,7 +16,7 @@ from jmsclient.errors import ConfigurationError, IllegalStateError
 from jmsclient.events import emit
 from jmsclient_amqp.links.rabbitmq.bindings import Binding, Bindings
 
-TOPICS: Final = "amq.topic"
+TOPIC_EXCHANGE: Final = "amq.topic"
 """The exchange that every virtual host has, and that knows the wildcards * and #."""
 _OWNER_KEY: Final = "jmsclient.owner"
 _ESCAPES: Final = str.maketrans({"%": "%25", ".": "%2E", ":": "%3A"})
@@ -25,9 +25,9 @@ _ESCAPES: Final = str.maketrans({"%": "%25", ".": "%2E", ":": "%3A"})
 class SubscriptionNames:
     """The queue names of one client id, which may be empty. `look` is `DeclaredQueues.look`."""
 
-    def __init__(self, client_id: str, look: Callable[[str, float | None], object], bindings: Bindings) -> None:
+    def __init__(self, client_id: str, get_queue: Callable[[str, float | None], object], bindings: Bindings) -> None:
         self._client_id = client_id
-        self._look = look
+        self._get_queue = get_queue
         self._bindings = bindings
 
     def unique(self, name: str, *, durable: bool) -> str:
@@ -44,16 +44,16 @@ class SubscriptionNames:
             IllegalStateError: A legacy queue exists, and its owner cannot be determined without a topic.
         """
         unique, legacy = self.unique(name, durable=True), f"jmsclient.durable.{self._client_id}.{name}"
-        if unique == legacy or self._look(unique, deadline) or not self._look(legacy, deadline):
+        if unique == legacy or self._get_queue(unique, deadline) or not self._get_queue(legacy, deadline):
             return unique
-        marker = Binding(TOPICS, _OWNER_KEY, legacy)
+        marker = Binding(TOPIC_EXCHANGE, _OWNER_KEY, legacy)
         if owners := [entry["arguments"].get("client") for entry in self._bindings.find(marker, deadline)]:
             return legacy if self._client_id in owners else unique
         problem = f"subscription {name!r}: queue {legacy!r} is from an earlier release and may belong to another client id"
         if topic is None:
             raise IllegalStateError(f"{problem}; open the subscription once with its topic, then unsubscribe")
         reserved = self._client_id.startswith(".")  # connections without a client id still use such names
-        if not reserved and self._bindings.find(Binding(TOPICS, topic, legacy), deadline):
+        if not reserved and self._bindings.find(Binding(TOPIC_EXCHANGE, topic, legacy), deadline):
             self._adopt(marker, deadline)
             return legacy
         text = f"{problem}, so it is left alone; delete it if it is no longer needed"
