@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 class BatchedFuture(asyncio.Future[T]):
     """Keeps its last callback from asyncio, unless that comes with a context, as the one that wakes a task does. Whoever makes one
-    sets `held` to None, and whoever gives it a result or an error then schedules `call_back`."""
+    sets `held` to None, and whoever gives it a result or an error then schedules `run_held_callbacks`."""
 
     __slots__ = ("_held_callback", "_held_context")
 
@@ -25,7 +25,7 @@ class BatchedFuture(asyncio.Future[T]):
 
     def add_done_callback(self, callback: Callable[[Any], object], /, *, context: Context | None = None) -> None:
         if self._held_callback is not None:
-            self._leave_to_asyncio()
+            self._pass_callback_to_asyncio()
         if context is not None:
             super().add_done_callback(callback, context=context)
         elif self.done():
@@ -34,20 +34,20 @@ class BatchedFuture(asyncio.Future[T]):
             self._held_callback, self._held_context = callback, copy_context()
 
     def remove_done_callback(self, callback: Callable[[Any], object], /) -> int:
-        self._leave_to_asyncio()
+        self._pass_callback_to_asyncio()
         return super().remove_done_callback(callback)
 
     def cancel(self, msg: object = None) -> bool:
-        self._leave_to_asyncio()
+        self._pass_callback_to_asyncio()
         return super().cancel(msg)
 
-    def _leave_to_asyncio(self) -> None:
+    def _pass_callback_to_asyncio(self) -> None:
         held, self._held_callback = self._held_callback, None
         if held is not None:
             super().add_done_callback(held, context=self._held_context)
 
 
-def call_back(futures: Iterator[BatchedFuture[Any]]) -> None:
+def run_held_callbacks(futures: Iterator[BatchedFuture[Any]]) -> None:
     """Call the callbacks that these futures hold. Where one raises, the loop reports it, and the rest follow in its next turn."""
     try:
         for future in futures:
@@ -55,5 +55,5 @@ def call_back(futures: Iterator[BatchedFuture[Any]]) -> None:
             if held is not None:
                 future._held_context.run(held, future)
     except BaseException:
-        asyncio.get_running_loop().call_soon(call_back, futures)
+        asyncio.get_running_loop().call_soon(run_held_callbacks, futures)
         raise

@@ -18,57 +18,57 @@ from jmsclient.concurrency.waits import WaitSteps, as_steps
 F = TypeVar("F", bound=asyncio.Future[Any])
 
 
-class Batches(ABC, Generic[F]):
+class Batcher(ABC, Generic[F]):
     """Gathers futures, and has one call made for each batch of them. For the loop's thread."""
 
     def __init__(self, calls: OrderedCalls) -> None:
         self.calls = calls
-        self._gathered: list[F] = []
-        self._under_way: deque[list[F]] = deque()
+        self._queued: list[F] = []
+        self._in_progress: deque[list[F]] = deque()
 
     def add(self, future: F) -> None:
         """Put a future into the next batch; one that is cancelled before that begins is left out."""
-        if not self._gathered and not self._under_way:
-            self.calls.loop.call_soon(self.begin)
-            self._filled()
-        self._gathered.append(future)
+        if not self._queued and not self._in_progress:
+            self.calls.loop.call_soon(self.start_batch)
+            self._on_busy()
+        self._queued.append(future)
 
-    def begin(self) -> None:
+    def start_batch(self) -> None:
         """Begin the next batch now, so that it comes before the calls that are begun later."""
-        batch, self._gathered = [future for future in self._gathered if not future.done()], []
+        batch, self._queued = [future for future in self._queued if not future.done()], []
         if batch:
-            self._under_way.append(batch)
-            self.calls.start(self._call_for(batch), self._ended)
-        elif not self._under_way:
-            self._emptied()
+            self._in_progress.append(batch)
+            self.calls.start(self._steps_for(batch), self._on_call_done)
+        elif not self._in_progress:
+            self._on_idle()
 
     @property
-    def awaited(self) -> list[F]:
+    def pending_futures(self) -> list[F]:
         """The futures that are neither answered nor cancelled."""
-        return [future for future in chain(*self._under_way, self._gathered) if not future.done()]
+        return [future for future in chain(*self._in_progress, self._queued) if not future.done()]
 
-    def _ended(self, _: object, error: Exception | None) -> None:
-        batch = self._under_way.popleft()
-        if not self._under_way:
-            self.begin()
-        self._answer(batch, error)
+    def _on_call_done(self, _: object, error: Exception | None) -> None:
+        batch = self._in_progress.popleft()
+        if not self._in_progress:
+            self.start_batch()
+        self._complete(batch, error)
 
     @abstractmethod
-    def _call_for(self, batch: list[F]) -> WaitSteps[object]:
+    def _steps_for(self, batch: list[F]) -> WaitSteps[object]:
         """A batch begins: the steps of its call."""
 
     @abstractmethod
-    def _answer(self, batch: list[F], error: Exception | None) -> None:
+    def _complete(self, batch: list[F], error: Exception | None) -> None:
         """The call for a batch has returned, or raised `error`."""
 
-    def _filled(self) -> None:
+    def _on_busy(self) -> None:
         """Something is gathered, after nothing was gathered or under way."""
 
-    def _emptied(self) -> None:
+    def _on_idle(self) -> None:
         """Nothing is gathered or under way any more."""
 
 
-class SharedCall(Batches[asyncio.Future[None]]):
+class SharedCall(Batcher[asyncio.Future[None]]):
     """A call of which one serves all tasks that asked before it began, such as a flush."""
 
     def __init__(self, calls: OrderedCalls, call: Callable[[], object]) -> None:
@@ -81,9 +81,9 @@ class SharedCall(Batches[asyncio.Future[None]]):
         self.add(future)
         return future
 
-    def _call_for(self, batch: list[asyncio.Future[None]]) -> WaitSteps[object]:
+    def _steps_for(self, batch: list[asyncio.Future[None]]) -> WaitSteps[object]:
         return as_steps(self._call)
 
-    def _answer(self, batch: list[asyncio.Future[None]], error: Exception | None) -> None:
+    def _complete(self, batch: list[asyncio.Future[None]], error: Exception | None) -> None:
         for future in batch:
             resolve(future, None, error)

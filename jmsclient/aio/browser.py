@@ -29,8 +29,8 @@ class QueueBrowser:
 
     async def __aiter__(self) -> AsyncIterator[Message]:
         cursor = await self._session.call(self._core.open_cursor)
-        while (seen := cursor.poll() or await self._session.ordered.run(lambda: next(cursor, None))) is not None:
-            yield cast(Message, Message.received(seen.content, seen.delivery_count, None, seen.arrival))
+        while (message := cursor.poll() or await self._session.ordered.run(lambda: next(cursor, None))) is not None:
+            yield cast(Message, Message.received(message.content, message.delivery_count, None, message.arrival))
 
     async def close(self) -> None:
         """Close the browser and end its loops. Idempotent."""

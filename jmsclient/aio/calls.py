@@ -14,14 +14,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeAlias, TypeVar
 
-from jmsclient.aio.driver import SteppedCall, Then
+from jmsclient.aio.driver import DoneCallback, SteppedCall
 from jmsclient.concurrency.thread_pool import ThreadPool
 from jmsclient.concurrency.waits import WaitSteps, as_steps
 from jmsclient.errors import IllegalStateError
 from jmsclient.events import emit
 
 T = TypeVar("T")
-CallEnd: TypeAlias = concurrent.futures.Future[None]
+CallCompletion: TypeAlias = concurrent.futures.Future[None]
 """Done when a call has ended. Never holds the result, which would keep alive what the application has forgotten (RA-25)."""
 
 
@@ -64,15 +64,15 @@ class ProviderCalls:
         self.start(steps, partial(resolve, future))
         return future
 
-    def start(self, steps: WaitSteps[Any], then: Then) -> None:
-        """Begin a call; `then` hears how it ended, in a later turn of the loop."""
-        SteppedCall(self.loop, self._pool, steps, then).go_on()
+    def start(self, steps: WaitSteps[Any], on_done: DoneCallback) -> None:
+        """Begin a call; `on_done` hears how it ended, in a later turn of the loop."""
+        SteppedCall(self.loop, self._pool, steps, on_done).resume()
 
-    def dismiss(self) -> None:
+    def stop_idle_threads(self) -> None:
         """Have the pool's threads end as soon as they are idle; a later call gets a new one."""
         self._pool.end(0.0)
 
-    def in_order(self) -> OrderedCalls:
+    def create_ordered(self) -> OrderedCalls:
         """Calls with the same pool, of which each waits for the one before."""
         return OrderedCalls(self._pool)
 
@@ -82,18 +82,18 @@ class OrderedCalls(ProviderCalls):
 
     def __init__(self, pool: ThreadPool) -> None:
         super().__init__(pool)
-        self.last: CallEnd = CallEnd()
+        self.last_completion: CallCompletion = CallCompletion()
         """The end of the call that was begun last; other threads may wait for it."""
-        self.last.set_result(None)
+        self.last_completion.set_result(None)
 
-    def start(self, steps: WaitSteps[Any], then: Then) -> None:
-        before, self.last = self.last, CallEnd()
-        begin = partial(super().start, steps, partial(self._ended, self.last, then))
-        before.add_done_callback(lambda _: begin())
+    def start(self, steps: WaitSteps[Any], on_done: DoneCallback) -> None:
+        previous, self.last_completion = self.last_completion, CallCompletion()
+        begin = partial(super().start, steps, partial(self._complete, self.last_completion, on_done))
+        previous.add_done_callback(lambda _: begin())
 
     @staticmethod
-    def _ended(end: CallEnd, then: Then, result: object, error: Exception | None) -> None:
+    def _complete(completion: CallCompletion, on_done: DoneCallback, result: object, error: Exception | None) -> None:
         try:
-            then(result, error)
+            on_done(result, error)
         finally:
-            end.set_result(None)
+            completion.set_result(None)

@@ -12,10 +12,10 @@ from typing import Any, Unpack
 
 from jmsclient.aio.calls import ProviderCalls, resolve
 from jmsclient.aio.default_producer import DefaultProducer, copy_now
-from jmsclient.aio.driver import call_on
+from jmsclient.aio.driver import call_on_loop
 from jmsclient.aio.opening import opens
 from jmsclient.aio.session import Session
-from jmsclient.aio.session_state import SessionState, link_ready
+from jmsclient.aio.session_state import SessionState, wait_for_connection
 from jmsclient.aio.shutdown import OrderlyClose
 from jmsclient.concurrency.coroutines import coroutine_function
 from jmsclient.concurrency.thread_pool import ThreadPool
@@ -80,7 +80,7 @@ async def connect(
     try:
         return Connection(await calls.run(open_core))
     finally:
-        calls.dismiss()
+        calls.stop_idle_threads()
 
 
 class Connection:
@@ -96,7 +96,7 @@ class Connection:
         self._replies_lock = asyncio.Lock()
         self._calls = ProviderCalls(ThreadPool("jmsclient-aio-call"))
         self._send_calls = ProviderCalls(ThreadPool("jmsclient-aio-send"))
-        self._starts = self._calls.in_order()  # and stops: the last one holds
+        self._start_stop_calls = self._calls.create_ordered()  # and stops: the last one holds
         self._sessions: weakref.WeakSet[SessionState] = weakref.WeakSet()
         self._exception_listener: Callable[[Exception], object] | None = None
 
@@ -145,7 +145,7 @@ class Connection:
         if iscoroutinefunction(listener):
             raise TypeError(f"exception_listener={listener!r}: expected a plain function, which may set an event or create a task")
         self._exception_listener = listener
-        self._core.exception_listener = None if listener is None else partial(call_on, self._calls.loop, listener)
+        self._core.exception_listener = None if listener is None else partial(call_on_loop, self._calls.loop, listener)
 
     @opens
     async def create_session(
@@ -170,7 +170,7 @@ class Connection:
     async def _open_session(
         self, acknowledge: AcknowledgeMode = AcknowledgeMode.AUTO, redelivery_delay: float = 0.0
     ) -> SessionState:
-        await link_ready(self._core, self._calls)
+        await wait_for_connection(self._core, self._calls)
         core = await self._calls.run(partial(self._core.open_session, acknowledge, redelivery_delay))
         state = SessionState(core, self._calls, self._send_calls)
         self._sessions.add(state)
@@ -227,7 +227,7 @@ class Connection:
             async with asyncio.timeout(timeout):
                 replies = await self._reply_queue()
                 with replies.expect(
-                    body, arguments, timeout, lambda message: call_on(loop, resolve, reply, message, None)
+                    body, arguments, timeout, lambda message: call_on_loop(loop, resolve, reply, message, None)
                 ) as request:
                     replies.sent(request, await self._send(target, body, request.arguments))
                     while not reply.done():
@@ -241,7 +241,7 @@ class Connection:
     async def _reply_queue(self) -> ReplyQueue:
         async with self._replies_lock:
             if self._replies is None or self._replies.lost or not self.started:
-                await link_ready(self._core, self._calls)
+                await wait_for_connection(self._core, self._calls)
                 self._replies = await self._calls.run(self._core.open_reply_queue)
             return self._replies
 
@@ -251,7 +251,7 @@ class Connection:
         Raises:
             IllegalStateError: The connection is closed.
         """
-        await self._starts.run(self._core.start)
+        await self._start_stop_calls.run(self._core.start)
 
     async def stop(self, timeout: float | None = 30.0) -> None:
         """Pause message delivery until `start`. Buffered messages stay buffered.
@@ -262,7 +262,7 @@ class Connection:
         Raises:
             IllegalStateError: The connection is closed.
         """
-        await self._starts.run(partial(self._core.stop, timeout))
+        await self._start_stop_calls.run(partial(self._core.stop, timeout))
 
     async def close(self, timeout: Timeout = PER_CALL) -> None:
         """Close the connection and its sessions. Idempotent.
@@ -280,9 +280,9 @@ class Connection:
         self._core.transport.closing()  # no send waits for a lost link any longer
         for session in tuple(self._sessions):
             session.begin_close(closing, failed=failed)
-        await closing.then(self._core.close)
-        self._calls.dismiss()
-        self._send_calls.dismiss()
+        await closing.run(self._core.close)
+        self._calls.stop_idle_threads()
+        self._send_calls.stop_idle_threads()
 
     async def __aenter__(self) -> Connection:
         return self

@@ -12,7 +12,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, cast
 
-from jmsclient.aio.driver import call_on
+from jmsclient.aio.driver import call_on_loop
 from jmsclient.aio.message import Message
 from jmsclient.aio.polled import LoopSlot, PolledReader
 from jmsclient.aio.receiving_tasks import ReceivingTasks
@@ -26,36 +26,36 @@ from jmsclient.jms.receiving.consumer_core import ConsumerCore
 from jmsclient.jms.receiving.consumer_reader import B
 from jmsclient.prefetch.intake import CloseReport
 
-Check = Callable[[Message], object]
+MessageCheck = Callable[[Message], object]
 
 
-class Receiving:
+class AsyncReceiver:
     """The one way from a task to a message, for `receive` and for `async for`."""
 
-    def __init__(self, core: ConsumerCore, session: SessionState, *, gives_back: bool) -> None:
+    def __init__(self, core: ConsumerCore, session: SessionState, *, release_when_idle: bool) -> None:
         self.core = core
         self.session = session
         self.reader = reader = cast(PolledReader, core.reader)
         self.waiters = Waiters(core, reader, session)
-        self.tasks = ReceivingTasks(reader, session, self.waiters, gives_back=gives_back)
+        self.tasks = ReceivingTasks(reader, session, self.waiters, release_when_idle=release_when_idle)
         session.consumers.add(self.tasks)
 
     async def next(
-        self, task: asyncio.Task[Any], timeout: float | None, slot: LoopSlot | None = None, check: Check | None = None
+        self, task: asyncio.Task[Any], timeout: float | None, slot: LoopSlot | None = None, check: MessageCheck | None = None
     ) -> Message | None:
         """The next message for `task`; `slot` and `check` as `PolledReader.poll` has them."""
         waiters = self.waiters
-        at_once = (waiters.turn or waiters.extend_turn()) and not self.session.pauses
-        if at_once and (message := self._poll(task, slot, check)) is not None:
-            waiters.turn -= 1
+        may_poll = (waiters.poll_budget or waiters.renew_poll_budget()) and not self.session.pauses
+        if may_poll and (message := self._poll(task, slot, check)) is not None:
+            waiters.poll_budget -= 1
             return message
         try:
             return await waiters.wait(partial(self._poll, task, slot, check), timeout)
         except asyncio.CancelledError:
-            self.tasks.give_back_soon()
+            self.tasks.schedule_release()
             raise
 
-    def _poll(self, task: asyncio.Task[Any], slot: LoopSlot | None, check: Check | None) -> Message | None:
+    def _poll(self, task: asyncio.Task[Any], slot: LoopSlot | None, check: MessageCheck | None) -> Message | None:
         session = self.session
         if not session.core.transacted:
             return self.reader.poll(slot, check)
@@ -69,31 +69,31 @@ class Receiving:
 class MessageIterator(AsyncIterator[Message]):
     """One `async for`. No generator, for the end of that is only heard some turns of the loop after the `async for` was left."""
 
-    def __init__(self, receiving: Receiving, task: asyncio.Task[Any]) -> None:
-        self._receiving = receiving
+    def __init__(self, receiver: AsyncReceiver, task: asyncio.Task[Any]) -> None:
+        self._receiver = receiver
         self._begin(task)
 
     def _begin(self, task: asyncio.Task[Any]) -> None:
         self._task = task
         self._cancelling = task.cancelling()
-        self._slot = self._receiving.reader.slots[task]
+        self._slot = self._receiver.reader.slots[task]
         self._slot.looping = True
 
     def __aiter__(self) -> MessageIterator:
         """Another task that loops over this iterator gets one of its own, so that it acknowledges no message but its own."""
-        task = self._receiving.tasks.current()
-        return self if task is self._task else MessageIterator(self._receiving, task)
+        task = self._receiver.tasks.current()
+        return self if task is self._task else MessageIterator(self._receiver, task)
 
     async def __anext__(self) -> Message:
-        receiving = self._receiving
+        receiver = self._receiver
         if not self._slot.looping:  # the task that began the loop has ended, and another goes on with it
-            self._begin(receiving.tasks.current())
-        reader, slot, waiters = receiving.reader, self._slot, receiving.waiters
-        if waiters.turn and not receiving.session.pauses and (message := reader.exchange(slot)) is not None:
-            waiters.turn -= 1
+            self._begin(receiver.tasks.current())
+        reader, slot, waiters = receiver.reader, self._slot, receiver.waiters
+        if waiters.poll_budget and not receiver.session.pauses and (message := reader.settle_and_poll(slot)) is not None:
+            waiters.poll_budget -= 1
             return message
         reader.settle_slot(slot)
-        message = await receiving.next(self._task, None, slot)
+        message = await receiver.next(self._task, None, slot)
         if message is None:
             raise StopAsyncIteration
         return message
@@ -104,7 +104,7 @@ class MessageIterator(AsyncIterator[Message]):
         slot.looping = False
         if slot.arrival is not None and self._task.cancelling() > self._cancelling:
             slot.interrupted = True
-            call_on(self._task.get_loop(), self._receiving.tasks.interrupted, slot)
+            call_on_loop(self._task.get_loop(), self._receiver.tasks.loop_interrupted, slot)
 
 
 class MessageConsumer:
@@ -113,10 +113,10 @@ class MessageConsumer:
     Several tasks may receive at once, and each message goes to one of them. Leaving its `async with` block closes it.
     """
 
-    def __init__(self, receiving: Receiving) -> None:
-        self._receiving = receiving
-        self._core = core = receiving.core
-        self._calls = receiving.session.calls
+    def __init__(self, receiver: AsyncReceiver) -> None:
+        self._receiver = receiver
+        self._core = core = receiver.core
+        self._calls = receiver.session.calls
         self.destination = core.destination
         """The queue or topic."""
         self.selector = core.selector
@@ -147,7 +147,7 @@ class MessageConsumer:
             RequestTimeoutError: With `prefetch=0`, the broker did not finish the poll in time. Receive again.
             IllegalStateError: The consumer is closed.
         """
-        return self._receiving.next(self._asking(), checked_timeout(timeout))
+        return self._receiver.next(self._calling_task(), checked_timeout(timeout))
 
     @coroutine_function
     def receive_no_wait(self) -> Coroutine[Any, Any, Message | None]:
@@ -176,24 +176,24 @@ class MessageConsumer:
             MessageFormatError: The body has another type. The message stays first in line, unacknowledged.
             JmsClientError: As for `receive`.
         """
-        return self._receive_body(self._asking(), type, checked_timeout(timeout))
+        return self._receive_body(self._calling_task(), type, checked_timeout(timeout))
 
     async def _receive_body(self, task: asyncio.Task[Any], kind: type[B], timeout: float | None) -> B | None:
         bodies: list[B] = []
         try:
-            await self._receiving.next(task, timeout, check=lambda message: bodies.append(message.get_body(kind)))
+            await self._receiver.next(task, timeout, check=lambda message: bodies.append(message.get_body(kind)))
         except MessageFormatError as error:
             raise MessageFormatError(f"{error}; read it with receive()") from error
         return bodies[0] if bodies else None
 
-    def _asking(self) -> asyncio.Task[Any]:
+    def _calling_task(self) -> asyncio.Task[Any]:
         self._core.feed.check_open()
-        return self._receiving.tasks.current()
+        return self._receiver.tasks.current()
 
     def __aiter__(self) -> AsyncIterator[Message]:
         """Every message, until the consumer is closed. In AUTO each is acknowledged when its task asks for the next, closes the
         consumer or returns; it comes again where the task is cancelled or raises before that."""
-        return MessageIterator(self._receiving, self._receiving.tasks.current())
+        return MessageIterator(self._receiver, self._receiver.tasks.current())
 
     async def quiesce(self) -> int:
         """Stop fetching. `receive` then returns the buffered messages, and after them None without waiting.
@@ -220,11 +220,11 @@ class MessageConsumer:
         Raises:
             CloseTimeout: The timeout expired. Nothing is lost; call `close` again.
         """
-        return await self._close(CloseLimit(SYSTEM_CLOCK, timeout).left, failed=False)
+        return await self._close(CloseLimit(SYSTEM_CLOCK, timeout).remaining, failed=False)
 
     async def _close(self, timeout: Timeout, *, failed: bool) -> CloseReport:
         self._calls.check_loop()
-        self._receiving.tasks.close(failed=failed)
+        self._receiver.tasks.close(failed=failed)
         return await self._calls.run(partial(self._core.close, timeout=timeout))
 
     async def __aenter__(self) -> MessageConsumer:

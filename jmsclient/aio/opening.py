@@ -47,7 +47,7 @@ def opens(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Opening[
     """Have an `async def` function return an `Opening`."""
 
     @wraps(function)
-    def opening(*arguments: P.args, **named: P.kwargs) -> Opening[T]:
-        return Opening(function(*arguments, **named))
+    def opening(*arguments: P.args, **keywords: P.kwargs) -> Opening[T]:
+        return Opening(function(*arguments, **keywords))
 
     return opening

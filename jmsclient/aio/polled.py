@@ -34,7 +34,7 @@ class PolledReader(ConsumerReader):
         self.feed = feed
         self.slots: dict[Task[Any], LoopSlot] = {}
         """The slot of each task that receives from this consumer."""
-        self.awaited = False
+        self.has_waiters = False
         """Whether a task is waiting for a message."""
         self._session = feed.session
         self._context = feed.session.context
@@ -71,18 +71,18 @@ class PolledReader(ConsumerReader):
             message = feed.deliver(arrival)
         return message  # type: ignore[no-any-return]  # `build_message` creates our class; a cast would cost a call per message
 
-    def exchange(self, slot: LoopSlot) -> Message | None:
+    def settle_and_poll(self, slot: LoopSlot) -> Message | None:
         """Do `settle` and `poll` in one call for an ordinary message in AUTO mode. Return None if the caller must use those.
 
         This hot path raises the rate of `async for` on the embedded broker from 0.65 of that of `for` to 0.8.
         """
-        feed, done = self.feed, slot.arrival
-        if done is None or slot.interrupted or feed.batcher is not None or feed.pending is not None or feed.closing:
+        feed, previous = self.feed, slot.arrival
+        if previous is None or slot.interrupted or feed.batcher is not None or feed.pending is not None or feed.closing:
             return None
-        if not done.settled:
-            done.receiver.accept(done)
+        if not previous.settled:
+            previous.receiver.accept(previous)
         slot.arrival = None
-        if done.receiver.hand_over_waits or not self._context.started or (arrival := feed.pop()) is None:
+        if previous.receiver.hand_over_waits or not self._context.started or (arrival := feed.pop()) is None:
             return None
         message: Message = feed.build_message(arrival.content, arrival.delivery_count, None, arrival)  # type: ignore[assignment]
         feed.buffer.delivered += 1
@@ -139,7 +139,7 @@ class PolledReader(ConsumerReader):
 
     @property
     def waiting(self) -> bool:
-        return self.awaited
+        return self.has_waiters
 
     @property
     def blocks_close(self) -> bool:
@@ -151,14 +151,14 @@ class PolledReader(ConsumerReader):
         return bool(self.feed.queue) and self._context.started and not self.feed.closing
 
     @property
-    def expecting(self) -> bool:
+    def awaiting_delivery(self) -> bool:
         """Whether messages are requested and nothing has happened since, so that a waiting task need not wake."""
         feed = self.feed
         return feed.buffer.granted > 0 and not (feed.queue or feed.closing or feed.demand.quiesced or feed.intake.ended)
 
-    def more_may_come(self) -> bool:
-        """Return whether to wait for a message. Raises as `ConsumerFeed.more_may_come` does."""
-        return not self.feed.closing and self.feed.more_may_come()
+    def can_expect_messages(self) -> bool:
+        """Return whether to wait for a message. Raises as `ConsumerFeed.can_expect_messages` does."""
+        return not self.feed.closing and self.feed.can_expect_messages()
 
     def request(self) -> None:
         """Request messages, because a task is about to wait."""
@@ -177,5 +177,5 @@ class PolledReader(ConsumerReader):
         try:
             yield from as_steps(self.feed.demand.drain)
         finally:
-            if release and not self.awaited:
+            if release and not self.has_waiters:
                 self.feed.intake.release_buffered()

@@ -12,8 +12,8 @@ from functools import partial
 from types import TracebackType
 from typing import Any
 
-from jmsclient.aio.batches import Batches
-from jmsclient.aio.sending import SendFate, Sending, answer_batch, send_batch
+from jmsclient.aio.batches import Batcher
+from jmsclient.aio.sending import SendFate, Sending, complete_batch, send_batch
 from jmsclient.aio.session_state import SessionState
 from jmsclient.aio.shutdown import OrderlyClose
 from jmsclient.concurrency.coroutines import coroutine_function
@@ -25,34 +25,34 @@ from jmsclient.jms.sending.outgoing import SendOptions, mark_as_sent, with_conte
 from jmsclient.jms.sending.producer_core import SEND_BATCH_SIZE, ProducerCore
 from jmsclient.message import Message, MessageKind, PlainContent, PropertyValue
 
-Parts = Iterable[Sequence[PlainContent]]
+ContentBatches = Iterable[Sequence[PlainContent]]
 TIMESTAMP_RESOLUTION = 0.001
 """Seconds within which messages share a timestamp. JMS has no finer resolution, and AMQP then encodes them at half the cost."""
 _UNSENT = SendFate.UNSENT  # looked up once, not once a send
 
 
-class SendBatches(Batches[Sending]):
+class SendBatcher(Batcher[Sending]):
     """What one producer sends to one destination. In a transaction it is sent in order with the commit."""
 
     def __init__(self, producer: ProducerCore, session: SessionState, destination: Destination) -> None:
-        super().__init__(session.ordered if session.core.transacted else session.send_calls.in_order())
+        super().__init__(session.ordered if session.core.transacted else session.send_calls.create_ordered())
         self.transmitter = partial(producer.transmitter, destination)
-        self._active = session.sends
+        self._active = session.send_batchers
 
-    def _filled(self) -> None:
+    def _on_busy(self) -> None:
         self._active.add(self)
 
-    def _emptied(self) -> None:
+    def _on_idle(self) -> None:
         self._active.discard(self)
 
-    def _call_for(self, batch: list[Sending]) -> WaitSteps[None]:
-        end, in_doubt = asyncio.Event(), SendFate.IN_DOUBT
+    def _steps_for(self, batch: list[Sending]) -> WaitSteps[None]:
+        batch_done, in_doubt = asyncio.Event(), SendFate.IN_DOUBT
         for sending in batch:
-            sending.fate, sending._batch_done = in_doubt, end
+            sending.fate, sending._batch_done = in_doubt, batch_done
         return send_batch(batch, self.transmitter())
 
-    def _answer(self, batch: list[Sending], error: Exception | None) -> None:
-        answer_batch(batch, error)
+    def _complete(self, batch: list[Sending], error: Exception | None) -> None:
+        complete_batch(batch, error)
         assert batch[0]._batch_done is not None
         batch[0]._batch_done.set()
 
@@ -68,7 +68,7 @@ class MessageProducer:
         """The default destination, or None."""
         self._core = core
         self._session = session
-        self._batches: dict[str, SendBatches] = {}
+        self._batchers: dict[str, SendBatcher] = {}
         self._timestamp = 0.0
         session.producers.add(core)
 
@@ -165,11 +165,11 @@ class MessageProducer:
         sending._content, sending.fate = content, _UNSENT
         sending._error = sending._batch_done = sending._held_callback = None
         if session.core.transacted:
-            self._join(asyncio.current_task())
+            self._join_transaction(asyncio.current_task())
             session.enlist(sending)
         if (tracer := instruments.tracer) is not None:
             sending._trace(tracer.sending(session.core.context.transport.peer, options.destination))
-        (self._batches.get(options.route) or self._batches_for(options)).add(sending)
+        (self._batchers.get(options.route) or self._batcher_for(options)).add(sending)
         return sending
 
     @coroutine_function
@@ -198,44 +198,48 @@ class MessageProducer:
         if content_type is not None or content_encoding is not None:
             bodies = (with_content_headers(body, content_type, content_encoding) for body in bodies)
         tracer = instruments.tracer
-        parts = self._core.batches(bodies, 2 * SEND_BATCH_SIZE, traced=tracer is not None)
-        return self._send_many(asyncio.current_task(), list(parts) if is_collection else parts, tracer)
+        content_batches = self._core.batches(bodies, 2 * SEND_BATCH_SIZE, traced=tracer is not None)
+        return self._send_many(asyncio.current_task(), list(content_batches) if is_collection else content_batches, tracer)
 
-    async def _send_many(self, task: asyncio.Task[Any] | None, parts: Parts, tracer: MessageTracer | None) -> list[str]:
+    async def _send_many(
+        self, task: asyncio.Task[Any] | None, content_batches: ContentBatches, tracer: MessageTracer | None
+    ) -> list[str]:
         if tracer is None or self.destination is None:
-            return await self._send_parts(task, parts, None)
+            return await self._send_batches(task, content_batches, None)
         with tracer.sending(self._session.core.context.transport.peer, self.destination) as span:
-            return await self._send_parts(task, parts, span)
+            return await self._send_batches(task, content_batches, span)
 
-    async def _send_parts(self, task: asyncio.Task[Any] | None, parts: Parts, span: SendSpan | None) -> list[str]:
+    async def _send_batches(
+        self, task: asyncio.Task[Any] | None, content_batches: ContentBatches, span: SendSpan | None
+    ) -> list[str]:
         ids: list[str] = []
-        for part in parts:
+        for batch in content_batches:
             options = self._core.options_for_batch()
             self._core.check_open()
-            self._core.stamp(part, span)
+            self._core.stamp(batch, span)
             if self._session.core.transacted:
-                self._join(task)
-            batches = self._batches_for(options)
-            batches.begin()
-            ids += await batches.calls.run_steps(batches.transmitter()(part))
+                self._join_transaction(task)
+            batcher = self._batcher_for(options)
+            batcher.start_batch()
+            ids += await batcher.calls.run_steps(batcher.transmitter()(batch))
         return ids
 
-    def _join(self, task: asyncio.Task[Any] | None) -> None:
+    def _join_transaction(self, task: asyncio.Task[Any] | None) -> None:
         self._session.check_owner(task)
         self._session.owner = task
 
-    def _batches_for(self, options: SendOptions) -> SendBatches:
-        batches = self._batches.get(options.route)
-        if batches is None:
-            batches = self._batches[options.route] = SendBatches(self._core, self._session, options.destination)
-        return batches
+    def _batcher_for(self, options: SendOptions) -> SendBatcher:
+        batcher = self._batchers.get(options.route)
+        if batcher is None:
+            batcher = self._batchers[options.route] = SendBatcher(self._core, self._session, options.destination)
+        return batcher
 
     async def close(self) -> None:
         """Wait for pending sends and close the producer. Idempotent."""
         closing = OrderlyClose(self._session.calls, PER_CALL)
         self._core.closing = True
-        closing.after_batches(self._batches.values())
-        await closing.then(lambda _: self._core.close())
+        closing.wait_for_batches(self._batchers.values())
+        await closing.run(lambda _: self._core.close())
 
     async def __aenter__(self) -> MessageProducer:
         return self

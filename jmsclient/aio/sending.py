@@ -13,7 +13,7 @@ from enum import StrEnum
 from math import inf
 from typing import TYPE_CHECKING, Any, cast
 
-from jmsclient.aio.batched_future import BatchedFuture, call_back
+from jmsclient.aio.batched_future import BatchedFuture, run_held_callbacks
 from jmsclient.concurrency.waits import WaitSteps
 from jmsclient.deprecated import forward_deprecated_members
 from jmsclient.errors import JmsClientError, MessageFormatError, ResourceAllocationError, SendError
@@ -122,7 +122,7 @@ def _send_together(batch: list[Sending], transmit: Transmit) -> WaitSteps[bool]:
             if sending.message_id in confirmed:
                 sending.fate = SendFate.CONFIRMED
             else:
-                sending._error = _own_error(error, sending.message_id, in_doubt=sending.message_id in in_doubt)
+                sending._error = _error_for_message(error, sending.message_id, in_doubt=sending.message_id in in_doubt)
         return False
     fate = SendFate.CONFIRMED
     for sending, message_id in zip(batch, ids, strict=True):
@@ -131,22 +131,22 @@ def _send_together(batch: list[Sending], transmit: Transmit) -> WaitSteps[bool]:
     return True
 
 
-def _own_error(error: JmsClientError, message_id: str, *, in_doubt: bool) -> JmsClientError:
+def _error_for_message(error: JmsClientError, message_id: str, *, in_doubt: bool) -> JmsClientError:
     """What the error of a batch means for one message, as if that had been sent alone."""
-    own: JmsClientError
+    message_error: JmsClientError
     if not isinstance(error, SendError):
-        own = copy(error)
+        message_error = copy(error)
     elif in_doubt:
-        own = SendError(error.args[0], in_doubt=[message_id])
+        message_error = SendError(error.args[0], in_doubt=[message_id])
     elif isinstance(error.__cause__, ResourceAllocationError):
         return copy(error.__cause__)
     else:
-        own = SendError(error.args[0], unsent=[message_id])
-    own.__cause__ = error.__cause__
-    return own
+        message_error = SendError(error.args[0], unsent=[message_id])
+    message_error.__cause__ = error.__cause__
+    return message_error
 
 
-def answer_batch(batch: list[Sending], unexpected: Exception | None) -> None:
+def complete_batch(batch: list[Sending], unexpected: Exception | None) -> None:
     """Tell each task what `send_batch` has noted. Where that raised, what is not confirmed stays in doubt."""
     confirmed = SendFate.CONFIRMED
     for sending in batch:
@@ -159,4 +159,4 @@ def answer_batch(batch: list[Sending], unexpected: Exception | None) -> None:
             sending.set_result(sending._content.message_id or "")
         else:
             sending.set_exception(error)
-    batch[0].get_loop().call_soon(call_back, iter(batch))
+    batch[0].get_loop().call_soon(run_held_callbacks, iter(batch))

@@ -15,7 +15,7 @@ from types import TracebackType
 from typing import Any
 
 from jmsclient.aio.browser import QueueBrowser
-from jmsclient.aio.consumer import MessageConsumer, Receiving
+from jmsclient.aio.consumer import AsyncReceiver, MessageConsumer
 from jmsclient.aio.opening import opens
 from jmsclient.aio.polled import PolledReader
 from jmsclient.aio.producer import MessageProducer
@@ -111,7 +111,7 @@ class Session:
             at_most_once=at_most_once,
             default_outcome=default_outcome,
         )
-        return await self._consumer(spec, prefetch, options)
+        return await self._open_consumer(spec, prefetch, options)
 
     @opens
     async def create_durable_consumer(
@@ -143,7 +143,7 @@ class Session:
             JmsClientError: As for `create_consumer`.
         """
         spec = partial(subscription_spec, self._core, "durable", topic, name, selector, no_local=no_local)
-        return await self._consumer(spec, prefetch, options)
+        return await self._open_consumer(spec, prefetch, options)
 
     @opens
     async def create_shared_consumer(
@@ -173,7 +173,7 @@ class Session:
             JmsClientError: As for `create_consumer`.
         """
         spec = partial(subscription_spec, self._core, "shared", topic, name, selector)
-        return await self._consumer(spec, prefetch, options)
+        return await self._open_consumer(spec, prefetch, options)
 
     @opens
     async def create_shared_durable_consumer(
@@ -202,25 +202,25 @@ class Session:
             JmsClientError: As for `create_shared_consumer`.
         """
         spec = partial(subscription_spec, self._core, "shared_durable", topic, name, selector)
-        return await self._consumer(spec, prefetch, options)
+        return await self._open_consumer(spec, prefetch, options)
 
-    async def _consumer(
+    async def _open_consumer(
         self, spec: Callable[[], ReceiverSpec], prefetch: int | None, options: ConsumerOptions | None
     ) -> MessageConsumer:
-        undo = ExitStack()
+        cleanup = ExitStack()
 
-        def open_undoably() -> ConsumerCore:
+        def open_with_cleanup() -> ConsumerCore:
             reader = partial(PolledReader, acknowledge=self._state.acknowledge)
             consumer = open_consumer(self._core, spec(), prefetch, options, reader)
-            undo.callback(consumer.close)
+            cleanup.callback(consumer.close)
             return consumer
 
         try:
-            core = await self._state.call(open_undoably)
+            core = await self._state.call(open_with_cleanup)
         except asyncio.CancelledError:  # close it before the next opening, which may want the same subscription
-            self._state.ordered.run(undo.close).cancel()
+            self._state.ordered.run(cleanup.close).cancel()
             raise
-        return MessageConsumer(Receiving(core, self._state, gives_back=options is None or options.idle_timeout > 0))
+        return MessageConsumer(AsyncReceiver(core, self._state, release_when_idle=options is None or options.idle_timeout > 0))
 
     async def unsubscribe(self, name: str) -> None:
         """Delete a durable subscription, shared or not, and its messages.
@@ -340,7 +340,7 @@ class Session:
         Raises:
             IllegalStateError: The session is TRANSACTED or closed.
         """
-        await self._state.pause_for(as_steps(self._core.acknowledger.recover))
+        await self._state.run_paused(as_steps(self._core.acknowledger.recover))
 
     @coroutine_function
     def commit(self) -> Coroutine[Any, Any, None]:
@@ -369,14 +369,14 @@ class Session:
 
     async def _end_transaction(self, task: asyncio.Task[Any] | None, *, commit: bool) -> None:
         state = self._state
-        state.check_owner(task, undoing=not commit)
+        state.check_owner(task, for_rollback=not commit)
         state.owner = None
-        unanswered = state.begin_sends() if self.transacted else []
-        await state.pause_for(self._commit(unanswered) if commit else self._core.transaction.rollback_in_steps())
+        unobserved = state.begin_sends() if self.transacted else []
+        await state.run_paused(self._commit(unobserved) if commit else self._core.transaction.rollback_in_steps())
 
-    def _commit(self, unanswered: list[Sending]) -> WaitSteps[None]:
+    def _commit(self, unobserved: list[Sending]) -> WaitSteps[None]:
         """Commit after the sends whose outcome the application did not know when it asked for the commit."""
-        for sending in unanswered:
+        for sending in unobserved:
             if sending.fate is not SendFate.CONFIRMED:
                 yield from self._core.transaction.rollback_in_steps()
                 raise TransactionRolledBackError(f"a send of this transaction failed: {sending._error}") from sending._error
@@ -400,7 +400,7 @@ class Session:
     async def _close(self, timeout: Timeout, *, failed: bool) -> None:
         closing = OrderlyClose(self._state.calls, timeout)
         self._state.begin_close(closing, failed=failed)
-        await closing.then(self._core.close)
+        await closing.run(self._core.close)
 
     async def __aenter__(self) -> Session:
         return self

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
-from jmsclient.aio.batches import Batches, SharedCall
+from jmsclient.aio.batches import Batcher, SharedCall
 from jmsclient.aio.calls import ProviderCalls, resolve
 from jmsclient.aio.driver import LoopWakeup
 from jmsclient.aio.sending import Sending
@@ -29,12 +29,12 @@ from jmsclient.message import Message
 T = TypeVar("T")
 
 
-async def link_ready(context: Context, calls: ProviderCalls) -> None:
+async def wait_for_connection(context: Context, calls: ProviderCalls) -> None:
     """Wait for the end of an outage before something is opened, for the opening takes a thread and the wait takes none."""
     await calls.run_steps(as_steps(context.transport.ready, context.clock.deadline(context.request_timeout)))
 
 
-class ClosesFirst(Protocol):
+class ClosableConsumer(Protocol):
     """What has to be settled on the loop before a session is closed."""
 
     def close(self, *, failed: bool) -> None: ...
@@ -47,11 +47,11 @@ class SessionState:
         self.core = core
         self.calls = calls
         self.send_calls = send_calls
-        self.ordered = calls.in_order()
+        self.ordered = calls.create_ordered()
         self.wakeup = core.resources.wakeup.listening = LoopWakeup(calls.loop)
-        self.consumers: weakref.WeakSet[ClosesFirst] = weakref.WeakSet()
+        self.consumers: weakref.WeakSet[ClosableConsumer] = weakref.WeakSet()
         self.producers: weakref.WeakSet[ProducerCore] = weakref.WeakSet()
-        self.sends: set[Batches[Sending]] = set()
+        self.send_batchers: set[Batcher[Sending]] = set()
         """The sends that are gathered or under way, by producer and destination."""
         self.pauses: set[asyncio.Future[None]] = set()
         """The calls that move messages and have not ended."""
@@ -59,19 +59,19 @@ class SessionState:
         """TRANSACTED: the task that has sent or received in the open transaction."""
         self._unconfirmed: dict[Sending, asyncio.Future[Any]] = {}  # and where the application would find the error of each
         self._resumed = asyncio.Event()
-        self._confirming = SharedCall(calls.in_order(), core.acknowledger.confirm)
+        self._confirm_call = SharedCall(calls.create_ordered(), core.acknowledger.confirm)
 
     async def call(self, call: Callable[[], T]) -> T:
         """Make a call of the synchronous session that needs a link, after those that were begun before."""
         self.core.guard.check_open()
-        await link_ready(self.core.context, self.calls)
+        await wait_for_connection(self.core.context, self.calls)
         return await self.ordered.run(call)
 
     def open_producer(self, destination: str | Destination | None, **settings: Any) -> ProducerCore:
         """Create a producer. This never blocks, because a producer contacts the broker only at its first send."""
         return ProducerCore(self.core, destination, **settings)
 
-    def pause_for(self, steps: WaitSteps[None]) -> asyncio.Future[None]:
+    def run_paused(self, steps: WaitSteps[None]) -> asyncio.Future[None]:
         """Begin a call that moves messages."""
         self.calls.check_loop()
         future = self.calls.loop.create_future()
@@ -87,7 +87,7 @@ class SessionState:
             self._resumed.set()
             self.wakeup.wake()
 
-    async def resumed(self) -> None:
+    async def wait_until_resumed(self) -> None:
         """Wait until no call moves messages."""
         while self.pauses:
             await self._resumed.wait()
@@ -95,9 +95,9 @@ class SessionState:
     async def acknowledge(self, message: Message | None) -> None:
         """What `message.acknowledge()` does, or (None) `session.acknowledge()`."""
         self.calls.check_loop()
-        await self.resumed()
+        await self.wait_until_resumed()
         if self.core.acknowledger.accept(None if message is None else message.arrival):
-            await self._confirming.run()
+            await self._confirm_call.run()
 
     def enlist(self, sending: Sending) -> None:
         """TRANSACTED: remember a send until it is confirmed, or the transaction ends."""
@@ -113,14 +113,14 @@ class SessionState:
     def begin_sends(self) -> list[Sending]:
         """The transaction ends: have what is gathered go out before the calls that are begun later. Returns the sends whose outcome
         the application does not know."""
-        for batches in tuple(self.sends):
-            batches.begin()
+        for batcher in tuple(self.send_batchers):
+            batcher.start_batch()
         unconfirmed, self._unconfirmed = self._unconfirmed, {}
-        return [sending for sending, outcome in unconfirmed.items() if _unheard(outcome)]
+        return [sending for sending, outcome in unconfirmed.items() if _is_unobserved(outcome)]
 
-    def check_owner(self, task: asyncio.Task[Any] | None, *, undoing: bool = False) -> None:
+    def check_owner(self, task: asyncio.Task[Any] | None, *, for_rollback: bool = False) -> None:
         """Raise IllegalStateError where the open transaction is another task's. That of a task which has ended well passes on; that
-        of one which was cancelled or has raised may be half done, and is only for `undoing` (IF-43)."""
+        of one which was cancelled or has raised may be half done, and is only for `for_rollback` (IF-43)."""
         owner = self.owner
         if owner is None or owner is task:
             return
@@ -128,7 +128,7 @@ class SessionState:
             raise IllegalStateError(
                 f"this session's open transaction belongs to task {owner.get_name()!r}; create one TRANSACTED session per task"
             )
-        if ended_badly(owner) and not undoing:
+        if task_failed(owner) and not for_rollback:
             raise IllegalStateError(
                 f"task {owner.get_name()!r} was cancelled or raised in the middle of this session's transaction; call rollback()"
             )
@@ -139,16 +139,16 @@ class SessionState:
             consumer.close(failed=failed)
         for producer in self.producers:
             producer.closing = True
-        closing.after_batches([*self.sends, self._confirming])
-        closing.after(self.ordered.last, awaited=not all(future.done() for future in self.pauses))
+        closing.wait_for_batches([*self.send_batchers, self._confirm_call])
+        closing.wait_for_call(self.ordered.last_completion, awaited=not all(future.done() for future in self.pauses))
 
 
-def _unheard(future: asyncio.Future[Any]) -> bool:
+def _is_unobserved(future: asyncio.Future[Any]) -> bool:
     """Whether a future is pending, or has an error that nobody has retrieved; asyncio has no public way to ask for that."""
     return not future.done() or future._log_traceback
 
 
-def ended_badly(task: asyncio.Task[Any]) -> bool:
+def task_failed(task: asyncio.Task[Any]) -> bool:
     """Whether a task that is done was cancelled or has raised. Only one that raised has a stack; to ask for its `exception()` would
     keep asyncio from logging an error that nobody else retrieves."""
     return task.cancelled() or bool(task.get_stack(limit=1))

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
-from jmsclient.aio.batches import Batches
-from jmsclient.aio.calls import CallEnd, ProviderCalls, resolve
+from jmsclient.aio.batches import Batcher
+from jmsclient.aio.calls import CallCompletion, ProviderCalls, resolve
 from jmsclient.clock import SYSTEM_CLOCK, earlier
 from jmsclient.concurrency.waits import as_steps
 from jmsclient.jms.core.closing import CloseLimit, Timeout
@@ -24,41 +24,41 @@ class OrderlyClose:
         calls.check_loop()
         self._calls = calls
         self._limit = CloseLimit(SYSTEM_CLOCK, timeout)
-        self._ends: list[CallEnd] = []
+        self._completions: list[CallCompletion] = []
         self._awaited = False
 
-    def after(self, end: CallEnd, *, awaited: bool) -> None:
+    def wait_for_call(self, completion: CallCompletion, *, awaited: bool) -> None:
         """Wait for a call first: within the close's timeout where a task awaits it, otherwise for CLOSE_GRACE."""
-        if not end.done():
-            self._ends.append(end)
+        if not completion.done():
+            self._completions.append(completion)
             self._awaited |= awaited
 
-    def after_batches(self, all_batches: Iterable[Batches[Any]]) -> None:
+    def wait_for_batches(self, batchers: Iterable[Batcher[Any]]) -> None:
         """Have what is gathered go out, and wait for it first."""
-        for batches in tuple(all_batches):
-            batches.begin()
-            self.after(batches.calls.last, awaited=bool(batches.awaited))
+        for batcher in tuple(batchers):
+            batcher.start_batch()
+            self.wait_for_call(batcher.calls.last_completion, awaited=bool(batcher.pending_futures))
 
-    def then(self, close: Callable[[Timeout], None]) -> asyncio.Future[None]:
+    def run(self, close: Callable[[Timeout], None]) -> asyncio.Future[None]:
         """Have `close` called with the time that is left, whether or not the future is cancelled meanwhile."""
         calls = self._calls
         closed: asyncio.Future[None] = calls.loop.create_future()
-        begun = False
+        started = False
 
         def begin() -> None:
-            nonlocal begun
-            if not begun:
-                begun = True
-                calls.start(as_steps(close, self._limit.left), partial(resolve, closed))
+            nonlocal started
+            if not started:
+                started = True
+                calls.start(as_steps(close, self._limit.remaining), partial(resolve, closed))
 
-        def look(_: object = None) -> None:
-            if all(end.done() for end in self._ends):
+        def begin_if_ready(_: object = None) -> None:
+            if all(completion.done() for completion in self._completions):
                 begin()
 
         deadline = earlier(self._limit.deadline, None if self._awaited else SYSTEM_CLOCK.deadline(CLOSE_GRACE))
-        if self._ends and (left := SYSTEM_CLOCK.remaining(deadline)) is not None:
-            calls.loop.call_later(left, begin)
-        for end in self._ends:
-            end.add_done_callback(look)
-        look()
+        if self._completions and (remaining := SYSTEM_CLOCK.remaining(deadline)) is not None:
+            calls.loop.call_later(remaining, begin)
+        for completion in self._completions:
+            completion.add_done_callback(begin_if_ready)
+        begin_if_ready()
         return closed

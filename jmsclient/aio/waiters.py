@@ -21,12 +21,12 @@ from jmsclient.aio.session_state import SessionState
 from jmsclient.concurrency.waits import WaitSteps
 from jmsclient.events import emit
 from jmsclient.jms.receiving.consumer_core import ConsumerCore
-from jmsclient.jms.receiving.consumer_demand import DRAIN_TIME
-from jmsclient.jms.receiving.consumer_feed import SKIP_TIME
+from jmsclient.jms.receiving.consumer_demand import DRAIN_TIMEOUT
+from jmsclient.jms.receiving.consumer_feed import SKIP_EXPIRED_TIMEOUT
 
-TURN_TIME = 0.005
+TIME_SLICE = 0.005
 """Seconds for which a task takes messages from a full buffer before the loop's other tasks get a turn, as threads do."""
-TURN = 64
+POLLS_PER_CLOCK_CHECK = 64
 """Messages between two looks at the clock."""
 
 
@@ -35,23 +35,23 @@ class WaitingReceive:
 
     def __init__(self, deadline: float) -> None:
         self.deadline = deadline
-        self.over = False
+        self.timed_out = False
         """The provider was asked after the deadline, and had nothing."""
         self.error: Exception | None = None
         """What a call raised that was made for this receive."""
-        self._woken: asyncio.Future[None] | None = None
+        self._wake_future: asyncio.Future[None] | None = None
 
     def wake(self) -> None:
-        if self._woken is not None and not self._woken.done():
-            self._woken.set_result(None)
+        if self._wake_future is not None and not self._wake_future.done():
+            self._wake_future.set_result(None)
 
     async def sleep(self, seconds: float = inf) -> None:
         """Wait until somebody wakes this receive, or for so long."""
         loop = asyncio.get_running_loop()
-        self._woken = loop.create_future()
+        self._wake_future = loop.create_future()
         timer = None if seconds == inf else loop.call_later(seconds, self.wake)
         try:
-            await self._woken
+            await self._wake_future
         finally:
             if timer is not None:
                 timer.cancel()
@@ -61,32 +61,32 @@ class Waiters:
     """See the module."""
 
     def __init__(self, consumer: ConsumerCore, reader: PolledReader, session: SessionState) -> None:
-        self.turn = TURN
+        self.poll_budget = POLLS_PER_CLOCK_CHECK
         """How many messages may be polled for without `wait`; 0 while others wait, or a call for the consumer is under way."""
         self._consumer = consumer
         self._reader = reader
         self._session = session
         self._waiters: dict[WaitingReceive, None] = {}
-        self._calling = False
-        self._release_due: bool | None = None  # a withdrawal waits for the call under way
-        self._called_at = -inf
-        self._turn_ends = -inf
+        self._call_running = False
+        self._pending_release: bool | None = None  # a withdrawal waits for the call under way
+        self._last_call_end = -inf
+        self._time_slice_end = -inf
 
-    def extend_turn(self) -> int:
-        """`turn` is used up: allow more, unless the task has had its time or has to wait; returns `turn`."""
-        if not (self._waiters or self._calling) and monotonic() < self._turn_ends:
-            self.turn = TURN
-        return self.turn
+    def renew_poll_budget(self) -> int:
+        """`poll_budget` is used up: allow more, unless the task has had its time or has to wait; returns `poll_budget`."""
+        if not (self._waiters or self._call_running) and monotonic() < self._time_slice_end:
+            self.poll_budget = POLLS_PER_CLOCK_CHECK
+        return self.poll_budget
 
     async def wait(self, poll: Callable[[], Message | None], timeout: float | None) -> Message | None:
         """Wait until `poll` gives a message; None after `timeout` seconds, or when the consumer is closed."""
         self._session.calls.check_loop()
         timeout = self._reader.feed.demand.wait_time(timeout)
         waiter = WaitingReceive(inf if timeout is None else monotonic() + timeout)
-        had_its_turn = not self.turn
+        must_yield = not self.poll_budget
         self._enter(waiter)  # before the first look: what happens after that wakes somebody
         try:
-            if had_its_turn:
+            if must_yield:
                 await asyncio.sleep(0)
             return await self._next(waiter, poll)
         except asyncio.CancelledError:
@@ -100,69 +100,69 @@ class Waiters:
         while True:
             if waiter.error is not None:
                 raise waiter.error
-            if not reader.ready and (not reader.more_may_come() or waiter.over):
+            if not reader.ready and (not reader.can_expect_messages() or waiter.timed_out):
                 return None
             if self._session.pauses:
-                await self._session.resumed()
-            elif self._calling:
+                await self._session.wait_until_resumed()
+            elif self._call_running:
                 await waiter.sleep()
             elif not reader.ready:
-                await self._ask(waiter)
+                await self._request_and_wait(waiter)
             elif (message := poll()) is not None:
                 return message
             elif (head := reader.feed.recorder.unannounced()) is not None:
                 self._call(reader.feed.recorder.announce(head), [waiter])
-            elif monotonic() > waiter.deadline + SKIP_TIME:  # all that comes has expired
+            elif monotonic() > waiter.deadline + SKIP_EXPIRED_TIMEOUT:  # all that comes has expired
                 return None
             else:
                 await asyncio.sleep(0)
 
-    async def _ask(self, waiter: WaitingReceive) -> None:
+    async def _request_and_wait(self, waiter: WaitingReceive) -> None:
         """Ask for messages and wait for a change; past the deadline, have the provider say whether it has any (IF-18)."""
         reader, now, started = self._reader, monotonic(), self._session.core.context.started
-        unsure = started and self._consumer.intake.demand_unknown
-        if unsure and now >= self._called_at + DRAIN_TIME:
+        demand_unknown = started and self._consumer.intake.demand_unknown
+        if demand_unknown and now >= self._last_call_end + DRAIN_TIMEOUT:
             self._call(reader.withdraw(release=False), [waiter])
             return
         reader.request()
         if reader.ready:
             return
         if now < waiter.deadline:
-            await waiter.sleep(min(waiter.deadline - now, DRAIN_TIME if unsure else inf))
+            await waiter.sleep(min(waiter.deadline - now, DRAIN_TIMEOUT if demand_unknown else inf))
         elif started:
-            self._call(reader.drain(), [one for one in self._waiters if one.deadline <= now])
+            self._call(reader.drain(), [other for other in self._waiters if other.deadline <= now])
         else:
-            waiter.over = True
+            waiter.timed_out = True
 
     def withdraw(self, release: bool) -> None:
         """Take the demand back, and with `release` what is kept, unless a task waits (IF-4)."""
         if self._waiters or self._consumer.intake.ended:
             return
-        if self._calling:
-            self._release_due = release or bool(self._release_due)
+        if self._call_running:
+            self._pending_release = release or bool(self._pending_release)
         else:
             self._call(self._reader.withdraw(release=release), [])
 
-    def _call(self, steps: WaitSteps[bool | None], for_whom: list[WaitingReceive]) -> None:
+    def _call(self, steps: WaitSteps[bool | None], waiters: list[WaitingReceive]) -> None:
         """Begin a call during which nobody asks or polls. Where it returns True, the time of those it was made for is over."""
-        self._calling, self.turn = True, 0
-        self._session.calls.start(steps, partial(self._called, for_whom))
+        self._call_running, self.poll_budget = True, 0
+        self._session.calls.start(steps, partial(self._on_call_done, waiters))
 
-    def _called(self, for_whom: list[WaitingReceive], over: Any, error: Exception | None) -> None:
-        self._calling, self._called_at = False, monotonic()
-        for waiter in for_whom:
-            waiter.over, waiter.error = bool(over), error
-        if error is not None and not for_whom and not self._consumer.intake.ended:
+    def _on_call_done(self, waiters: list[WaitingReceive], timed_out: Any, error: Exception | None) -> None:
+        self._call_running, self._last_call_end = False, monotonic()
+        for waiter in waiters:
+            waiter.timed_out, waiter.error = bool(timed_out), error
+        if error is not None and not waiters and not self._consumer.intake.ended:
             emit("consumer", "drain_failed", f"{self._consumer!r}: {error}", level=logging.WARNING)
         for waiter in self._waiters:  # each sets its timer again
             waiter.wake()
-        release, self._release_due = self._release_due, None
+        release, self._pending_release = self._pending_release, None
         if release is not None:
             self.withdraw(release)
 
     def _enter(self, waiter: WaitingReceive) -> None:
         self._waiters[waiter] = None
-        self._reader.awaited, self.turn = True, 0
+        self._reader.has_waiters, self.poll_budget = True, 0
         self._session.wakeup.listeners.add(self._wake_first)
 
     def _leave(self, waiter: WaitingReceive) -> None:
@@ -170,10 +170,10 @@ class Waiters:
         if self._waiters:
             self._wake_first()  # for the next message, to ask for one, or in the place of a task that was woken and cancelled
         else:
-            self._reader.awaited, self.turn = False, 0 if self._calling else TURN
-            self._turn_ends = monotonic() + TURN_TIME
+            self._reader.has_waiters, self.poll_budget = False, 0 if self._call_running else POLLS_PER_CLOCK_CHECK
+            self._time_slice_end = monotonic() + TIME_SLICE
             self._session.wakeup.listeners.discard(self._wake_first)
 
     def _wake_first(self) -> None:
-        if not self._reader.expecting:
+        if not self._reader.awaiting_delivery:
             next(iter(self._waiters)).wake()

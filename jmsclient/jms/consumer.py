@@ -74,16 +74,16 @@ class MessageConsumer:
         # Hot path: delegating to the reader, or using `SessionGuard.run`, would cost calls for every message.
         timeout = checked_timeout(timeout)
         feed, guard, reader = self._feed, self._guard, self._reader
-        me = get_ident()
+        thread_id = get_ident()
         if feed.closed or feed.closing:
             raise feed.closed_error()
         if guard.active_thread:
             raise guard.busy_error()
-        guard.active_thread = me
+        guard.active_thread = thread_id
         reader.active = True
         try:
             if guard.owner:
-                guard.check_owner(me)
+                guard.check_owner(thread_id)
             ready = feed.pending is None and not feed.closing and self._context.started
             arrival = (feed.pop() if ready else None) or reader.take(timeout)
             return None if arrival is None else feed.deliver(arrival)

@@ -40,7 +40,7 @@ class ReadAheadDecision:
         return self.status is ReadAheadStatus.YES
 
 
-_MODES = (AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK)
+_READ_AHEAD_MODES = (AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK)
 
 
 def decide(
@@ -54,11 +54,11 @@ def decide(
 ) -> ReadAheadDecision:
     """RA-1 and RA-3: `allowed` is what the destination says, `default` the provider (DEFREADA), `capable` whether the transport
     can settle on arrival, `prefetch` what the caller gave."""
-    asked = _asked(allowed, default)
-    return asked if not asked.used else _inhibited(mode, read_ahead_messages, prefetch, capable) or asked
+    requested = _decide_from_settings(allowed, default)
+    return requested if not requested.used else _find_inhibitor(mode, read_ahead_messages, prefetch, capable) or requested
 
 
-def _asked(allowed: ReadAheadAllowed, default: DefaultReadAhead) -> ReadAheadDecision:
+def _decide_from_settings(allowed: ReadAheadAllowed, default: DefaultReadAhead) -> ReadAheadDecision:
     """The table of rules.md: five of its fifteen cells are on."""
     status = ReadAheadStatus
     if allowed is ReadAheadAllowed.NO:
@@ -69,15 +69,17 @@ def _asked(allowed: ReadAheadAllowed, default: DefaultReadAhead) -> ReadAheadDec
         return _decision(status.YES, "destination", "the destination sets readAheadAllowed=YES and the broker does not forbid it")
     if default is DefaultReadAhead.YES:
         return _decision(status.YES, "provider", "the destination defers to the broker, whose default (DEFREADA) is YES")
-    said = "whose default (DEFREADA) is NO" if default is DefaultReadAhead.NO else "which has no default, so NO applies"
-    return _decision(status.NO, "provider", f"the destination defers to the broker, {said}")
+    detail = "whose default (DEFREADA) is NO" if default is DefaultReadAhead.NO else "which has no default, so NO applies"
+    return _decision(status.NO, "provider", f"the destination defers to the broker, {detail}")
 
 
-def _inhibited(mode: AcknowledgeMode, read_ahead_messages: int, prefetch: int | None, capable: bool) -> ReadAheadDecision | None:
+def _find_inhibitor(
+    mode: AcknowledgeMode, read_ahead_messages: int, prefetch: int | None, capable: bool
+) -> ReadAheadDecision | None:
     status = ReadAheadStatus.INHIBITED
     if mode is AcknowledgeMode.TRANSACTED:
         return _decision(status, "session", "read ahead was requested, but the session is transacted")
-    if mode not in _MODES:
+    if mode not in _READ_AHEAD_MODES:
         return _decision(status, "acknowledge mode", f"read ahead was requested, but the acknowledge mode is {mode.name}")
     if prefetch == 0:
         return _decision(status, "consumer", "read ahead was requested, but the consumer was created with prefetch=0")

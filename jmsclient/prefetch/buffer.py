@@ -62,12 +62,12 @@ class Buffer:
     """One consumer's or trigger's buffer (RA-8). `window` in messages, `window_bytes` in bytes, `refill` in percent."""
 
     __slots__ = (
-        "_arrived",
+        "_batch_times",
         "_counts_unsettled",
-        "_low",
-        "_low_bytes",
         "_recent_size",
-        "_share",
+        "_refill_percent",
+        "_refill_threshold",
+        "_refill_threshold_bytes",
         "_window_bytes",
         "checked_out",
         "delivered",
@@ -88,7 +88,7 @@ class Buffer:
     )
 
     def __init__(self, *, window: int, window_bytes: int, refill: int | Literal["empty"], counts_unsettled: bool) -> None:
-        share = 0 if refill == "empty" else refill
+        refill_percent = 0 if refill == "empty" else refill
         self.queue: deque[Arrival] = deque()
         self.granted = 0
         """Requested and not yet arrived."""
@@ -100,10 +100,10 @@ class Buffer:
         """While more messages than this are buffered, `plan` would ask for none."""
         self.fetched = self.delivered = self.released = self.discarded = self.expired = self.purged = self.refused = 0
         self.requests_sent = self.taken = 0
-        self._arrived: deque[tuple[int, float]] = deque()  # of each batch: `fetched` after it, and when it came
-        self._share = share
+        self._batch_times: deque[tuple[int, float]] = deque()  # of each batch: `fetched` after it, and when it came
+        self._refill_percent = refill_percent
         self._window_bytes = window_bytes
-        self._low_bytes = window_bytes * share // 100
+        self._refill_threshold_bytes = window_bytes * refill_percent // 100
         self._recent_size = 0
         self._counts_unsettled = counts_unsettled
         self.set_window(window)
@@ -113,36 +113,36 @@ class Buffer:
         self.window = window
         self.max_prefetched = window
         """How many messages of the window may wait in the buffer or be on their way."""
-        self._low = min(window - 1, window * self._share // 100)
-        self._set_mark()
+        self._refill_threshold = min(window - 1, window * self._refill_percent // 100)
+        self._update_refill_mark()
 
     # -- demand -----------------------------------------------------------------------------------------------------
 
     def plan_request(self) -> int:
         """How many to request now, counted as granted; 0 while more than the refill share is left. One answer above 0 for
         each crossing of that share (RA-10), and never more than fits into the window (IF-17)."""
-        ahead = self.granted + len(self.queue)
-        used = ahead + (len(self.checked_out) if self._counts_unsettled else 0)
-        room = max(0, min(self.window - used, self.max_prefetched - ahead)) if used <= self._low else 0
+        prefetched = self.granted + len(self.queue)
+        used = prefetched + (len(self.checked_out) if self._counts_unsettled else 0)
+        count = max(0, min(self.window - used, self.max_prefetched - prefetched)) if used <= self._refill_threshold else 0
         size = self._recent_size or ASSUMED_MESSAGE_SIZE
-        later = None
-        if room > 0 and size * self.window > self._window_bytes:
-            waiting = self.queue.copy()
-            used_bytes = sum(map(_size, waiting)) + self.granted * size
-            if used_bytes > self._low_bytes and used > 0:
-                room = 0
+        byte_mark = None
+        if count > 0 and size * self.window > self._window_bytes:
+            buffered = self.queue.copy()
+            used_bytes = sum(map(_size, buffered)) + self.granted * size
+            if used_bytes > self._refill_threshold_bytes and used > 0:
+                count = 0
             else:
-                room = max(min(room, (self._window_bytes - used_bytes) // size), 0 if used else 1)
-            if not room:  # not each message that leaves is worth a new sum, only as many as the bytes that are too many
-                excess = max(1, -(-(used_bytes - self._low_bytes) // size))
-                later = max(len(waiting) - excess, -self.granted)
-        if room > 0:
-            self.granted += room
+                count = max(min(count, (self._window_bytes - used_bytes) // size), 0 if used else 1)
+            if not count:  # not each message that leaves is worth a new sum, only as many as the bytes that are too many
+                excess = max(1, -(-(used_bytes - self._refill_threshold_bytes) // size))
+                byte_mark = max(len(buffered) - excess, -self.granted)
+        if count > 0:
+            self.granted += count
             self.requests_sent += 1
-        self._set_mark()
-        if later is not None:
-            self.refill_mark = min(self.refill_mark, later)
-        return room
+        self._update_refill_mark()
+        if byte_mark is not None:
+            self.refill_mark = min(self.refill_mark, byte_mark)
+        return count
 
     def plan_single_request(self) -> bool:
         """Without a window: ask for one message, unless one is asked for or here already (IF-17)."""
@@ -161,43 +161,43 @@ class Buffer:
     def remove_surplus(self, count: int) -> list[Arrival]:
         """Take out those of the last `count` messages for which the window in bytes has no room, from the first that does not fit
         on, as if they had not come. One always fits where nothing else waits (RA-9)."""
-        waiting = self.queue.copy()  # some may leave at the head meanwhile
-        room, fit = self._window_bytes, 0
-        for arrival in waiting:
-            room -= arrival.size
-            if room < 0 and fit:
+        buffered = self.queue.copy()  # some may leave at the head meanwhile
+        remaining_bytes, fitting = self._window_bytes, 0
+        for arrival in buffered:
+            remaining_bytes -= arrival.size
+            if remaining_bytes < 0 and fitting:
                 break
-            fit += 1
+            fitting += 1
         surplus: deque[Arrival] = deque()
         try:
-            while len(surplus) < min(count, len(waiting) - fit):
+            while len(surplus) < min(count, len(buffered) - fitting):
                 surplus.appendleft(self.queue.pop())
         except IndexError:
             pass
-        self._came(-len(surplus))
+        self._adjust_fetched(-len(surplus))
         return list(surplus)
 
     def restore(self, surplus: list[Arrival]) -> None:
         """What was cut has to stay."""
         self.queue.extend(surplus)
-        self._came(len(surplus))
+        self._adjust_fetched(len(surplus))
 
-    def _came(self, more: int) -> None:
-        self.fetched += more
-        self._arrived[-1] = (self.fetched, self._arrived[-1][1])
+    def _adjust_fetched(self, change: int) -> None:
+        self.fetched += change
+        self._batch_times[-1] = (self.fetched, self._batch_times[-1][1])
 
     def record_withdrawal(self, count: int) -> None:
         """The provider has taken back the demand for `count` messages: so many fewer are expected."""
         self.granted -= min(count, self.granted)
-        self._set_mark()
+        self._update_refill_mark()
 
     def record_drain(self) -> None:
         """All demand was taken back."""
         self.granted = 0
-        self._set_mark()
+        self._update_refill_mark()
 
-    def _set_mark(self) -> None:
-        self.refill_mark = self._low - self.granted - (len(self.checked_out) if self._counts_unsettled else 0)
+    def _update_refill_mark(self) -> None:
+        self.refill_mark = self._refill_threshold - self.granted - (len(self.checked_out) if self._counts_unsettled else 0)
 
     # -- messages ---------------------------------------------------------------------------------------------------
 
@@ -206,35 +206,35 @@ class Buffer:
         count = len(batch)
         largest = max(map(_size, batch)) or 1
         self._recent_size = max(largest, (7 * self._recent_size + largest) // 8)
-        asked = min(count, self.granted)  # others were on their way when demand was taken back
+        requested = min(count, self.granted)  # others were on their way when demand was taken back
         try:
             self.queue.extend(batch)
         finally:  # plain stores: an exception from a signal handler that strikes after `extend` still finds them done
             self.fetched += count
-            self.granted -= asked
-            self.refill_mark += asked
+            self.granted -= requested
+            self.refill_mark += requested
         self.may_overflow = (self.granted + len(self.queue)) * largest > self._window_bytes
-        arrived, gone = self._arrived, self.fetched - len(self.queue)
-        while arrived and arrived[0][0] <= gone:
-            arrived.popleft()
-        arrived.append((self.fetched, now))
+        batch_times, removed = self._batch_times, self.fetched - len(self.queue)
+        while batch_times and batch_times[0][0] <= removed:
+            batch_times.popleft()
+        batch_times.append((self.fetched, now))
         return len(self.queue) <= count
 
     def take(self, limit: int, wall: float) -> tuple[list[Arrival], list[Arrival]]:
         """Up to `limit` from the head, and those that had expired by `wall` (seconds since 1970; RA-11)."""
         taken: list[Arrival] = []
         expired: list[Arrival] = []
-        queue, out = self.queue, self.checked_out
+        queue, checked_out = self.queue, self.checked_out
         while queue and len(taken) < limit:
             arrival = queue.popleft()
             expires_at = arrival.expires_at
             if expires_at is not None and expires_at <= wall:
                 expired.append(arrival)
             else:
-                out[id(arrival)] = arrival
+                checked_out[id(arrival)] = arrival
                 taken.append(arrival)
         self.expired += len(expired)
-        self._set_mark()
+        self._update_refill_mark()
         return taken, expired
 
     def take_selected(self, chosen: Iterable[Arrival], wall: float) -> tuple[list[Arrival], list[Arrival]]:
@@ -243,37 +243,37 @@ class Buffer:
         taken: list[Arrival] = []
         expired: list[Arrival] = []
         for arrival in self.remove(lambda arrival: id(arrival) in identities):
-            over = arrival.expires_at is not None and arrival.expires_at <= wall
-            (expired if over else taken).append(arrival)
+            is_expired = arrival.expires_at is not None and arrival.expires_at <= wall
+            (expired if is_expired else taken).append(arrival)
         self.checked_out.update((id(arrival), arrival) for arrival in taken)
         self.expired += len(expired)
-        self._set_mark()
+        self._update_refill_mark()
         return taken, expired
 
     def put_back(self, arrivals: Iterable[Arrival]) -> None:
         """Put arrivals back at the head, in the order given, as if nobody had seen them."""
         for arrival in reversed(list(arrivals)):
-            out = self.checked_out.pop(id(arrival), None)
-            if out is not None and arrival.handed_over:
+            checked_out = self.checked_out.pop(id(arrival), None)
+            if checked_out is not None and arrival.handed_over:
                 self.delivered -= 1
                 arrival.handed_over = False
             self.queue.appendleft(arrival)
-        self._set_mark()
+        self._update_refill_mark()
 
     def remove(self, predicate: Callable[[Arrival], bool]) -> list[Arrival]:
         """Take out those that `which` names, in order; the others stay in order."""
-        gone: list[Arrival] = []
-        stay: list[Arrival] = []
+        removed: list[Arrival] = []
+        remaining: list[Arrival] = []
         try:
             while True:
                 arrival = self.queue.pop()
-                (gone if predicate(arrival) else stay).append(arrival)
+                (removed if predicate(arrival) else remaining).append(arrival)
         except IndexError:
             pass
-        self.queue.extend(reversed(stay))
-        gone.reverse()
-        self._set_mark()
-        return gone
+        self.queue.extend(reversed(remaining))
+        removed.reverse()
+        self._update_refill_mark()
+        return removed
 
     def release(self, predicate: Callable[[Arrival], bool]) -> list[Arrival]:
         """Remove the messages that `predicate` selects, and count them as released."""
@@ -297,17 +297,17 @@ class Buffer:
     def older_than(self, now: float, min_age: float) -> dict[int, float]:
         """Seconds that each message at the head has waited which waited at least `least`, by identity (RA-11). By batches; where
         messages left from the middle, some are found later than they could be, never earlier."""
-        waiting = list(self.queue.copy())
-        found: dict[int, float] = {}
+        buffered = list(self.queue.copy())
+        ages: dict[int, float] = {}
         position = 0
-        for last, at in self._arrived.copy():
-            if now - at < min_age:
+        for fetched, arrived_at in self._batch_times.copy():
+            if now - arrived_at < min_age:
                 break
-            end = len(waiting) - (self.fetched - last)
-            for arrival in waiting[position : max(position, end)]:
-                found[id(arrival)] = now - at
+            end = len(buffered) - (self.fetched - fetched)
+            for arrival in buffered[position : max(position, end)]:
+                ages[id(arrival)] = now - arrived_at
             position = max(position, end)
-        return found
+        return ages
 
     def forget(self, arrivals: Iterable[Arrival]) -> tuple[int, int]:
         """Forget arrivals that are settled. Returns how many of them were out, and how many of those nobody had seen."""
@@ -316,7 +316,7 @@ class Buffer:
             if self.checked_out.pop(id(arrival), None) is not None:
                 known += 1
                 unseen += not arrival.handed_over
-        self._set_mark()
+        self._update_refill_mark()
         return known, unseen
 
     # -- figures ----------------------------------------------------------------------------------------------------
@@ -328,19 +328,23 @@ class Buffer:
 
     def oldest_age(self, now: float) -> float:
         """Seconds that the head has waited; 0.0 where nothing waits. By batches, so it may name the batch before."""
-        waiting = len(self.queue)
-        gone = self.fetched - waiting
-        return next((now - at for last, at in self._arrived.copy() if last > gone), 0.0) if waiting else 0.0
+        buffered = len(self.queue)
+        removed = self.fetched - buffered
+        return (
+            next((now - arrived_at for fetched, arrived_at in self._batch_times.copy() if fetched > removed), 0.0)
+            if buffered
+            else 0.0
+        )
 
     def counters(self) -> BufferCounters:
         """All counters at this moment (RA-26)."""
-        waiting = self.queue.copy()
+        buffered = self.queue.copy()
         return BufferCounters(
             fetched=self.fetched,
             delivered=self.delivered,
-            buffered=len(waiting),
-            buffered_taken=sum(arrival.settled for arrival in waiting),
-            buffered_bytes=sum(map(_size, waiting)),
+            buffered=len(buffered),
+            buffered_taken=sum(arrival.settled for arrival in buffered),
+            buffered_bytes=sum(map(_size, buffered)),
             held=sum(not arrival.handed_over for arrival in tuple(self.checked_out.values())),
             released=self.released,
             purged=self.purged,

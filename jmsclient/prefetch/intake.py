@@ -96,7 +96,7 @@ class Intake:
         """Non-persistent arrivals are acknowledged when they come."""
         self.records_hand_over = records_hand_over
         """The present provider has to be told before the application sees a persistent message (IF-11)."""
-        self._asks_records: Callable[[], bool] | None = None
+        self._get_records_hand_over: Callable[[], bool] | None = None
         self._sent_settled = sent_settled
         self._wake_on_every_batch = wake_on_every_batch
         self._clock = clock
@@ -109,10 +109,10 @@ class Intake:
         self._on_batch = on_batch
         """Called with each batch before it is buffered; on the backend's thread."""
         self._receiver: Receiver | None = None
-        self._present: Receiver | None = None  # of that, the one to ask; None during an outage
-        self._lasts = False  # it outlives links
+        self._current_receiver: Receiver | None = None  # of that, the one to ask; None during an outage
+        self._reconnects = False  # it outlives links
         self._running = False
-        self._draining = 0  # drains that run: a receive's and the background executor's may overlap
+        self._active_drains = 0  # drains that run: a receive's and the background executor's may overlap
         self._lock = threading.Lock()  # guards the buffer's figures and all but the left end of its queue; no call out under it
 
     # -- demand -----------------------------------------------------------------------------------------------------
@@ -127,25 +127,25 @@ class Intake:
         """The receiver to ask and to settle on; no demand yet. `records_hand_over` is asked again after each outage, for the next
         link may be to another product; it must not keep a session or a connection alive."""
         with self._lock:
-            self._asks_records = records_hand_over
+            self._get_records_hand_over = records_hand_over
             self._receiver = receiver
-            self._present = receiver.present
-            self._lasts = self._present is not receiver
+            self._current_receiver = receiver.present
+            self._reconnects = self._current_receiver is not receiver
 
     def renewed(self) -> None:
         """See `LastingSink`: what was asked for will not come, and what is kept has gone back with its link. What was taken stays,
         for the provider has it no more. The window is asked for where there is a link."""
         with self._lock:
-            present = None if self._receiver is None else self._receiver.present
-            if present is self._present or self.ended:
+            current = None if self._receiver is None else self._receiver.present
+            if current is self._current_receiver or self.ended:
                 return
-            self._present = present
+            self._current_receiver = current
             self.buffer.record_drain()
-            lost = self.buffer.release(lambda arrival: not arrival.settled and arrival.receiver is not present)
+            lost = self.buffer.release(lambda arrival: not arrival.settled and arrival.receiver is not current)
             self.demand_unknown = False
             counts_sent = not self.records_hand_over
-            if present is not None and self._asks_records is not None:
-                self.records_hand_over = self._asks_records()
+            if current is not None and self._get_records_hand_over is not None:
+                self.records_hand_over = self._get_records_hand_over()
         if lost and counts_sent:
             self._on_lost(lost)
         self.top_up()
@@ -170,15 +170,15 @@ class Intake:
         except JmsClientError as error:
             emit("intake", "drain_failed", f"releasing messages without a drain: {error}", level=logging.WARNING)
 
-    def _may_ask(self) -> bool:
-        return self._running and not self._draining and not self.ended and not self.idle and not self.demand_suspended
+    def _may_request(self) -> bool:
+        return self._running and not self._active_drains and not self.ended and not self.idle and not self.demand_suspended
 
     def top_up(self) -> None:
         """Request what the window has room for, if the refill share is reached (RA-10)."""
         try:
-            while self._may_ask():
+            while self._may_request():
                 with self._lock:  # who is asked for what is decided at once: a lost receiver owes nothing
-                    receiver = self._present
+                    receiver = self._current_receiver
                     count = 0 if receiver is None else self.buffer.plan_request()
                 if not count or receiver is None:
                     return
@@ -201,10 +201,10 @@ class Intake:
         IF-18). Where the provider cannot drain, demand is lowered, and something may come yet. Raises as `drain`."""
         self.idle = True
         if (self.buffer.granted or self.demand_unknown) and not (yield from as_steps(self.drain, deadline)):
-            receiver = self._present
+            receiver = self._current_receiver
             count = 0 if receiver is None else (yield from as_steps(receiver.withdraw))
             with self._lock:
-                if receiver is self._present:
+                if receiver is self._current_receiver:
                     self.buffer.record_withdrawal(count)
             self.top_up()  # asked for meanwhile
 
@@ -240,9 +240,9 @@ class Intake:
             ages = self.buffer.older_than(now, age)
             if not ages:
                 return []
-            gone = self.buffer.remove(lambda arrival: id(arrival) in ages and (arrival.settled or releasable))
-            self.buffer.purged += len(gone)
-        purged = [(arrival, ages[id(arrival)], not arrival.settled) for arrival in gone]
+            removed = self.buffer.remove(lambda arrival: id(arrival) in ages and (arrival.settled or releasable))
+            self.buffer.purged += len(removed)
+        purged = [(arrival, ages[id(arrival)], not arrival.settled) for arrival in removed]
         settle_all([arrival for arrival, _, kept in purged if kept], RELEASE)
         self._on_arrival()
         return purged
@@ -264,9 +264,9 @@ class Intake:
         """Demand for one message, while a receive waits or a listener is idle, where there is no window (IF-17)."""
         self.idle = False  # the application asks again (RA-13)
         try:
-            if self._may_ask():
+            if self._may_request():
                 with self._lock:
-                    receiver = self._present
+                    receiver = self._current_receiver
                     wanted = receiver is not None and self.buffer.plan_single_request()
                 if wanted and receiver is not None:
                     receiver.request(1)
@@ -282,31 +282,31 @@ class Intake:
         False where the provider cannot drain; what was granted then stays granted. Raises RequestTimeoutError, and
         ConnectionLostError where the link is not tried again. For one thread at a time.
         """
-        receiver = self._present
+        receiver = self._current_receiver
         if receiver is None or self.ended:
             return True
         try:
             with self._lock:
-                self._draining += 1
+                self._active_drains += 1
             self.demand_unknown = True
             yield from as_steps(receiver.drain, deadline)
-            self._drained(receiver)
+            self._record_drain(receiver)
         except ConnectionLostError:
-            if not self._lasts:
+            if not self._reconnects:
                 raise
-            self._drained(receiver)  # a lost link owes nothing
+            self._record_drain(receiver)  # a lost link owes nothing
         except UnsupportedFeatureError:
             self.demand_unknown = False
             return False
         finally:
             with self._lock:
-                self._draining -= 1
+                self._active_drains -= 1
             self.top_up()  # late too: nothing was asked for meanwhile, not even of a link that took its place
         return True
 
-    def _drained(self, receiver: Receiver) -> None:
+    def _record_drain(self, receiver: Receiver) -> None:
         with self._lock:
-            if receiver is self._present:  # else what is asked for since is another's
+            if receiver is self._current_receiver:  # else what is asked for since is another's
                 self.buffer.record_drain()
         self.demand_unknown = False
 
@@ -318,15 +318,15 @@ class Intake:
             self._on_batch(batch)
         now = self._clock.monotonic()
         with self._lock:
-            gone = self._is_gone(batch[0].receiver)
-            wake = None if gone else self.buffer.add(batch, now)
-            crowded = self.buffer.may_overflow
-            surplus = self.buffer.remove_surplus(len(batch)) if crowded and not gone else []
+            obsolete = self._is_obsolete(batch[0].receiver)
+            wake = None if obsolete else self.buffer.add(batch, now)
+            may_overflow = self.buffer.may_overflow
+            surplus = self.buffer.remove_surplus(len(batch)) if may_overflow and not obsolete else []
         if wake is None:
-            self._send_back(batch)
+            self._release_late_arrivals(batch)
             return
-        if crowded:
-            self._make_room(batch[0].receiver, surplus)
+        if may_overflow:
+            self._enforce_byte_window(batch[0].receiver, surplus)
         if self.take_on_arrival:
             taken = [arrival for arrival in batch if not (arrival.persistent or arrival.settled)]
             if taken:
@@ -335,39 +335,39 @@ class Intake:
         if wake or self._wake_on_every_batch:
             self._on_arrival()
 
-    def _is_gone(self, receiver: Receiver) -> bool:
+    def _is_obsolete(self, receiver: Receiver) -> bool:
         """Nothing of it is wanted: this has ended, or its link was lost. Under the lock."""
-        return self.ended or (self._lasts and receiver is not self._present)
+        return self.ended or (self._reconnects and receiver is not self._current_receiver)
 
-    def _send_back(self, late: list[Arrival]) -> None:
+    def _release_late_arrivals(self, late: list[Arrival]) -> None:
         """Nobody wants these any more. One that the provider settled when it sent it cannot go back, and is gone."""
-        gone = [arrival for arrival in late if arrival.settled]
+        lost = [arrival for arrival in late if arrival.settled]
         settle_all(late, RELEASE)
-        self.losses.report("unread", gone)
+        self.losses.report("unread", lost)
 
-    def _make_room(self, receiver: Receiver, surplus: list[Arrival]) -> None:
+    def _enforce_byte_window(self, receiver: Receiver, surplus: list[Arrival]) -> None:
         """Messages may be larger than the demand was meant for (RA-9): what does not fit goes back, where the provider takes it as
         if it had never come; else the demand that is not on its way yet is taken back. Then ask by their size."""
         count = receiver.refuse(surplus) if surplus else None
         if count is None:
             if surplus:
-                self._keep(receiver, surplus)
+                self._restore_surplus(receiver, surplus)
             count = receiver.withdraw() if self.buffer.over_requested else 0
             if not count:
                 return
         with self._lock:
-            if receiver is self._present or not self._lasts:
+            if receiver is self._current_receiver or not self._reconnects:
                 self.buffer.record_withdrawal(count)
         self.top_up()
 
-    def _keep(self, receiver: Receiver, surplus: list[Arrival]) -> None:
+    def _restore_surplus(self, receiver: Receiver, surplus: list[Arrival]) -> None:
         """The provider does not take it back."""
         with self._lock:
-            gone = self._is_gone(receiver)
-            if not gone:
+            obsolete = self._is_obsolete(receiver)
+            if not obsolete:
                 self.buffer.restore(surplus)
-        if gone:
-            self._send_back(surplus)
+        if obsolete:
+            self._release_late_arrivals(surplus)
         self._on_arrival()  # whoever found the buffer empty meanwhile may be waiting
 
     def closed(self, error: Exception | None) -> None:
@@ -396,17 +396,17 @@ class Intake:
             return []
         with self._lock:
             arrivals, expired = self.buffer.take(limit, self._clock.wall())
-        self._have_taken(expired)
+        self._finish_take(expired)
         return arrivals
 
     def take_selected(self, chosen: Sequence[Arrival]) -> list[Arrival]:
         """As `take`, but only these, wherever they wait; without those that are gone meanwhile."""
         with self._lock:
             arrivals, expired = self.buffer.take_selected(chosen, self._clock.wall())
-        self._have_taken(expired)
+        self._finish_take(expired)
         return arrivals
 
-    def _have_taken(self, expired: Sequence[Arrival]) -> None:
+    def _finish_take(self, expired: Sequence[Arrival]) -> None:
         if expired:
             settle_all(expired, EXPIRE)
             self.losses.report("expired", expired)
@@ -433,10 +433,10 @@ class Intake:
     def drop_lost(self) -> bool:
         """One that a lock-free pop took could not be handed over, for its link is lost: True where it comes again, and counts as
         given back; False where no link will come."""
-        if self._lasts:
+        if self._reconnects:
             with self._lock:
                 self.buffer.released += 1
-        return self._lasts
+        return self._reconnects
 
     def drop_expired(self, arrival: Arrival) -> None:
         """One that a lock-free pop found expired: settled and counted, and named with others before the next wait."""
@@ -453,15 +453,15 @@ class Intake:
                 try:
                     receiver.handing_over(group)
                 except ConnectionLostError:  # they come again; whoever asked decides what to do with these copies
-                    if not self._lasts:
+                    if not self._reconnects:
                         raise
-        fresh = 0
+        newly_delivered = 0
         for arrival in arrivals:
             if not arrival.handed_over:
                 arrival.handed_over = True
-                fresh += 1
+                newly_delivered += 1
         with self._lock:
-            self.buffer.delivered += fresh
+            self.buffer.delivered += newly_delivered
 
     # -- settling ---------------------------------------------------------------------------------------------------
 
@@ -483,12 +483,12 @@ class Intake:
         """Return whether the broker counts a release from this receiver as a delivery."""
         return not capabilities.release_without_count or (self._receiver is not None and self._receiver.release_counts)
 
-    def release_buffered(self, which: Callable[[Arrival], bool] | None = None) -> int:
-        """Give back every kept message that waits, or only those that `which` names, their counts unchanged (RA-14); taken ones
+    def release_buffered(self, predicate: Callable[[Arrival], bool] | None = None) -> int:
+        """Give back every kept message that waits, or only those that `predicate` names, their counts unchanged (RA-14); taken ones
         stay. Returns how many."""
-        stay = set() if which is None else {id(arrival) for arrival in self.queue.copy() if not which(arrival)}
+        excluded = set() if predicate is None else {id(arrival) for arrival in self.queue.copy() if not predicate(arrival)}
         with self._lock:
-            kept = self.buffer.release(lambda arrival: not arrival.settled and id(arrival) not in stay)
+            kept = self.buffer.release(lambda arrival: not arrival.settled and id(arrival) not in excluded)
         settle_all(kept, RELEASE)
         return len(kept)
 
@@ -535,7 +535,7 @@ class Intake:
     @property
     def read_ahead_note(self) -> str:
         """See `Receiver.read_ahead_note`."""
-        receiver = self._present or self._receiver
+        receiver = self._current_receiver or self._receiver
         return "" if receiver is None else receiver.read_ahead_note
 
     @property
@@ -551,7 +551,7 @@ class Intake:
     @property
     def hold_limit(self) -> float | None:
         """The current receiver's `hold_limit`."""
-        receiver = self._present
+        receiver = self._current_receiver
         return None if receiver is None else receiver.hold_limit
 
     @property

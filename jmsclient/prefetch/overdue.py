@@ -37,8 +37,8 @@ class OverdueReleaser:
         self._owner = owner
         self._fields = fields
         self._limits = limits
-        due = [limit for limit in (*limits, self.max_hold_time) if limit]
-        self.interval = min(due) / 4 if due else 0.0
+        active_limits = [limit for limit in (*limits, self.max_hold_time) if limit]
+        self.interval = min(active_limits) / 4 if active_limits else 0.0
         """The most seconds between two checks; 0 if there is no limit."""
 
     def next_check(self, now: float) -> float:
@@ -56,17 +56,17 @@ class OverdueReleaser:
 
     def release_held(self) -> None:
         """Give back what has waited as long as it may, before the provider takes it back (RA-15)."""
-        hold = self.max_hold_time
-        released = len(self._intake.release_held(hold)) if hold else 0
+        max_hold_time = self.max_hold_time
+        released = len(self._intake.release_held(max_hold_time)) if max_hold_time else 0
         if released:
-            self._tell(
+            self._emit(
                 "hold_limit",
-                f"released {released} buffered messages after {hold:.0f} s, half of the broker's time limit for "
+                f"released {released} buffered messages after {max_hold_time:.0f} s, half of the broker's time limit for "
                 "unacknowledged messages; lower prefetch",
                 released,
             )
 
-    def release_all(self, deadline: float | None, why: str, *, name: str = "idle") -> None:
+    def release_all(self, deadline: float | None, reason: str, *, name: str = "idle") -> None:
         """Nobody will take what is here in time: demand and all that is kept go back (RA-13). `name` is the event's."""
         try:
             released = self._intake.release_idle(deadline)
@@ -75,9 +75,9 @@ class OverdueReleaser:
             return
         taken = self._intake.buffered
         if released or taken:
-            stay = f", {taken} read-ahead messages stay buffered" if taken else ""
-            self._tell(name, f"{why}: {released or 0} messages released{stay}", released or 0, taken=taken)
+            suffix = f", {taken} read-ahead messages stay buffered" if taken else ""
+            self._emit(name, f"{reason}: {released or 0} messages released{suffix}", released or 0, taken=taken)
 
-    def _tell(self, name: str, text: str, released: int, **more: Any) -> None:
+    def _emit(self, name: str, text: str, released: int, **extra_fields: Any) -> None:
         level = logging.WARNING
-        emit(self._area, name, f"{self._owner}: {text}", level=level, released=released, **self._fields, **more)
+        emit(self._area, name, f"{self._owner}: {text}", level=level, released=released, **self._fields, **extra_fields)

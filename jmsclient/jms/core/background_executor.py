@@ -22,22 +22,22 @@ from jmsclient.errors import RequestTimeoutError
 from jmsclient.events import emit
 
 T = TypeVar("T")
-LOOK_INTERVAL = 1.0
+LIVENESS_CHECK_INTERVAL = 1.0
 """Seconds between two looks whether the thread still lives."""
 
 
-def _run(call: Callable[[], Any], answer: SignalSafeFuture[Any] | None) -> None:
+def _run(call: Callable[[], Any], future: SignalSafeFuture[Any] | None) -> None:
     """Make one call, and tell whoever waits what came of it."""
     try:
         result = call()
     except BaseException as error:  # noqa: BLE001  told to whoever waits, or as an event
-        if answer is None:
+        if future is None:
             emit("background", "note_failed", f"{type(error).__name__}: {error}", level=logging.ERROR)
         else:
-            answer.fail(error)
+            future.fail(error)
     else:
-        if answer is not None:
-            answer.set_result(result)
+        if future is not None:
+            future.set_result(result)
 
 
 class BackgroundExecutor:
@@ -45,8 +45,8 @@ class BackgroundExecutor:
 
     def __init__(self, name: str, clock: Clock = SYSTEM_CLOCK) -> None:
         self._tasks: deque[tuple[Callable[[], Any], SignalSafeFuture[Any] | None]] = deque()  # with whoever waits for it
-        self._timed: list[tuple[float, int, Callable[[], object]]] = []  # a heap, touched in the background only
-        self._numbered = 0
+        self._scheduled: list[tuple[float, int, Callable[[], object]]] = []  # a heap, touched in the background only
+        self._sequence = 0
         self._clock = clock
         self._wakeup = clock.wakeup()
         self._stopping = False
@@ -61,27 +61,27 @@ class BackgroundExecutor:
     def post_at(self, due: float, call: Callable[[], object]) -> None:
         """Have a call made at `due` (monotonic) or soon after; never where the background executor ends before. From anywhere;
         never blocks."""
-        self.post(lambda: self._remember(due, call))
+        self.post(lambda: self._schedule(due, call))
 
-    def _remember(self, due: float, call: Callable[[], object]) -> None:
-        self._numbered += 1
-        heapq.heappush(self._timed, (due, self._numbered, call))
+    def _schedule(self, due: float, call: Callable[[], object]) -> None:
+        self._sequence += 1
+        heapq.heappush(self._scheduled, (due, self._sequence, call))
 
     def call(self, call: Callable[[], T], timeout: float | None = None) -> T:
         """Have it done in the background and wait for what it returns or raises. One call after the other. RequestTimeoutError
         where it is not done within `timeout` seconds (None: no limit), for others are; it is done all the same."""
         if threading.get_ident() == self._thread.ident:
             return call()
-        answer: SignalSafeFuture[T] = SignalSafeFuture(SYSTEM_CLOCK)
-        self._tasks.append((call, answer))
+        future: SignalSafeFuture[T] = SignalSafeFuture(SYSTEM_CLOCK)
+        self._tasks.append((call, future))
         self._wakeup.wake()
         deadline = SYSTEM_CLOCK.deadline(timeout)
-        while not answer.wait_until(earlier(deadline, SYSTEM_CLOCK.deadline(LOOK_INTERVAL))):
+        while not future.wait_until(earlier(deadline, SYSTEM_CLOCK.deadline(LIVENESS_CHECK_INTERVAL))):
             if not self._thread.is_alive():
                 return call()  # the background executor ended in between (a closed connection): do it here
             if SYSTEM_CLOCK.remaining(deadline) == 0.0:
                 raise RequestTimeoutError("an earlier request is still pending because the broker is not responding")
-        return answer.wait(None)
+        return future.wait(None)
 
     def call_shielded(self, call: Callable[[], T]) -> T:
         """Make a call that no exception from a signal handler may strike: from the main thread by `call`, from any other at once
@@ -102,20 +102,20 @@ class BackgroundExecutor:
     def _run(self) -> None:
         while True:
             try:
-                call, answer = self._tasks.popleft()
+                call, future = self._tasks.popleft()
             except IndexError:
                 if self._stopping:
                     return
                 self._wait_or_run_due()
                 continue
-            _run(call, answer)
-            del call, answer  # it would keep alive what it names
+            _run(call, future)
+            del call, future  # it would keep alive what it names
 
     def _wait_or_run_due(self) -> None:
-        timed = self._timed
-        if not timed:
+        scheduled = self._scheduled
+        if not scheduled:
             self._wakeup.wait()
-        elif timed[0][0] > (now := self._clock.monotonic()):
-            self._wakeup.wait(timed[0][0] - now)
+        elif scheduled[0][0] > (now := self._clock.monotonic()):
+            self._wakeup.wait(scheduled[0][0] - now)
         else:
-            _run(heapq.heappop(timed)[2], None)
+            _run(heapq.heappop(scheduled)[2], None)

@@ -14,7 +14,7 @@ POLL_INTERVAL = 0.002
 """Seconds between checks while waiting for another thread to leave a session or a listener."""
 CLOSE_SLACK = 0.5
 """Seconds past its timeout that a close waits for the background executor."""
-CALL_TIME = 30.0
+PER_CALL_TIMEOUT = 30.0
 """Seconds that a close gives one call of a listener, where its caller gave no timeout."""
 
 
@@ -22,7 +22,7 @@ class PerCall:
     """The type of `PER_CALL`."""
 
     def __repr__(self) -> str:
-        return f"{CALL_TIME:g} s per call"
+        return f"{PER_CALL_TIMEOUT:g} s per call"
 
 
 PER_CALL = PerCall()
@@ -37,28 +37,28 @@ class CloseLimit:
     def __init__(self, clock: Clock, timeout: Timeout) -> None:
         self._clock = clock
         self._per_call = isinstance(timeout, PerCall)
-        self.deadline = clock.deadline(CALL_TIME if isinstance(timeout, PerCall) else checked_timeout(timeout))
+        self.deadline = clock.deadline(PER_CALL_TIMEOUT if isinstance(timeout, PerCall) else checked_timeout(timeout))
         """Monotonic; None: no limit."""
         self._delivered = -1
 
-    def is_over(self, delivered: Callable[[], int]) -> bool:
+    def has_expired(self, delivered: Callable[[], int]) -> bool:
         """Whether to wait for listeners no longer. `delivered` says how many messages they were given: whoever gets another has
         finished the one before. It is asked after the clock, so that no message between the two looks is missed."""
-        late = self._clock.remaining(self.deadline) == 0.0
-        now = delivered()
-        if now != self._delivered:
-            self._delivered = now
-            self.got_on()
-            late = late and not self._per_call
-        return late
+        expired = self._clock.remaining(self.deadline) == 0.0
+        count = delivered()
+        if count != self._delivered:
+            self._delivered = count
+            self.record_progress()
+            expired = expired and not self._per_call
+        return expired
 
-    def got_on(self) -> None:
+    def record_progress(self) -> None:
         """A step is done, or the listener has finished a message."""
         if self._per_call:
-            self.deadline = self._clock.deadline(CALL_TIME)
+            self.deadline = self._clock.deadline(PER_CALL_TIMEOUT)
 
     @property
-    def left(self) -> Timeout:
+    def remaining(self) -> Timeout:
         """The `timeout` for closing something that is a part of what closes here."""
         return PER_CALL if self._per_call else self._clock.remaining(self.deadline)
 

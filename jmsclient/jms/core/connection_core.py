@@ -63,12 +63,12 @@ class ConnectionMetadata:
 
 def default_url() -> str:
     """Return the setting `url`. Without one, warn and return the in-memory broker, which no other process can reach."""
-    found: str | None = read_settings()["url"]
-    if not found:
+    url: str | None = read_settings()["url"]
+    if not url:
         logger_of("connection").warning(
             "no URL and no JMSCLIENT_URL: using embedded:, an in-memory broker; messages live in this process only"
         )
-    return found or "embedded:"
+    return url or "embedded:"
 
 
 def open_connection(
@@ -195,7 +195,7 @@ class ConnectionCore(Context):
         self._session_refs = tuple(ref for ref in self._session_refs if ref() not in (None, session))
 
     def consumer_closed(self, address: str, counters: BufferCounters) -> None:
-        self._counters.closed(address, counters)
+        self._counters.add_closed(address, counters)
 
     def read_ahead_totals(self) -> ReadAheadTotals:
         """Return the buffer counters of all consumers, including closed ones."""
@@ -297,12 +297,12 @@ class ConnectionCore(Context):
         timed_out: CloseTimeout | None = None
         for session in sessions:
             try:
-                session.close(limit.left)
+                session.close(limit.remaining)
             except CloseTimeout as error:
                 timed_out = error
         if timed_out is not None:
             raise timed_out
-        limit.got_on()
+        limit.record_progress()
         self.background.call(lambda: self._close_transport(limit.deadline))
         self.background.stop()
 

@@ -13,7 +13,7 @@ from jmsclient.instrumentation import instruments
 from jmsclient.jms.core.session_consumers import SessionConsumers
 from jmsclient.jms.core.session_resources import SessionResources
 from jmsclient.jms.receiving.acknowledgement import MANUAL_ACKNOWLEDGE_MODES, acknowledge_scope, settle_by_receiver
-from jmsclient.jms.receiving.redelivery_timer import retry_served
+from jmsclient.jms.receiving.redelivery_timer import retry_if_connected
 from jmsclient.transport.contract import ACCEPT, RETRY, Arrival, Outcome, Verb
 
 
@@ -116,9 +116,11 @@ class SessionAcknowledger:
         """Have each open consumer hold its own messages, because the broker would redeliver them at once."""
         delay = self._consumers.limit_hold_time(delay)
         for consumer in self._consumers:
-            present = consumer.receiver.present
-            own = [arrival for arrival in arrivals if arrival.receiver is present]
-            consumer.feed.redelivery_timer.after(delay, own, partial(retry_served, self._session.transport_session, own))
+            receiver = consumer.receiver.present
+            own_arrivals = [arrival for arrival in arrivals if arrival.receiver is receiver]
+            consumer.feed.redelivery_timer.hold(
+                delay, own_arrivals, partial(retry_if_connected, self._session.transport_session, own_arrivals)
+            )
 
     # -- shared steps -----------------------------------------------------------------------------------------------
 

@@ -67,7 +67,7 @@ class SessionCore(ConsumerOwner):
         self._background = context.background
         self._producers: tuple[SessionProducer, ...] = ()  # replaced whole, in the background only
         self._listening: tuple[ConsumerCore, ...] = ()  # keeps these alive even if the application drops them
-        self._to_end: tuple[ConsumerCore, ...] = ()  # closed by another consumer's listener, which is still running
+        self._pending_closes: tuple[ConsumerCore, ...] = ()  # closed by another consumer's listener, which is still running
         self._opened = True
 
     def run_shielded(self, call: Callable[[], T]) -> T:
@@ -133,11 +133,11 @@ class SessionCore(ConsumerOwner):
         self._dispatcher.set_ownership(owns=started and bool(self._listening))
 
     def end_after_call(self, consumer: ConsumerCore) -> None:
-        self._to_end = (*self._to_end, consumer)
+        self._pending_closes = (*self._pending_closes, consumer)
 
     def call_ended(self) -> None:
-        if self._to_end and self.guard.serving is None:
-            ending, self._to_end = self._to_end, ()
+        if self._pending_closes and self.guard.serving is None:
+            ending, self._pending_closes = self._pending_closes, ()
             for consumer in ending:
                 consumer.end_when_drained()
         if not self.transacted:
@@ -191,24 +191,24 @@ class SessionCore(ConsumerOwner):
         limit = CloseLimit(self.context.clock, timeout)
         if guard.closed:
             return
-        me = get_ident()
-        if guard.is_dispatcher(me):
+        thread_id = get_ident()
+        if guard.is_dispatcher(thread_id):
             raise IllegalStateError("a listener cannot close its own session; close the consumer, or close it from another thread")
         guard.closing = True
-        if guard.active_thread == me:  # a signal handler has interrupted a call, so waiting for that call would deadlock
+        if guard.active_thread == thread_id:  # a signal handler has interrupted a call, so waiting for that call would deadlock
             self._background.post(lambda: close_in_thread(lambda: self.close(timeout)))
             for consumer in self.consumers:
                 consumer.feed.mark_closing()
             return
-        late: CloseTimeout | None = None
+        timed_out: CloseTimeout | None = None
         for consumer in self.consumers:
             try:
-                consumer.close(timeout=limit.left)
+                consumer.close(timeout=limit.remaining)
             except CloseTimeout as error:
-                late = error
-        if late is not None:
-            raise late
-        limit.got_on()
+                timed_out = error
+        if timed_out is not None:
+            raise timed_out
+        limit.record_progress()
         self.resources.close_in_background(lambda: self._end(limit.deadline), limit.deadline)
         self._dispatcher.join(limit.deadline)
 

@@ -50,8 +50,8 @@ class SessionDispatcher:
         """Wait for the running listener call, unless that is the caller. Raises CloseTimeout at the deadline."""
         guard, pause = self._guard, SystemWakeup()
         while guard.serving is not None and not guard.is_dispatcher(get_ident()):
-            left = self._session.clock.remaining(deadline)
-            if left is not None and left <= 0:
+            remaining = self._session.clock.remaining(deadline)
+            if remaining is not None and remaining <= 0:
                 raise CloseTimeout("stop: a listener is still running", listener_running=True)
             pause.wait(POLL_INTERVAL)
 
@@ -63,9 +63,9 @@ class SessionDispatcher:
     def _run(self, wakeup: Wakeup, _core: object) -> None:
         guard, context = self._guard, self._session.context
         pause = SystemWakeup()
-        me = get_ident()
+        thread_id = get_ident()
         while not guard.closed:
-            if not context.started or guard.owner != me:
+            if not context.started or guard.owner != thread_id:
                 wakeup.wait()
             elif guard.active_thread:  # a call that began before the listener was set
                 pause.wait(POLL_INTERVAL)

@@ -41,12 +41,12 @@ class SessionGuard:
 
     def run(self, call: Callable[[], T]) -> T:
         """Run `call` with the try-lock held. Raises as `check_open` does, and IllegalStateError for the wrong thread."""
-        me = get_ident()
+        thread_id = get_ident()
         self.check_open()
-        self.check_owner(me)
+        self.check_owner(thread_id)
         if self.active_thread:
             raise self.busy_error()
-        self.active_thread = me
+        self.active_thread = thread_id
         try:
             return call()
         finally:

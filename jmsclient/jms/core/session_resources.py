@@ -112,8 +112,8 @@ class SessionResources:
 
         The step observes the deadline itself, but the tasks queued before it may not.
         """
-        left = self.clock.remaining(deadline)
+        remaining = self.clock.remaining(deadline)
         try:
-            self.background.call(call, None if left is None else left + CLOSE_SLACK)
+            self.background.call(call, None if remaining is None else remaining + CLOSE_SLACK)
         except RequestTimeoutError as error:
             raise CloseTimeout(f"close: {error}; nothing is lost, close it again") from error

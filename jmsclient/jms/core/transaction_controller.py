@@ -90,7 +90,7 @@ class TransactionController:
         except RequestTimeoutError as error:
             raise TransactionInDoubtError(f"the broker did not answer the commit in time: {error}") from error
         finally:
-            self._ended()
+            self._notify_consumers()
 
     def _send_commit(self) -> WaitSteps[None]:
         """Start the timeout at the first step, which may have had to wait for the background executor."""
@@ -113,7 +113,7 @@ class TransactionController:
             delay = session.redelivery_delay if can_delay else 0.0
             yield from as_steps(session.transport_session.rollback, redelivery_delay=delay, deadline=session.request_deadline())
             session.rollback_only = False
-            self._ended()
+            self._notify_consumers()
         yield from self._close_lingering()
 
     def _after_broker_rollback(self) -> WaitSteps[None]:
@@ -123,7 +123,7 @@ class TransactionController:
             self._consumers.release_buffered()
             self._session.rollback_only = False
 
-    def _ended(self) -> None:
+    def _notify_consumers(self) -> None:
         for consumer in self._consumers:
             consumer.feed.transaction_ended()
 

@@ -72,11 +72,11 @@ class UnacknowledgedMessages:
 
     def forget(self, arrivals: Iterable[Arrival]) -> None:
         """Forget messages that are settled: the given ones, and whichever say so themselves, which is nearly always all of them."""
-        left = [arrival for arrival in self.arrivals if not arrival.settled]
-        if left:
-            gone = {id(arrival) for arrival in arrivals}
-            left = [arrival for arrival in left if id(arrival) not in gone]
-        self.arrivals = left
+        remaining = [arrival for arrival in self.arrivals if not arrival.settled]
+        if remaining:
+            forgotten = {id(arrival) for arrival in arrivals}
+            remaining = [arrival for arrival in remaining if id(arrival) not in forgotten]
+        self.arrivals = remaining
 
     def has_unsettled_from(self, receiver: object) -> bool:
         """Whether a receiver is still needed for settling."""

@@ -93,7 +93,7 @@ class _Page:
 
     def __init__(self) -> None:
         self.arrivals: deque[Arrival] = deque()
-        self.room = MAX_PAGE_BYTES
+        self.remaining_bytes = MAX_PAGE_BYTES
         """Bytes that may still come before the next is asked for."""
         self.error: Exception | None = None
         """Why no more will come. A loop never goes on over another link: that would show some again, or leave some out."""
@@ -103,8 +103,8 @@ class _Page:
         held = [arrival for arrival in batch if not arrival.settled]
         if held:  # a provider that wants an answer: nobody takes it
             held[0].receiver.settle(held, RELEASE)
-        self.room -= sum(arrival.size for arrival in batch)
-        if self.room < 0:
+        self.remaining_bytes -= sum(arrival.size for arrival in batch)
+        if self.remaining_bytes < 0:
             batch[0].receiver.withdraw()
 
     def closed(self, error: Exception | None) -> None:
@@ -122,8 +122,8 @@ class BrowserCursor(Iterator[Message]):
         self._session = session
         self._page = page
         self._receiver = receiver
-        self._size = FIRST_PAGE_SIZE
-        self._over = False
+        self._page_size = FIRST_PAGE_SIZE
+        self._closed = False
 
     def __next__(self) -> Message:
         while (message := self.poll()) is None:
@@ -136,7 +136,7 @@ class BrowserCursor(Iterator[Message]):
 
     @property
     def _ended(self) -> bool:
-        return self._over or self._browser.closed or self._session.guard.closed
+        return self._closed or self._browser.closed or self._session.guard.closed
 
     def poll(self) -> Message | None:
         """The next message of the page that is here; None at its end. Never waits."""
@@ -152,26 +152,26 @@ class BrowserCursor(Iterator[Message]):
         if not self._session.context.started:
             raise IllegalStateError("the connection is stopped; start it to browse")
         receiver = self._receiver
-        link = receiver.present
-        self._page.room = MAX_PAGE_BYTES
-        receiver.request(self._size)
+        link_receiver = receiver.present
+        self._page.remaining_bytes = MAX_PAGE_BYTES
+        receiver.request(self._page_size)
         receiver.drain(self._session.request_deadline())
-        lost = link is None or receiver.present is not link
+        lost = link_receiver is None or receiver.present is not link_receiver
         if lost and self._page.error is None:  # then a drain that finds nothing is no end
             self._page.closed(ConnectionLostError(f"the connection was lost while browsing {self._browser.destination.address}"))
         if self._page.error is not None:
             raise self._page.error
         largest = max((arrival.size for arrival in self._page.arrivals.copy()), default=0)
-        self._size = max(1, min(MAX_PAGE_SIZE, MAX_PAGE_BYTES // max(largest, 1)))
+        self._page_size = max(1, min(MAX_PAGE_SIZE, MAX_PAGE_BYTES // max(largest, 1)))
 
     def end(self) -> None:
         """Close the receiver. Idempotent."""
-        if not self._over:
-            self._over = True
+        if not self._closed:
+            self._closed = True
             self._receiver.close(self._session.request_deadline())
 
     def __del__(self) -> None:
         """Schedule the close of a loop that was left early. A finalizer must not take a lock."""
-        if not self._over and not self._session.guard.closed:
+        if not self._closed and not self._session.guard.closed:
             receiver, session = self._receiver, self._session
             session.context.background.post(lambda: receiver.close(session.request_deadline()))

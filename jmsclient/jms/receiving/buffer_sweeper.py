@@ -45,7 +45,7 @@ class BufferSweeper:
         )
         self._interval = min(self._overdue.interval, max(options.idle_timeout / IDLE_CHECKS or math.inf, MIN_CHECK_INTERVAL))
 
-    def plan(self) -> None:
+    def schedule_check(self) -> None:
         """Schedule the next check, if any limit applies."""
         if self._interval:
             now = self._clock.monotonic()
@@ -63,16 +63,16 @@ class BufferSweeper:
             if self._idle_timeout:
                 self._release_idle(consumer)
         finally:
-            self.plan()
+            self.schedule_check()
 
     def _purge(self, consumer: ConsumerCore) -> None:
         purged = consumer.intake.purge(self._purge_after, releasable=self._transport.capabilities.release_without_count)
-        for kept, fate in ((False, "dropped"), (True, "released")):
-            some = [(arrival.content.message_id, age) for arrival, age, was_kept in purged if was_kept is kept]
-            if some:
-                ids, ages = zip(*some, strict=True)
+        for kept, outcome in ((False, "dropped"), (True, "released")):
+            entries = [(arrival.content.message_id, age) for arrival, age, was_kept in purged if was_kept is kept]
+            if entries:
+                ids, ages = zip(*entries, strict=True)
                 address = consumer.destination.address
-                text = f"of {address} {fate} after {max(ages):.1f} s in the buffer of {consumer!r}"
+                text = f"of {address} {outcome} after {max(ages):.1f} s in the buffer of {consumer!r}"
                 emit_messages("consumer", "purged", text, ids, destination=address, age=max(ages), kept=kept)
 
     def _release_idle(self, consumer: ConsumerCore) -> None:

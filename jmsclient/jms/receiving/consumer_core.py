@@ -98,7 +98,7 @@ class ConsumerCore:
         self._redelivery = ListenerRedelivery(self.feed, owner.limit_hold_time, owner.update_delivery)
         self.listener_delivery = ListenerDelivery(self.feed, self._redelivery)
         self._close_in_listener = close_in_listener
-        self._delivering_rest = False  # closing, but the listener first gets the taken messages (RA-18)
+        self._delivering_remaining = False  # closing, but the listener first gets the taken messages (RA-18)
         self._end_after_call = False  # closed from a listener (RA-24)
         self._counts_at_close: tuple[int, int, int] | None = None  # delivered, released and discarded when the close began
 
@@ -167,18 +167,18 @@ class ConsumerCore:
     def listening(self) -> bool:
         """Whether the dispatcher should serve this consumer."""
         feed = self.feed
-        return self.listener_delivery.listener is not None and not feed.closed and (not feed.closing or self._delivering_rest)
+        return self.listener_delivery.listener is not None and not feed.closed and (not feed.closing or self._delivering_remaining)
 
     def dispatch(self) -> bool:
         """Deliver one message to the listener. Return False if there is none. Runs on the dispatcher."""
-        guard, me = self._guard, get_ident()
+        guard, thread_id = self._guard, get_ident()
         guard.serving = self.receiver
         try:
             if not self._context.started or not self.listening or self._redelivery.paused:
                 return False
-            if guard.active_thread or guard.owner != me:
+            if guard.active_thread or guard.owner != thread_id:
                 return True  # the application is using the session or has it back, so the dispatcher must check again
-            guard.active_thread = me
+            guard.active_thread = thread_id
             guard.dispatcher_taking = True
             try:
                 taken = self.listener_delivery.take()
@@ -207,9 +207,9 @@ class ConsumerCore:
         limit = CloseLimit(session.clock, timeout)
         if self.closed:
             return CloseReport()
-        me = get_ident()
-        in_signal_handler = guard.active_thread == me  # waiting for the interrupted call would deadlock
-        on_dispatcher = guard.is_dispatcher(me)
+        thread_id = get_ident()
+        in_signal_handler = guard.active_thread == thread_id  # waiting for the interrupted call would deadlock
+        on_dispatcher = guard.is_dispatcher(thread_id)
         if on_dispatcher and self._being_served and not immediate:
             self._check_close_in_listener()
         self.feed.mark_closing()
@@ -226,7 +226,7 @@ class ConsumerCore:
         except CloseTimeout:
             raise
         except BaseException:
-            if not self._delivering_rest:
+            if not self._delivering_remaining:
                 session.background.post(lambda: self._resume_close(immediate))
             raise
         return self._report()
@@ -257,7 +257,7 @@ class ConsumerCore:
         buffer = self.intake.buffer
         if self._counts_at_close is None:
             self._counts_at_close = (buffer.delivered, buffer.released, buffer.discarded)
-        self._delivering_rest = (
+        self._delivering_remaining = (
             self.listener_delivery.listener is not None
             and self.destination.read_ahead_close_policy is ReadAheadClosePolicy.DELIVER_ALL
             and not immediate
@@ -265,17 +265,17 @@ class ConsumerCore:
         )
         self.intake.close(
             earlier(deadline, self._session.request_deadline()),
-            discard_taken=not (self._delivering_rest or self._session.transacted),
+            discard_taken=not (self._delivering_remaining or self._session.transacted),
             keep_receiver=True,
         )
-        self.feed.redelivery_timer.end()  # after the demand has ended, or the messages would come straight back
+        self.feed.redelivery_timer.close()  # after the demand has ended, or the messages would come straight back
         self.owner.update_delivery()  # a listener that was set meanwhile gets the rest
 
     def _close_after_call(self) -> CloseReport:
         """Leave the rest of a close from a listener to the dispatcher, and return the expected report."""
         self._end_after_call = True
         report = self._report()
-        remaining = self.intake.buffered if self._delivering_rest else 0
+        remaining = self.intake.buffered if self._delivering_remaining else 0
         if not self._being_served:
             self.owner.end_after_call(self)
         return CloseReport(report.delivered + remaining, report.released, report.discarded)
@@ -283,7 +283,7 @@ class ConsumerCore:
     def end_when_drained(self) -> None:
         """Finish a close from a listener: now, or after the listener has had the remaining messages."""
         self._end_after_call = True
-        if not (self._delivering_rest and self.feed.queue):
+        if not (self._delivering_remaining and self.feed.queue):
             self._end()
 
     def _wait_for_calls(self, limit: CloseLimit) -> None:
@@ -291,13 +291,13 @@ class ConsumerCore:
         pause = SystemWakeup()
         while True:
             running = self._being_served
-            if not running and self._delivering_rest and not (self._context.started and self.listener_delivery.listener):
-                self._delivering_rest = False  # the connection was stopped or the listener removed meanwhile
-            remaining = self.intake.buffered if self._delivering_rest and self._guard.dispatching else 0
+            if not running and self._delivering_remaining and not (self._context.started and self.listener_delivery.listener):
+                self._delivering_remaining = False  # the connection was stopped or the listener removed meanwhile
+            remaining = self.intake.buffered if self._delivering_remaining and self._guard.dispatching else 0
             receiving = self.reader.blocks_close
             if not (running or remaining or receiving):
                 return
-            if limit.is_over(self.owner.delivered):
+            if limit.has_expired(self.owner.delivered):
                 if running:
                     reason = "its listener is still running"
                 elif remaining:
@@ -315,7 +315,7 @@ class ConsumerCore:
         """Continue an interrupted close, which may not even have begun, because the application may never call it again."""
         if self._counts_at_close is None:
             self._begin_close(immediate, self._session.request_deadline())
-        if not (self._being_served or self.reader.blocks_close or self._delivering_rest):
+        if not (self._being_served or self.reader.blocks_close or self._delivering_remaining):
             self._end()
 
     def _end(self) -> None:
@@ -325,7 +325,7 @@ class ConsumerCore:
             return
         if not self._being_served:
             feed.restore_pending()
-        self._delivering_rest = False
+        self._delivering_remaining = False
         feed.drop_enlisted()
         self.intake.release_buffered()
         self.intake.discard_taken()

@@ -7,7 +7,7 @@ from jmsclient.errors import RequestTimeoutError
 from jmsclient.jms.core.session_resources import SessionResources
 from jmsclient.prefetch.intake import Intake
 
-DRAIN_TIME = 1.0
+DRAIN_TIMEOUT = 1.0
 """The most seconds past its timeout that a receive with prefetch waits for the broker to finish a drain."""
 MIN_WAIT = 0.05
 """The fewest seconds that a receive waits if the broker cannot confirm that no message is in transit (IF-18)."""
@@ -34,7 +34,7 @@ class ConsumerDemand:
     def drain(self) -> WaitSteps[None]:
         """Receive the messages that the broker has ready, and cancel the rest of the demand.
 
-        With a window, a slow message, such as a large one, can still enter the buffer later. So this waits only `DRAIN_TIME`,
+        With a window, a slow message, such as a large one, can still enter the buffer later. So this waits only `DRAIN_TIMEOUT`,
         and the next receive that has to wait finishes the drain.
         """
         if not self._buffer.window:
@@ -42,7 +42,7 @@ class ConsumerDemand:
             return
         session = self._session
         try:
-            yield from as_steps(self._intake.end_demand, session.clock.deadline(min(session.request_timeout, DRAIN_TIME)))
+            yield from as_steps(self._intake.end_demand, session.clock.deadline(min(session.request_timeout, DRAIN_TIMEOUT)))
         except RequestTimeoutError:
             pass  # the demand is unknown until the next drain
 

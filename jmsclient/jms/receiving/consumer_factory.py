@@ -27,9 +27,9 @@ from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Receiver, ReceiverSpec, SubscriptionKind
 
 DEFAULT_PREFETCH = 100
-_SETTLED_AT_ONCE = (AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK)
-_USUAL_OUTCOME = ("accepted", None)
-_NEEDS: dict[SubscriptionKind, tuple[str, ...]] = {
+_AUTOMATIC_MODES = (AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK)
+_DEFAULT_OUTCOMES = ("accepted", None)
+_REQUIRED_CAPABILITIES: dict[SubscriptionKind, tuple[str, ...]] = {
     "queue": (),
     "browse": ("browse",),
     "topic": ("topics",),
@@ -64,9 +64,9 @@ def checked_selector(selector: str | None, capabilities: Capabilities) -> str | 
 def checked_kind(kind: SubscriptionKind, destination: Destination, capabilities: Capabilities) -> SubscriptionKind:
     """Raises UnsupportedFeatureError where the provider lacks what this kind needs."""
     capabilities.check_destination(destination)
-    for needed in _NEEDS[kind]:
-        if not getattr(capabilities, needed):
-            raise UnsupportedFeatureError(f"{destination.address}: this broker does not support {needed.replace('_', ' ')}")
+    for capability in _REQUIRED_CAPABILITIES[kind]:
+        if not getattr(capabilities, capability):
+            raise UnsupportedFeatureError(f"{destination.address}: this broker does not support {capability.replace('_', ' ')}")
     return kind
 
 
@@ -105,7 +105,7 @@ def checked_owner(session: SessionCore, destination: Destination) -> Destination
 
 def checked_at_most_once(session: SessionCore, at_most_once: bool) -> bool:
     """IF-25: what is settled when it is sent leaves nothing to acknowledge, commit or roll back."""
-    if at_most_once and session.acknowledge_mode not in _SETTLED_AT_ONCE:
+    if at_most_once and session.acknowledge_mode not in _AUTOMATIC_MODES:
         raise ConfigurationError(
             f"at_most_once: this session is {session.acknowledge_mode.name}, but pre-settled messages cannot be redelivered; "
             "use an AUTO or DUPS_OK session"
@@ -118,7 +118,7 @@ def checked_default_outcome(default_outcome: str | None, at_most_once: bool) -> 
     are. Raises ConfigurationError."""
     if default_outcome is not None and not isinstance(default_outcome, str):
         raise ConfigurationError(f"default_outcome={default_outcome!r}: expected accepted, rejected, released or modified")
-    if not at_most_once and default_outcome not in _USUAL_OUTCOME:
+    if not at_most_once and default_outcome not in _DEFAULT_OUTCOMES:
         raise ConfigurationError(
             f"default_outcome={default_outcome!r}: this consumer settles each message explicitly; "
             "add at_most_once=True, or remove default_outcome"
@@ -180,11 +180,11 @@ def open_consumer(
     create_reader: Callable[[ConsumerFeed], ConsumerReader] = BlockingReader,
 ) -> ConsumerCore:
     """Apply the destination's configured settings and open a consumer. Raises as `Session.create_consumer` does."""
-    settings, named = session.context.destination_settings, spec.destination
+    settings, destination = session.context.destination_settings, spec.destination
     request = ConsumerRequest(
-        spec=replace(spec, destination=settings.resolve(named)),
-        prefetch=settings.prefetch(named) if prefetch is None else checked_prefetch(prefetch),
-        options=settings.options(named, options),
+        spec=replace(spec, destination=settings.resolve(destination)),
+        prefetch=settings.prefetch(destination) if prefetch is None else checked_prefetch(prefetch),
+        options=settings.options(destination, options),
         create_reader=create_reader,
     )
     session.context.capabilities.check_destination(request.spec.destination)
@@ -255,7 +255,7 @@ def _attach(session: SessionCore, request: ConsumerRequest) -> ConsumerCore:
     )
     reference = weakref.ref(consumer)
     session.context.background.call(lambda: session.consumers.add(reference))
-    BufferSweeper(consumer, session.resources, options).plan()
+    BufferSweeper(consumer, session.resources, options).schedule_check()
     failure = session.context.failure
     if failure is not None:
         intake.closed(failure)

@@ -27,7 +27,7 @@ from jmsclient.options import AcknowledgeMode
 from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import ACCEPT, Arrival, Receiver
 
-SKIP_TIME = 0.1
+SKIP_EXPIRED_TIMEOUT = 0.1
 """Seconds past its timeout for which a receive keeps skipping expired messages to find a valid one."""
 
 
@@ -167,7 +167,7 @@ class ConsumerFeed:
             return [arrival]
         redeliver = partial(self.intake.redeliver_taken, arrival)
         if delay:
-            self.redelivery_timer.after(delay, (arrival,), redeliver)
+            self.redelivery_timer.hold(delay, (arrival,), redeliver)
         else:
             redeliver()
         return []
@@ -194,7 +194,7 @@ class ConsumerFeed:
         """Whether no message is buffered or requested."""
         return not (self.queue or self.buffer.granted)
 
-    def more_may_come(self) -> bool:
+    def can_expect_messages(self) -> bool:
         """Return whether to wait for a message. Raises the reason why none will come, unless that is a close or a quiesce."""
         self.session.guard.check_alive()
         if self.intake.ended:

@@ -15,8 +15,8 @@ from collections.abc import Iterator
 from typing import TypeVar
 
 from jmsclient.errors import MessageFormatError
-from jmsclient.jms.receiving.consumer_demand import DRAIN_TIME
-from jmsclient.jms.receiving.consumer_feed import SKIP_TIME, ConsumerFeed
+from jmsclient.jms.receiving.consumer_demand import DRAIN_TIMEOUT
+from jmsclient.jms.receiving.consumer_feed import SKIP_EXPIRED_TIMEOUT, ConsumerFeed
 from jmsclient.message import Message
 from jmsclient.transport.contract import ACCEPT, RETRY, Arrival
 
@@ -66,16 +66,16 @@ class BlockingReader(ConsumerReader):
     def receive_body(self, body_type: type[B], timeout: float | None) -> B | None:
         """Receive a message and return its body. The message stays in the buffer if its body has another type."""
         feed, guard = self._feed, self._guard
-        me = get_ident()
+        thread_id = get_ident()
         if feed.closed or feed.closing:
             raise feed.closed_error()
         if guard.active_thread:
             raise guard.busy_error()
-        guard.active_thread = me
+        guard.active_thread = thread_id
         self.active = True
         try:
             if guard.owner:
-                guard.check_owner(me)
+                guard.check_owner(thread_id)
             arrival = self.take(timeout)
             if arrival is None:
                 return None
@@ -107,7 +107,7 @@ class BlockingReader(ConsumerReader):
                 arrival = feed.pop()
                 if arrival is not None:
                     return arrival
-                if deadline is not None and context.clock.monotonic() > deadline + SKIP_TIME:
+                if deadline is not None and context.clock.monotonic() > deadline + SKIP_EXPIRED_TIMEOUT:
                     return None
             if not waited:
                 deadline = context.clock.deadline(feed.demand.wait_time(timeout))
@@ -118,7 +118,7 @@ class BlockingReader(ConsumerReader):
     def _wait(self, deadline: float | None) -> bool:
         """Wait for a change and return True. At the deadline, drain (IF-18, RA-13) and return whether a message arrived."""
         feed, session = self._feed, self._session
-        if not feed.more_may_come():
+        if not feed.can_expect_messages():
             return False
         if self._guard.owner:
             self._guard.check_owner(get_ident())
@@ -130,12 +130,12 @@ class BlockingReader(ConsumerReader):
                 feed.demand.request()
             if started and feed.queue:
                 return True
-            left = session.clock.remaining(deadline)
+            remaining = session.clock.remaining(deadline)
             feed.flush_acknowledgements()
-            if left is None or left > 0:
+            if remaining is None or remaining > 0:
                 if feed.intake.demand_unknown:  # repeat the unfinished drain soon
-                    left = DRAIN_TIME if left is None else min(left, DRAIN_TIME)
-                session.wakeup.wait(left)
+                    remaining = DRAIN_TIMEOUT if remaining is None else min(remaining, DRAIN_TIMEOUT)
+                session.wakeup.wait(remaining)
                 return True
             if not started or feed.closing:
                 return False
@@ -164,7 +164,7 @@ class BlockingReader(ConsumerReader):
         plain_auto = not (feed.manual_acknowledge or feed.transacted or feed.traced or feed.batcher is not None)
         while True:
             message: Message | None = None
-            me = get_ident()
+            thread_id = get_ident()
             # Hot path: `next_message` and `ConsumerFeed.pop` without their calls, for an ordinary buffered message.
             if (
                 plain_auto
@@ -173,13 +173,13 @@ class BlockingReader(ConsumerReader):
                 and feed.pending is None
                 and not (guard.active_thread or guard.owner or feed.closing or feed.closed)
             ):
-                guard.active_thread = me
+                guard.active_thread = thread_id
                 self.active = True
                 try:
-                    done = self._current
-                    if done is not None:
-                        if not done.settled:
-                            done.receiver.accept(done)
+                    previous = self._current
+                    if previous is not None:
+                        if not previous.settled:
+                            previous.receiver.accept(previous)
                         self._current = None
                     try:  # without the GIL, another thread can remove the head before the pop
                         feed.pending = head = queue[0]
@@ -210,20 +210,20 @@ class BlockingReader(ConsumerReader):
     def next_message(self) -> Message | None:
         """Acknowledge the loop's current message and wait for the next. Return None once the consumer is closed."""
         feed, guard = self._feed, self._guard
-        me = get_ident()
+        thread_id = get_ident()
         if feed.closed or feed.closing:
             return None
         if guard.active_thread:
             raise guard.busy_error()
-        guard.active_thread = me
+        guard.active_thread = thread_id
         self.active = True
         try:
             if guard.owner:
-                guard.check_owner(me)
-            done = self._current
-            if done is not None:
-                if not done.settled:
-                    feed.accept(done)
+                guard.check_owner(thread_id)
+            previous = self._current
+            if previous is not None:
+                if not previous.settled:
+                    feed.accept(previous)
                 self._current = None
             arrival = self.take(None)
             if arrival is None:

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from functools import partial
 
 from jmsclient.jms.receiving.consumer_feed import ConsumerFeed
-from jmsclient.jms.receiving.redelivery_timer import retry_served
+from jmsclient.jms.receiving.redelivery_timer import retry_if_connected
 from jmsclient.transport.contract import RETRY, Arrival, Outcome, Verb
 
 
@@ -49,12 +49,12 @@ class ListenerRedelivery:
         self._held += 1
         self.paused = keep_order or self._held >= max(1, self._intake.buffer.window // 2)
         if delay:
-            self._timer.after(self._limit_hold_time(delay), (arrival,), partial(self._release, arrival))
+            self._timer.hold(self._limit_hold_time(delay), (arrival,), partial(self._release, arrival))
         else:
             self._release(arrival)
 
     def _release(self, arrival: Arrival) -> None:
-        retry_served(self._session.transport_session, (arrival,))
+        retry_if_connected(self._session.transport_session, (arrival,))
         self._held -= 1
         self.paused = False
         if self.keeping_order:

@@ -27,40 +27,40 @@ class RedeliveryTimer:
         self._held_back = held_back
         self._background = background
         self._clock = clock
-        self._waiting: list[tuple[Sequence[Arrival], Callable[[], object]]] = []
+        self._entries: list[tuple[Sequence[Arrival], Callable[[], object]]] = []
         self._ended = False
 
     def __len__(self) -> int:
-        return sum(len(arrivals) for arrivals, _ in self._waiting)
+        return sum(len(arrivals) for arrivals, _ in self._entries)
 
-    def after(self, delay: float, arrivals: Sequence[Arrival], give_back: Callable[[], object]) -> None:
-        """Hold these, and have `give_back` called when `delay` seconds are over, or `end` is called; at once, if it was."""
+    def hold(self, delay: float, arrivals: Sequence[Arrival], release: Callable[[], object]) -> None:
+        """Hold these, and have `release` called when `delay` seconds are over, or `end` is called; at once, if it was."""
         if not arrivals:
             return
         if self._ended:
-            give_back()
+            release()
             return
-        waits = (arrivals, give_back)
+        entry = (arrivals, release)
         self._held_back.update((id(arrival), arrival) for arrival in arrivals)
-        self._waiting.append(waits)
-        self._background.post_at(self._clock.monotonic() + delay, lambda: self._over(waits))
+        self._entries.append(entry)
+        self._background.post_at(self._clock.monotonic() + delay, lambda: self._release(entry))
 
-    def end(self) -> None:
+    def close(self) -> None:
         """The consumer is being closed: everything goes back now, oldest first, and nothing waits from here on."""
         self._ended = True
-        for waits in tuple(self._waiting):
-            self._over(waits)
+        for entry in tuple(self._entries):
+            self._release(entry)
 
-    def _over(self, waits: tuple[Sequence[Arrival], Callable[[], object]]) -> None:
-        if not any(one is waits for one in self._waiting):
+    def _release(self, entry: tuple[Sequence[Arrival], Callable[[], object]]) -> None:
+        if not any(other is entry for other in self._entries):
             return  # its delay ended before its time
-        self._waiting = [one for one in self._waiting if one is not waits]
-        arrivals, give_back = waits
-        give_back()
+        self._entries = [other for other in self._entries if other is not entry]
+        arrivals, release = entry
+        release()
         for arrival in arrivals:
             del self._held_back[id(arrival)]
 
 
-def retry_served(session: TransportSession, arrivals: Sequence[Arrival]) -> None:
+def retry_if_connected(session: TransportSession, arrivals: Sequence[Arrival]) -> None:
     """Give these back as counted attempts, but for those whose link was lost meanwhile: the provider has them back already."""
     settle_by_receiver([arrival for arrival in arrivals if session.serves(arrival.receiver)], RETRY)

@@ -42,13 +42,13 @@ class CountersByDestination:
     def __init__(self) -> None:
         self._closed: dict[str, BufferCounters] = {}
 
-    def closed(self, address: str, counters: BufferCounters) -> None:
+    def add_closed(self, address: str, counters: BufferCounters) -> None:
         """A consumer of that destination counted this, and counts no more."""
         self._closed[address] = sum_counters((self._closed.get(address, ZERO_COUNTERS), counters))
 
-    def totals(self, living: Iterable[tuple[str, BufferCounters]]) -> ReadAheadTotals:
-        """The counters of closed consumers and of `living` ones, which are open, together."""
-        found = dict(self._closed)
-        for address, counters in living:
-            found[address] = sum_counters((found.get(address, ZERO_COUNTERS), counters))
-        return ReadAheadTotals(total=sum_counters(found.values()), destinations=MappingProxyType(found))
+    def totals(self, open_consumers: Iterable[tuple[str, BufferCounters]]) -> ReadAheadTotals:
+        """The counters of closed consumers and of `open_consumers` ones, which are open, together."""
+        by_address = dict(self._closed)
+        for address, counters in open_consumers:
+            by_address[address] = sum_counters((by_address.get(address, ZERO_COUNTERS), counters))
+        return ReadAheadTotals(total=sum_counters(by_address.values()), destinations=MappingProxyType(by_address))

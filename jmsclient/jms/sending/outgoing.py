@@ -83,17 +83,17 @@ class SendOptions:
         self.delivery_delay = delivery_delay
 
 
-def contents(bodies: Iterable[object], sending: SendOptions, ids: MessageIds, now: float) -> list[PlainContent]:
+def contents(bodies: Iterable[object], options: SendOptions, ids: MessageIds, now: float) -> list[PlainContent]:
     """The contents to send, in order. `now` is wall-clock seconds. Raises MessageFormatError for a body that no message can carry.
 
     Hot path, so it is long: plain stores are five times as fast as a call with fourteen keywords (0.1 against 0.5 us), and what
     all have in common is looked up once.
     """
-    made: list[PlainContent] = []
+    results: list[PlainContent] = []
     new, prefix, number = PlainContent.__new__, ids.prefix, ids.number
-    address, persistent, priority = sending.address, sending.persistent, sending.priority
-    expiration = now + sending.time_to_live if sending.time_to_live else None
-    delivery_time = now + sending.delivery_delay if sending.delivery_delay else None
+    address, persistent, priority = options.address, options.persistent, options.priority
+    expiration = now + options.time_to_live if options.time_to_live else None
+    delivery_time = now + options.delivery_delay if options.delivery_delay else None
     for body in bodies:
         content = new(PlainContent)
         content.content_type = content.wire = None
@@ -104,7 +104,7 @@ def contents(bodies: Iterable[object], sending: SendOptions, ids: MessageIds, no
             content.kind = _BYTES
             content.size = len(body)
         elif isinstance(body, Message):
-            made.append(_from_message(body, sending, f"{prefix}{number()}", now))
+            results.append(_from_message(body, options, f"{prefix}{number()}", now))
             continue
         else:
             content.kind, body, content.content_type = checked_body(body)
@@ -119,21 +119,21 @@ def contents(bodies: Iterable[object], sending: SendOptions, ids: MessageIds, no
         content.expiration = expiration
         content.delivery_time = delivery_time
         content.sequence = 0
-        made.append(content)
-    return made
+        results.append(content)
+    return results
 
 
-def batch(bodies: list[object], sending: SendOptions, ids: MessageIds, now: float) -> Sequence[PlainContent]:
+def batch(bodies: list[object], options: SendOptions, ids: MessageIds, now: float) -> Sequence[PlainContent]:
     """As `contents`; texts that neither expire nor wait for a time are made when somebody looks at them. The list is ours."""
-    if sending.time_to_live or sending.delivery_delay or set(map(type, bodies)) != _ONLY_TEXT:
-        return contents(bodies, sending, ids, now)
+    if options.time_to_live or options.delivery_delay or set(map(type, bodies)) != _ONLY_TEXT:
+        return contents(bodies, options, ids, now)
     prefix, number = ids.prefix, ids.number
     return Texts(
         cast(list[str], bodies),
         [f"{prefix}{number()}" for _ in bodies],
-        destination=sending.address,
-        persistent=sending.persistent,
-        priority=sending.priority,
+        destination=options.address,
+        persistent=options.persistent,
+        priority=options.priority,
         timestamp=now,
     )
 
@@ -150,10 +150,10 @@ def outgoing(
     delivery_delay: float = 0.0,
 ) -> PlainContent:
     """The content of one message to send; arguments and errors are those of `SendOptions`. `now` is wall-clock seconds."""
-    sending = SendOptions(
+    options = SendOptions(
         destination, persistent=persistent, priority=priority, time_to_live=time_to_live, delivery_delay=delivery_delay
     )
-    return _from_message(message, sending, message_id, now)
+    return _from_message(message, options, message_id, now)
 
 
 def overridden(
@@ -168,19 +168,19 @@ def overridden(
     """Return a copy with the given headers and properties, or the message itself if none is given."""
     if properties is None and correlation_id is reply_to is type is content_type is content_encoding is None:
         return message
-    old = message.content
+    source = message.content
     copy = Message(
-        kind=old.kind,
+        kind=source.kind,
         properties=properties,
-        correlation_id=old.header("correlation_id") if correlation_id is None else correlation_id,
-        reply_to=old.header("reply_to") if reply_to is None else reply_to,
-        type=old.header("type") if type is None else type,
+        correlation_id=source.header("correlation_id") if correlation_id is None else correlation_id,
+        reply_to=source.header("reply_to") if reply_to is None else reply_to,
+        type=source.header("type") if type is None else type,
     )
     content = copy._own()
-    content.wire = _wire_to_send(old)
-    copy._body = content._body = checked_body(old.body(), old.kind, nested=content.wire is not None)[1]
+    content.wire = _wire_to_send(source)
+    copy._body = content._body = checked_body(source.body(), source.kind, nested=content.wire is not None)[1]
     content._properties = {**message._properties_to_send(), **content.properties()}
-    content.content_type = old.header("content_type")
+    content.content_type = source.header("content_type")
     if content_type is not None or content_encoding is not None:
         content.set_content_headers(content_type, content_encoding)
     return copy
@@ -210,31 +210,31 @@ def _wire_to_send(content: Content) -> WireDetails | None:
     return None if wire is None else wire.for_new_message(is_text=content.kind is _TEXT)
 
 
-def _from_message(message: Message, sending: SendOptions, message_id: str, now: float) -> PlainContent:
-    old = message.content
-    body = old.body()  # a copy: what the caller does to theirs afterwards is not sent
-    wire = _wire_to_send(old)
+def _from_message(message: Message, options: SendOptions, message_id: str, now: float) -> PlainContent:
+    source = message.content
+    body = source.body()  # a copy: what the caller does to theirs afterwards is not sent
+    wire = _wire_to_send(source)
     if type(body) is dict or type(body) is list:
-        body = checked_body(body, old.kind, nested=wire is not None)[1]  # theirs could be changed since it was checked
+        body = checked_body(body, source.kind, nested=wire is not None)[1]  # theirs could be changed since it was checked
     properties = message._properties_to_send() or None
     if properties:
         properties.pop(ORIGINAL_ID, None)  # every send has a new identity, even if the application copied this
     content = PlainContent.__new__(PlainContent)  # plain stores, as above
-    content.kind = old.kind
+    content.kind = source.kind
     content._body = body
     content._properties = properties
-    content.correlation_id = old.header("correlation_id")
-    content.reply_to = old.header("reply_to")
-    content.type = old.header("type")
-    content.content_type = old.header("content_type")
+    content.correlation_id = source.header("correlation_id")
+    content.reply_to = source.header("reply_to")
+    content.type = source.header("type")
+    content.content_type = source.header("content_type")
     content.wire = wire
     content.message_id = message_id
     content.timestamp = now
-    content.destination = sending.address
-    content.persistent = sending.persistent
-    content.priority = sending.priority
-    content.expiration = now + sending.time_to_live if sending.time_to_live else None
-    content.delivery_time = now + sending.delivery_delay if sending.delivery_delay else None
+    content.destination = options.address
+    content.persistent = options.persistent
+    content.priority = options.priority
+    content.expiration = now + options.time_to_live if options.time_to_live else None
+    content.delivery_time = now + options.delivery_delay if options.delivery_delay else None
     content.size = len(body) if body.__class__ is bytes else body_size(body)
     content.size += metadata_size(properties, content.correlation_id, content.reply_to, content.type)
     content.sequence = 0

@@ -86,7 +86,7 @@ class PipelinedSend:
             receipts = self._finish(batch)
         except JmsClientError as error:
             self._last = None
-            outcome = BatchOutcome.of(error, batch)
+            outcome = BatchOutcome.from_error(error, batch)
             if successor is not None:
                 outcome.add(self._abort(successor))
             outcome.unsent += [content.message_id for content in unsent if content.message_id is not None]
@@ -103,7 +103,7 @@ class PipelinedSend:
         try:
             return BatchOutcome(confirmed=ids_of(self._finish(successor)))
         except JmsClientError as error:
-            return BatchOutcome.of(error, successor)
+            return BatchOutcome.from_error(error, successor)
 
 
 class BatchOutcome:
@@ -115,7 +115,7 @@ class BatchOutcome:
         self.unsent = list(unsent)
 
     @classmethod
-    def of(cls, error: JmsClientError, batch: Begun) -> BatchOutcome:
+    def from_error(cls, error: JmsClientError, batch: Begun) -> BatchOutcome:
         """Return a failed batch's outcome. Any error but a SendError means that none of it was sent."""
         if isinstance(error, SendError):
             return cls(confirmed=error.confirmed, in_doubt=error.in_doubt, unsent=error.unsent)

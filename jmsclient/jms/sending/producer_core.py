@@ -26,9 +26,9 @@ from jmsclient.transport.contract import Begun, Receipt, Sender
 
 SEND_BATCH_SIZE = 256
 """Messages per batch of a `send_many`. At most two batches are in transit, so an endless iterable does not fill the memory."""
-STALE_AFTER = 0.01
+MAX_TIMESTAMP_AGE = 0.01
 """Seconds after which the timestamps of an unsent batch are renewed."""
-_ANYWHERE = Queue("anywhere")
+_PLACEHOLDER_DESTINATION = Queue("anywhere")
 
 
 class ProducerCore:
@@ -63,7 +63,7 @@ class ProducerCore:
         self.send_timeout = context.default_send_timeout if send_timeout is None else send_timeout
         self.persistent = persistent
         self.defaults = SendOptions(
-            self.destination or _ANYWHERE,
+            self.destination or _PLACEHOLDER_DESTINATION,
             persistent=persistent,
             priority=priority,
             time_to_live=time_to_live,
@@ -147,7 +147,7 @@ class ProducerCore:
         """Add the trace context to a batch that is about to be sent, and make its times count from now."""
         if span is not None:
             span.inject(messages)
-        if isinstance(messages, list) and (age := self._clock.wall() - messages[0].timestamp) > STALE_AFTER:
+        if isinstance(messages, list) and (age := self._clock.wall() - messages[0].timestamp) > MAX_TIMESTAMP_AGE:
             for content in messages:
                 content.timestamp += age
                 content.expiration = content.expiration and content.expiration + age

@@ -40,7 +40,7 @@ _MQMT_REPLY = Int(2)
 _MQ_ID_BYTES = 24
 
 
-def prepare_reply(request: Message, body: object, given: SendArguments, rule: ReplyRule) -> tuple[Destination, SendArguments]:
+def prepare_reply(request: Message, body: object, overrides: SendArguments, rule: ReplyRule) -> tuple[Destination, SendArguments]:
     """Return the destination and the send arguments of a reply.
 
     Raises:
@@ -55,13 +55,15 @@ def prepare_reply(request: Message, body: object, given: SendArguments, rule: Re
             "send it with request() or reply_to="
         )
     destination = plain_destination(address, for_reply=True)
-    arguments: SendArguments = {"persistent": request.persistent, **given}
-    arguments["correlation_id"] = given.get("correlation_id") or _correlation_id(request, destination, rule) or _sent_id(request)
+    arguments: SendArguments = {"persistent": request.persistent, **overrides}
+    arguments["correlation_id"] = (
+        overrides.get("correlation_id") or _correlation_id(request, destination, rule) or _sent_id(request)
+    )
     if rule == "ibm_mq":
-        own = body.properties if isinstance(body, Message) else {}
-        properties = {**own, **(given.get("properties") or {})}
+        body_properties = body.properties if isinstance(body, Message) else {}
+        properties = {**body_properties, **(overrides.get("properties") or {})}
         if properties.get("JMS_IBM_MsgType") in (None, request.properties.get("JMS_IBM_MsgType")):  # or copied from the request
-            arguments["properties"] = {**(given.get("properties") or {}), "JMS_IBM_MsgType": _MQMT_REPLY}
+            arguments["properties"] = {**(overrides.get("properties") or {}), "JMS_IBM_MsgType": _MQMT_REPLY}
     return destination, arguments
 
 
@@ -147,18 +149,18 @@ class ReplyQueue:
 
     @contextmanager
     def expect(
-        self, body: object, given: RequestArguments, timeout: float, on_reply: Callable[[Message], object]
+        self, body: object, overrides: RequestArguments, timeout: float, on_reply: Callable[[Message], object]
     ) -> Iterator[PendingRequest]:
         """Register a request. Inside the block, send it with its `arguments` and call `sent`. `on_reply` must not block."""
-        if "reply_to" in given:
+        if "reply_to" in overrides:
             raise ConfigurationError("request() sets reply_to itself; use send() to name your own reply queue")
-        key = given.get("correlation_id") or uuid4().hex
+        key = overrides.get("correlation_id") or uuid4().hex
         defaults: SendArguments = {"persistent": False, "time_to_live": timeout if math.isfinite(timeout) else None}
-        arguments: SendArguments = {**defaults, **given, "correlation_id": key, "reply_to": self._queue}
-        properties = {**(body.properties if isinstance(body, Message) else {}), **(given.get("properties") or {})}
+        arguments: SendArguments = {**defaults, **overrides, "correlation_id": key, "reply_to": self._queue}
+        properties = {**(body.properties if isinstance(body, Message) else {}), **(overrides.get("properties") or {})}
         keys = [key, _as_mq_id(key)] if isinstance(key, str) else [key]
         with self._lock:
-            if any(one.keys[0] == key for one in self._pending.get(key, ())):
+            if any(pending.keys[0] == key for pending in self._pending.get(key, ())):
                 raise IllegalStateError(f"another request is waiting with correlation_id={key!r}; use a unique id or omit it")
             self._requests += 1
             request = PendingRequest(arguments, on_reply, self._requests)
@@ -205,9 +207,9 @@ class ReplyQueue:
             key = reply.correlation_id or ""
             if requests := self._pending.get(key):
                 # A tag or a shortened id can fit several requests, and a guess could give one the reply of another.
-                own = tuple(request for request in requests if request.keys[0] == key) or requests
-                if len(own) == 1:
-                    own[0].on_reply(reply)
+                matches = tuple(request for request in requests if request.keys[0] == key) or requests
+                if len(matches) == 1:
+                    matches[0].on_reply(reply)
             elif self._sending:
                 self._unmatched.append((self._requests, reply))
 

@@ -45,15 +45,15 @@ class DestinationSettings:
     def __init__(self, values: Iterable[TableValue] = ()) -> None:
         self.values = list(values)
         self._cached = lru_cache(maxsize=1024)(self._resolve)
-        for one in self.values:
-            if one.key == "name":
-                self._check_name(one)
+        for value in self.values:
+            if value.key == "name":
+                self._check_name(value)
 
     @classmethod
     def read(cls) -> DestinationSettings:
         """Read the environment and the settings file. Tests keep the code's names. Raises ConfigurationError."""
         values = read_tables("destinations", _PARSERS, {"physical_name": "name"})
-        return cls(one for one in values if one.key != "name" or not in_test())
+        return cls(value for value in values if value.key != "name" or not in_test())
 
     def of(self, destination: Destination) -> dict[str, TableValue]:
         """Return a destination's settings by key."""
@@ -76,12 +76,12 @@ class DestinationSettings:
 
     def prefetch(self, destination: Destination) -> int | None:
         """Return the configured prefetch, if any."""
-        found = self.of(destination).get("prefetch")
-        return None if found is None else int(found.value)
+        setting = self.of(destination).get("prefetch")
+        return None if setting is None else int(setting.value)
 
-    def options(self, destination: Destination, given: ConsumerOptions | None = None) -> ConsumerOptions:
+    def options(self, destination: Destination, options: ConsumerOptions | None = None) -> ConsumerOptions:
         """Return the given options with the configured buffer sizes."""
-        return with_defaults(given or ConsumerOptions(), self.of(destination))
+        return with_defaults(options or ConsumerOptions(), self.of(destination))
 
     def _resolve(self, destination: Destination, _queue_manager: str | None) -> Destination:
         """The queue manager is an argument for the cache, because `==` ignores it."""
@@ -91,7 +91,9 @@ class DestinationSettings:
             if base.scheme != destination.scheme:
                 raise ConfigurationError(f"{name.origin} names a {base.scheme}, but the code uses {destination.address}")
         changes = {attribute: values[key].value for key, attribute in FLAGS.items() if key in values}
-        changes |= {one.name: value for one in fields(destination) if (value := getattr(destination, one.name)) != one.default}
+        changes |= {
+            field.name: value for field in fields(destination) if (value := getattr(destination, field.name)) != field.default
+        }
         changes["name"] = base.name
         return replace(base, **changes)
 

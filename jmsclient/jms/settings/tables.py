@@ -50,16 +50,16 @@ def in_test() -> bool:
 
 def read_tables(section: str, parsers: Mapping[str, ValueParser], aliases: Mapping[str, str]) -> list[TableValue]:
     """Return a section's values in rising precedence. Raises ConfigurationError for an unknown key or an invalid value."""
-    keys = {_folded(key): key for key in parsers} | {_folded(alias): key for alias, key in aliases.items()}
+    keys = {_normalize_key(key): key for key in parsers} | {_normalize_key(alias): key for alias, key in aliases.items()}
     values = []
     for from_environment, entries in ((False, _file_entries(section)), (True, _variables(section))):
-        for pattern, given, text, origin in entries:
-            if (key := keys.get(_folded(given))) is None:
-                similar = get_close_matches(_folded(given), keys, 1)
+        for pattern, raw_key, text, origin in entries:
+            if (key := keys.get(_normalize_key(raw_key))) is None:
+                similar = get_close_matches(_normalize_key(raw_key), keys, 1)
                 hint = f"did you mean {keys[similar[0]]}?" if similar else f"expected one of {', '.join(parsers)}"
-                if "." in given and _folded(given.rpartition(".")[2]) in keys:
-                    hint = f'quote a name that contains a dot: [{section}."{pattern}.{given.rpartition(".")[0]}"]'
-                raise ConfigurationError(f"{origin}: there is no setting {given!r}; {hint}")
+                if "." in raw_key and _normalize_key(raw_key.rpartition(".")[2]) in keys:
+                    hint = f'quote a name that contains a dot: [{section}."{pattern}.{raw_key.rpartition(".")[0]}"]'
+                raise ConfigurationError(f"{origin}: there is no setting {raw_key!r}; {hint}")
             if not text:
                 continue
             try:
@@ -67,12 +67,12 @@ def read_tables(section: str, parsers: Mapping[str, ValueParser], aliases: Mappi
             except (ValueError, JmsClientError) as error:
                 raise ConfigurationError(f"{origin}: {error}") from None
             values.append(TableValue(pattern=pattern, key=key, value=value, origin=origin, from_environment=from_environment))
-    return sorted(values, key=lambda one: (one.from_environment, "*" not in one.pattern, len(one.pattern)))
+    return sorted(values, key=lambda entry: (entry.from_environment, "*" not in entry.pattern, len(entry.pattern)))
 
 
 def matching(values: list[TableValue], *names: str) -> dict[str, TableValue]:
     """Return the winning value of each key for an object with these names."""
-    return {one.key: one for one in values if one.matches(*names)}
+    return {value.key: value for value in values if value.matches(*names)}
 
 
 def plain_parsers(annotations: Mapping[str, Any]) -> dict[str, ValueParser]:
@@ -98,7 +98,7 @@ def _parse(members: list[Any], text: str) -> object:
         with suppress(ValueError):
             if number in members and number(text) >= 0:
                 return number(text)
-    raise ValueError(f"expected {' or '.join(_TYPE_NAMES.get(one, one) for one in members)}, not {text!r}")
+    raise ValueError(f"expected {' or '.join(_TYPE_NAMES.get(member, member) for member in members)}, not {text!r}")
 
 
 def _file_entries(section: str) -> Iterator[tuple[str, str, str, str]]:
@@ -112,16 +112,16 @@ def _file_entries(section: str) -> Iterator[tuple[str, str, str, str]]:
         raise ConfigurationError(f'{section} in {path}: put each setting in a table [{section}.NAME], or [{section}."*"] for all')
     for pattern, table in tables.items():
         name = pattern if re.fullmatch(r"[\w-]+", pattern) else f'"{pattern}"'
-        for key, value in _dotted(table):
+        for key, value in _flatten(table):
             origin = f"{section}.{name}.{key} in {path}"
             if not isinstance(value, str | int | float):
                 raise ConfigurationError(f"{origin} is a {type(value).__name__}: expected text, a number or a boolean")
             yield pattern, key, str(value), origin
 
 
-def _dotted(table: Mapping[str, object], prefix: str = "") -> Iterator[tuple[str, object]]:
+def _flatten(table: Mapping[str, object], prefix: str = "") -> Iterator[tuple[str, object]]:
     for key, value in table.items():
-        yield from _dotted(value, f"{prefix}{key}.") if isinstance(value, dict) else [(prefix + key, value)]
+        yield from _flatten(value, f"{prefix}{key}.") if isinstance(value, dict) else [(prefix + key, value)]
 
 
 def _variables(section: str) -> Iterator[tuple[str, str, str, str]]:
@@ -138,11 +138,11 @@ def _as_variable(name: str) -> str:
     return re.sub(r"[^\w*]", "_", name).upper()
 
 
-def _folded(key: str) -> str:
+def _normalize_key(key: str) -> str:
     return re.sub(r"[_.]", "", key).lower()
 
 
 def with_defaults(options: Options, values: Mapping[str, TableValue]) -> Options:
     """Return a data class with the values applied to the fields that are still at their default."""
-    unset = [one.name for one in fields(options) if one.name in values and getattr(options, one.name) == one.default]
+    unset = [option.name for option in fields(options) if option.name in values and getattr(options, option.name) == option.default]
     return replace(options, **{name: values[name].value for name in unset}) if unset else options

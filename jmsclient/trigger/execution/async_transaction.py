@@ -40,7 +40,7 @@ class LentSessionState(SessionState):
     def open_producer(self, destination: str | Destination | None, **settings: Any) -> ProducerCore:
         return self.loan.open_producer(destination, **settings)
 
-    def check_owner(self, task: asyncio.Task[Any] | None = None, *, undoing: bool = False) -> None:
+    def check_owner(self, task: asyncio.Task[Any] | None = None, *, for_rollback: bool = False) -> None:
         if not self.lent:
             raise IllegalStateError(NOT_LENT)
         self.core.guard.check_owner(get_ident())
@@ -95,15 +95,15 @@ class AsyncHandlerTransaction(HandlerTransaction):
 
     def wait_for_sends(self) -> None:
         state = self._state  # each call has a time limit of its own, for as long as its loop runs
-        while state is not None and not state.ordered.last.done() and state.calls.loop.is_running():
-            concurrent.futures.wait([state.ordered.last], timeout=1.0)
+        while state is not None and not state.ordered.last_completion.done() and state.calls.loop.is_running():
+            concurrent.futures.wait([state.ordered.last_completion], timeout=1.0)
 
     def commit(self, works: Sequence[WorkItem]) -> None:
         """A send that fails after the handler has returned counts as if the handler had raised its error."""
         self.wait_for_sends()
         for sending in self._unanswered:
             if sending.fate is not SendFate.CONFIRMED and not self.loan.rollback_requested:
-                raise sending.error or IllegalStateError("a send of this transaction was not confirmed")
+                raise sending._error or IllegalStateError("a send of this transaction was not confirmed")
         super().commit(works)
 
     def failed(self, error: BaseException) -> None:
