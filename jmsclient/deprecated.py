@@ -150,6 +150,34 @@ FORWARDERS: dict[str, dict[str, str]] = {
         "on_task": "_on_task",
         "trace": "_trace",
     },
+    # history
+    "jmsclient.history.contract": {
+        "LISTED": "jmsclient.history.contract:HASHED_ID_LENGTH",
+        "LONGEST_ID": "jmsclient.history.contract:MAX_ID_BYTES",
+        "MANY": "jmsclient.history.contract:NO_LIMIT",
+        "as_listed": "jmsclient.history.contract:stored_id_from_listing",
+        "token_maker": "jmsclient.history.contract:token_factory",
+    },
+    "jmsclient.history.entries": {
+        "Stored": "jmsclient.history.entries:StoredEntry",
+        "frames": "jmsclient.history.entries:split_frames",
+    },
+    "jmsclient.history.entries.StoredEntry": {
+        "seen": "to_entry",
+        "undecided": "is_undecided",
+        "waited_too_long": "is_expired_join",
+    },
+    "jmsclient.history.redis.store.RedisHistory": {"__init__(shown)": "display_name"},
+    "jmsclient.history.rows": {"parked_of": "jmsclient.history.sql.rows:parked_from_row"},
+    "jmsclient.history.sql_tables": {
+        "Times": "jmsclient.history.sql.tables:StoreClock",
+        "given_text": "jmsclient.history.sql.tables:decode_key_part",
+        "kept_text": "jmsclient.history.sql.tables:encode_key",
+        "limit": "jmsclient.history.sql.tables:set_timeouts",
+        "may_be_of_one_connection": "jmsclient.history.sql.tables:is_in_memory",
+        "take_turns": "jmsclient.history.sql.tables:lock_entries",
+    },
+    "jmsclient.history.sqlite": {"SWEPT_AT_ONCE": "jmsclient.history.sql.sqlite:SWEEP_BATCH_SIZE"},
     # worker
     "jmsclient.worker.worker.Worker": {
         "connect_beside": "_config.connect",

@@ -132,8 +132,8 @@ def _independent_settlement(experiment: _Experiment) -> Result:
     if len(arrivals) < 3:
         return False, f"{len(arrivals)} of 3 arrived; turn the client's prefetch off"
     experiment.settle([arrival for arrival in arrivals if arrival.content.body() == "b"], ACCEPT)
-    left = experiment.consume_rest()
-    return left == ["a", "c"], f"accepting b of a, b, c left {', '.join(left) or 'nothing'}"
+    remaining = experiment.consume_rest()
+    return remaining == ["a", "c"], f"accepting b of a, b, c left {', '.join(remaining) or 'nothing'}"
 
 
 def _no_prefetch(experiment: _Experiment) -> Result:
@@ -158,14 +158,14 @@ def _transactions(experiment: _Experiment) -> Result:
     experiment.session.rollback(redelivery_delay=0.0, deadline=experiment.deadline)
     experiment.send("committed")
     experiment.session.commit(experiment.deadline)
-    left = experiment.consume_rest()
-    return left == ["committed"], f"received: {', '.join(left) or 'nothing'}"
+    remaining = experiment.consume_rest()
+    return remaining == ["committed"], f"received: {', '.join(remaining) or 'nothing'}"
 
 
 def _browse(experiment: _Experiment) -> Result:
     experiment.send("a", "b")
-    shown, left = len(experiment.receive(2, kind="browse")), len(experiment.consume_rest())
-    return shown == left == 2, f"{shown} of 2 shown, {left} left"
+    browsed, remaining = len(experiment.receive(2, kind="browse")), len(experiment.consume_rest())
+    return browsed == remaining == 2, f"{browsed} of 2 shown, {remaining} left"
 
 
 def _delayed_delivery(experiment: _Experiment) -> Result:
@@ -190,7 +190,7 @@ _CHECKS: tuple[tuple[str, str, Callable[[_Experiment], Result]], ...] = (
 def probe(endpoint: Endpoint, request: ProbeRequest) -> ProbeReport:
     """Run all checks. Raises as connecting does, and ConfigurationError if there is no queue to use."""
     transport = JvmTransport(endpoint, _Inbox(), endpoint.clock.deadline(REQUEST_TIMEOUT))
-    findings, left = [], []
+    findings, leftovers = [], []
     try:
         queue = _choose_queue(transport, request.queue, endpoint.clock.deadline(REQUEST_TIMEOUT))
         for name, question, check in _CHECKS:
@@ -203,13 +203,13 @@ def probe(endpoint: Endpoint, request: ProbeRequest) -> ProbeReport:
             try:
                 experiment.consume_rest()
             except JmsClientError:
-                left.append(f"any messages on {queue.address} with {experiment.selector}")
+                leftovers.append(f"any messages on {queue.address} with {experiment.selector}")
             experiment.session.close(experiment.deadline)
             assumed = _assumption(transport, name)
             findings.append(Finding(name=name, question=question, measured=measured, assumed=assumed, seen=seen))
     finally:
         transport.close(endpoint.clock.deadline(REQUEST_TIMEOUT))
-    return ProbeReport(peer=transport.peer, findings=tuple(findings), left=tuple(left))
+    return ProbeReport(peer=transport.peer, findings=tuple(findings), left=tuple(leftovers))
 
 
 def _assumption(transport: JvmTransport, name: str) -> bool:

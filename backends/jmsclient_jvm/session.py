@@ -161,10 +161,10 @@ class JvmSession(TransportSession):
         if self not in self._sessions:
             raise IllegalStateError("this session is closed")
 
-    def _check_unused(self, what: str, uses: Callable[[ReceiverSpec], bool]) -> None:
+    def _check_unused(self, description: str, uses: Callable[[ReceiverSpec], bool]) -> None:
         for session in self._sessions.copy():
             if any(uses(receiver.spec) and not receiver.is_closed for receiver in session._receivers.copy()):
-                raise IllegalStateError(f"{what} has an open consumer; close it first")
+                raise IllegalStateError(f"{description} has an open consumer; close it first")
 
     def _open_transaction(self) -> Transaction:
         self._check_open()

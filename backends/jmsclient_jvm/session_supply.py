@@ -57,7 +57,7 @@ class SessionSupply:
         self._waiting: dict[int, bool] = {}
         """The threads that wait for a needed session, and whether each leaves the reserve alone."""
         self._retry_at = 0.0
-        self._has_room = False
+        self._has_capacity = False
         """An extra session was closed since the last refusal."""
         self._wanted_until = 0.0
         self._has_warned = False
@@ -80,7 +80,7 @@ class SessionSupply:
         A consumer takes the reserve only as a last resort, because handlers may need it to finish and free their sessions.
         """
         reserved_until = time.monotonic() + (WAIT_TIMEOUT / 2 if is_for_receiving else 0.0)
-        deadline, expects_room = time.monotonic() + WAIT_TIMEOUT, True
+        deadline, expects_capacity = time.monotonic() + WAIT_TIMEOUT, True
         try:
             while True:
                 keeps_reserve = time.monotonic() < reserved_until
@@ -92,8 +92,8 @@ class SessionSupply:
                     if not self.is_limit(error):
                         raise
                     # The last session may have closed since the refusal, so one more attempt follows.
-                    expected_room, expects_room = expects_room, self._make_room(keeps_reserve)
-                    if not (expected_room or expects_room) or time.monotonic() > deadline:
+                    expected_capacity, expects_capacity = expects_capacity, self._free_capacity(keeps_reserve)
+                    if not (expected_capacity or expects_capacity) or time.monotonic() > deadline:
                         raise self._context.translate(error, ResourceAllocationError) from None
                 time.sleep(WAIT_INTERVAL)
                 self._context.check()
@@ -114,10 +114,10 @@ class SessionSupply:
         """Open an extra session for receiving, or return None at the limit. Pair it with `extra_closed`."""
         if (session := self._open_extra(holder)) is None:
             self._wanted_until = time.monotonic() + 2 * SHARE_INTERVAL
-            self._ask_holders()
+            self._request_shrink()
         return session
 
-    def _ask_holders(self) -> bool:
+    def _request_shrink(self) -> bool:
         """Ask for extra sessions to be closed. Return False if there are none."""
         with self._lock:
             holders = tuple(self._extras)
@@ -127,7 +127,7 @@ class SessionSupply:
 
     def _open_extra(self, holder: Shrink) -> Any:
         with self._lock:
-            if self._waiting or (time.monotonic() < self._retry_at and not self._has_room):
+            if self._waiting or (time.monotonic() < self._retry_at and not self._has_capacity):
                 return None
             try:
                 self._fill_reserve()
@@ -146,7 +146,7 @@ class SessionSupply:
         """Record that extra sessions were closed."""
         with self._lock:
             self._extras -= Counter({holder: count})
-            self._has_room |= count > 0 and not self.is_short
+            self._has_capacity |= count > 0 and not self.is_short
             if not self._extras:
                 self._close_reserve()
             elif not self._waiting:
@@ -169,21 +169,21 @@ class SessionSupply:
                 return False
         return True
 
-    def _make_room(self, keeps_reserve: bool) -> bool:
+    def _free_capacity(self, keeps_reserve: bool) -> bool:
         """Free the reserve, and ask for extra or else unused sending sessions to be closed. Return False if there are none."""
         with self._lock:
             self._waiting[threading.get_ident()] = keeps_reserve
-            self._has_room = False
+            self._has_capacity = False
             if self._reserve is not None and not keeps_reserve:
                 self._close_reserve()
                 self._retry_at = time.monotonic() + RETRY_INTERVAL
-        return self._ask_holders() or any(close() for close in self.senders.copy())
+        return self._request_shrink() or any(close() for close in self.senders.copy())
 
     def _refused(self, error: Any) -> None:
         reason = self._context.translate(error, ResourceAllocationError)
         if isinstance(reason, ConnectionLostError):
             raise reason from None
-        self._retry_at, self._has_room = time.monotonic() + RETRY_INTERVAL, False
+        self._retry_at, self._has_capacity = time.monotonic() + RETRY_INTERVAL, False
         if not self._has_warned and self._context.failure is None:
             self._has_warned = True
             text = (

@@ -55,13 +55,13 @@ class JvmTransport(Transport):
         return JvmSession(self.context, self._sessions, self._temporaries, transacted=transacted)
 
     def check_destination(self, destination: Destination, deadline: float | None) -> None:
-        self._inspect(destination, deadline, lambda session, found: session.createProducer(found).close())
+        self._inspect(destination, deadline, lambda session, target: session.createProducer(target).close())
 
     def delivery_limit(self, destination: Destination, deadline: float | None) -> int | None:
         context = self.context
         if not context.profile.knows_delivery_limits:
             return None
-        return self._inspect(destination, deadline, lambda _, found: context.profile.delivery_limit(found, context.endpoint))
+        return self._inspect(destination, deadline, lambda _, target: context.profile.delivery_limit(target, context.endpoint))
 
     def _inspect(self, destination: Destination, deadline: float | None, call: Callable[[Any, Any], T]) -> T:
         """Call `call` with a short-lived session and the Java destination."""

@@ -56,12 +56,12 @@ def of_a_history(command: Any) -> Any:
 @of_a_history
 def show(url: str | None, namespace: str, form: str, trigger: str, id: str) -> None:  # noqa: A002  the argument's name
     """Show a trigger's history entries for one message id."""
-    from jmsclient.history.contract import SOURCES, as_listed, stored_id
+    from jmsclient.history.contract import SOURCES, stored_id, stored_id_from_listing
 
     with _history(url, namespace) as store:
         scope = HistoryScope(store)
         trigger = scope.resolve(trigger, id)
-        asked = [(name, source) for name in dict.fromkeys((stored_id(id), as_listed(id))) for source in SOURCES]
+        asked = [(name, source) for name in dict.fromkeys((stored_id(id), stored_id_from_listing(id))) for source in SOURCES]
         found = zip(asked, store.lookup_many(trigger, asked), strict=True)
         entries = [_summary(trigger, id, source, entry) for (_, source), entry in found if entry is not None]
         if not entries:

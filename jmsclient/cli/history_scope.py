@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from functools import cached_property
 
 from jmsclient.cli.output import say
-from jmsclient.history.contract import SOURCES, DocumentHistory, as_listed
+from jmsclient.history.contract import SOURCES, DocumentHistory, stored_id_from_listing
 from jmsclient.worker.trigger_names import default_trigger_name, match_trigger
 
 
@@ -34,7 +34,9 @@ class HistoryScope:
         """Return the trigger's stored name. An entry for `message_id` under the given name saves the scan."""
         if trigger == default_trigger_name(trigger):
             return trigger
-        if message_id and any(self._history.lookup_many(trigger, [(as_listed(message_id), source) for source in SOURCES])):
+        if message_id and any(
+            self._history.lookup_many(trigger, [(stored_id_from_listing(message_id), source) for source in SOURCES])
+        ):
             return trigger
         return match_trigger(trigger, self.triggers)
 

@@ -16,7 +16,7 @@ from jmsclient.cli.output import print_json_lines, print_table, say, table_optio
 from jmsclient.cli.setting_options import SettingOption, namespace_option
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError, MessageFormatError
-from jmsclient.history.contract import MANY
+from jmsclient.history.contract import NO_LIMIT
 from jmsclient.history.outbox import OutboxBacklog, OutboxQueue, OutboxStore, RefusedMessage
 from jmsclient.message import Message
 from jmsclient.operations.browse import fields_of
@@ -159,7 +159,7 @@ def _backlog(store: OutboxStore) -> list[OutboxBacklog]:
 
 def _refused(store: OutboxStore) -> list[RefusedMessage]:
     queues = [OutboxQueue(one.trigger, one.destination) for one in _backlog(store) if one.refused]
-    return [message for queue in queues for message in store.refused(queue, MANY)]
+    return [message for queue in queues for message in store.refused(queue, NO_LIMIT)]
 
 
 def _describe(refused: RefusedMessage) -> dict[str, Any]:

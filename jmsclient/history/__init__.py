@@ -1,10 +1,11 @@
 """Document histories record processed messages to detect duplicates. Read `contract.py` first."""
 
+from jmsclient.history.commands import Alike
 from jmsclient.history.contract import Claimed, DocumentHistory, HistoryTransaction, ParkedMessage, Sent
 from jmsclient.history.entries import (
     Abandon,
-    Alike,
     Claim,
+    CommandBatch,
     Complete,
     Decide,
     Entry,
@@ -24,6 +25,7 @@ __all__ = [
     "Alike",
     "Claim",
     "Claimed",
+    "CommandBatch",
     "Complete",
     "Decide",
     "DocumentHistory",

@@ -21,7 +21,7 @@ FORGOTTEN = "forgotten"
 """The reason of an entry whose message is New when it comes again, because somebody wanted that (TR-68)."""
 DEAD_LETTERED = "dead_lettered"
 """The outcome of an entry whose message is a dead letter, which names the entry's token (TR-70)."""
-FAILED_ONCE = "failed"
+LEGACY_FAILED = "failed"
 """The outcome that this had before dead letters named a token."""
 
 
@@ -105,7 +105,7 @@ class Entry:
             Whether that run was the message's last, and failed.
         """
         if not failed_run:
-            return self.state is State.COMPLETED and self.outcome == FAILED_ONCE
+            return self.state is State.COMPLETED and self.outcome == LEGACY_FAILED
         if self.token != failed_run:
             return False
         if self.state is State.COMPLETED:
@@ -289,7 +289,7 @@ class Join(Command):
 
 
 @dataclass(slots=True)
-class Alike:
+class CommandBatch:
     """One or more commands that differ only in their `ids`, `tokens` and `outgoing` messages."""
 
     like: Command
@@ -302,7 +302,7 @@ class Alike:
     """For completions: each command's own `outgoing`."""
 
     @classmethod
-    def of(cls, command: Command) -> Alike:
+    def of(cls, command: Command) -> CommandBatch:
         """Wrap a single command.
 
         Args:
@@ -317,7 +317,7 @@ class Alike:
     def __len__(self) -> int:
         return len(self.ids)
 
-    def part(self, start: int, end: int) -> Alike:
+    def part(self, start: int, end: int) -> CommandBatch:
         """Slice the group.
 
         Args:
@@ -327,7 +327,7 @@ class Alike:
         Returns:
             A group of those commands.
         """
-        return Alike(
+        return CommandBatch(
             self.like, self.ids[start:end], self.tokens[start:end], self.lasting, self.outgoing and self.outgoing[start:end]
         )
 
@@ -337,12 +337,14 @@ class Alike:
         Returns:
             The individual commands, in order.
         """
-        like = self.like
-        kind = type(like)
-        rest = [(one.name, getattr(like, one.name)) for one in fields(like) if one.name not in ("id", "token")]
+        template = self.like
+        kind = type(template)
+        shared_fields = [
+            (field.name, getattr(template, field.name)) for field in fields(template) if field.name not in ("id", "token")
+        ]
         for index, (id_, token) in enumerate(zip(self.ids, self.tokens, strict=True)):
             command: Command = object.__new__(kind)  # by plain stores: `replace` costs three times as much, twice a message
-            for name, value in rest:
+            for name, value in shared_fields:
                 setattr(command, name, value)
             command.id = id_
             command.token = token
@@ -351,14 +353,18 @@ class Alike:
             yield command
 
 
-def frames(copy: bytes) -> list[bytes]:
+Alike = CommandBatch
+"""The former name of `CommandBatch`."""
+
+
+def split_frames(copy: bytes) -> list[bytes]:
     """The envelopes of a set's members, in the order in which they joined."""
-    found = []
+    envelopes = []
     while copy:
         end = 4 + struct.unpack_from(">I", copy)[0]
-        found.append(copy[4:end])
+        envelopes.append(copy[4:end])
         copy = copy[end:]
-    return found
+    return envelopes
 
 
 @dataclass(slots=True)  # not frozen, as a command

@@ -12,35 +12,49 @@ from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager
 from itertools import islice
 from types import TracebackType
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 from jmsclient.concurrency.standstill import Standstill
+from jmsclient.deprecated import forward_deprecated_names
 from jmsclient.errors import ConfigurationError, IllegalStateError, LeaseLostError, UnsupportedFeatureError
-from jmsclient.history.entries import Alike, Claim, Command, Complete, Decide, Entry, Park, Release, Renew, Reply, State, Status
-from jmsclient.history.ids import LISTED, LONGEST_ID, SOURCES, as_listed, stored_id
+from jmsclient.history.entries import (
+    Claim,
+    Command,
+    CommandBatch,
+    Complete,
+    Decide,
+    Entry,
+    Park,
+    Release,
+    Renew,
+    Reply,
+    State,
+    Status,
+)
+from jmsclient.history.ids import HASHED_ID_LENGTH, MAX_ID_BYTES, SOURCES, stored_id, stored_id_from_listing
 from jmsclient.history.notices import NoticeBoard
 from jmsclient.history.outbox import OutboxStore
 from jmsclient.history.results import Claimed, HistoryTransaction, ParkedMessage, Sent
-from jmsclient.history.tokens import new_token, token_maker
+from jmsclient.history.tokens import new_token, token_factory
 
 __all__ = [
     "Claimed",
     "DocumentHistory",
     "HistoryTransaction",
-    "LISTED",
-    "LONGEST_ID",
-    "MANY",
+    "HASHED_ID_LENGTH",
+    "MAX_ID_BYTES",
+    "NO_LIMIT",
     "OPERATION_TIMEOUT",
     "ParkedMessage",
     "SOURCES",
     "Sent",
-    "as_listed",
+    "stored_id_from_listing",
     "new_token",
     "stored_id",
-    "token_maker",
+    "token_factory",
 ]
 
-MANY = 1_000_000_000
+NO_LIMIT = 1_000_000_000
 OPERATION_TIMEOUT = 2.0
 """Seconds that one call to a store may take, unless it is said otherwise (TR-49)."""
 
@@ -107,7 +121,7 @@ class DocumentHistory(ABC):
             HistoryDataError: The store refuses the data of a command. The others may be repeated without it.
         """
 
-    def begin(self, asked: Sequence[Alike]) -> Sent:
+    def begin(self, asked: Sequence[CommandBatch]) -> Sent:
         """Start a batch of commands without waiting or raising. Without `sends_ahead`, it runs when its replies are requested.
 
         Args:
@@ -118,8 +132,8 @@ class DocumentHistory(ABC):
         """
 
         def replies() -> list[list[Reply]]:
-            found = iter(self.exchange([command for one in asked for command in one.commands()]))
-            return [list(islice(found, len(one))) for one in asked]
+            flat_replies = iter(self.exchange([command for batch in asked for command in batch.commands()]))
+            return [list(islice(flat_replies, len(batch))) for batch in asked]
 
         return Sent(replies)
 
@@ -263,8 +277,8 @@ class DocumentHistory(ABC):
             HistoryUnavailableError: The store failed or did not respond in time.
         """
         names = (id, stored_id(id))
-        found = next((one for one in self.in_doubt(trigger) if one.id in names), None)
-        return found or next((one for one in self.decided(trigger, limit=MANY) if one.id in names), None)
+        undecided = next((parked for parked in self.in_doubt(trigger) if parked.id in names), None)
+        return undecided or next((parked for parked in self.decided(trigger, limit=NO_LIMIT) if parked.id in names), None)
 
     def decide(
         self,
@@ -296,13 +310,13 @@ class DocumentHistory(ABC):
             raise ConfigurationError("by='': specify who decides; the name is stored with the message")
         if source is None:
             names = (id, stored_id(id))
-            listed = [one for one in (*self.in_doubt(trigger), *self.decided(trigger, limit=MANY)) if one.id in names]
-            sources = sorted({one.source for one in listed})
+            listed = [parked for parked in (*self.in_doubt(trigger), *self.decided(trigger, limit=NO_LIMIT)) if parked.id in names]
+            sources = sorted({parked.source for parked in listed})
             if len(sources) > 1:
                 raise ConfigurationError(f"{id!r} is parked under {len(sources)} id sources; give source= ({', '.join(sources)})")
             if listed:
                 id, source = listed[0].id, listed[0].source  # noqa: A001
-        for name in dict.fromkeys((as_listed(id), stored_id(id))):
+        for name in dict.fromkeys((stored_id_from_listing(id), stored_id(id))):
             command = Decide(trigger=trigger, id=name, source=source or "JMSMessageID", token="", decision=decision, by=by)
             if self.exchange([command])[0].done:
                 return
@@ -375,7 +389,7 @@ class DocumentHistory(ABC):
             LeaseLostError: Another owner holds the entry.
             HistoryUnavailableError: The store failed or did not respond in time.
         """
-        self._owned(
+        self._exchange_as_owner(
             Complete(trigger=trigger, id=stored_id(id), source=source, token=token, outcome=outcome, history_ttl=history_ttl)
         )
 
@@ -407,7 +421,7 @@ class DocumentHistory(ABC):
             LeaseLostError: Another owner holds the entry.
             HistoryUnavailableError: The store failed or did not respond in time.
         """
-        self._owned(
+        self._exchange_as_owner(
             Release(
                 trigger=trigger,
                 id=stored_id(id),
@@ -444,7 +458,9 @@ class DocumentHistory(ABC):
             LeaseLostError: Another owner holds the entry.
             HistoryUnavailableError: The store failed or did not respond in time.
         """
-        self._owned(Renew(trigger=trigger, id=stored_id(id), source=source, token=token, lease=lease, history_ttl=history_ttl))
+        self._exchange_as_owner(
+            Renew(trigger=trigger, id=stored_id(id), source=source, token=token, lease=lease, history_ttl=history_ttl)
+        )
 
     def park(
         self,
@@ -501,7 +517,7 @@ class DocumentHistory(ABC):
         """
         return self.lookup_many(trigger, [(stored_id(id), source)])[0]
 
-    def _owned(self, command: Command) -> None:
+    def _exchange_as_owner(self, command: Command) -> None:
         reply = self.exchange([command])[0]
         if reply.lease_lost:
             raise LeaseLostError(
@@ -513,3 +529,7 @@ class DocumentHistory(ABC):
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         self.close()
+
+
+if not TYPE_CHECKING:
+    __getattr__ = forward_deprecated_names(__name__)

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, replace
-from typing import Literal, TypedDict
+from typing import TYPE_CHECKING, Literal, TypedDict
 
+from jmsclient.deprecated import forward_deprecated_members, forward_deprecated_names
 from jmsclient.history.commands import (
     FORGOTTEN,
     KNOWN,
@@ -19,6 +20,7 @@ from jmsclient.history.commands import (
     Alike,
     Claim,
     Command,
+    CommandBatch,
     Complete,
     Decide,
     Entry,
@@ -30,7 +32,7 @@ from jmsclient.history.commands import (
     Reply,
     State,
     Status,
-    frames,
+    split_frames,
 )
 
 __all__ = [
@@ -38,6 +40,7 @@ __all__ = [
     "Alike",
     "Claim",
     "Command",
+    "CommandBatch",
     "Complete",
     "Decide",
     "Entry",
@@ -50,16 +53,17 @@ __all__ = [
     "Reply",
     "State",
     "Status",
-    "Stored",
+    "StoredEntry",
     "VERSION",
     "apply",
     "copy_change",
-    "frames",
+    "split_frames",
 ]
 
 
+@forward_deprecated_members
 @dataclass(frozen=True, kw_only=True, slots=True)
-class Stored:
+class StoredEntry:
     """An entry as a store keeps it, times absolute on the store's clock (seconds).
 
     `lease_until` None: a deadline is missing, which means locked until `expires_at` (TR-41). `before` is what a claim was made
@@ -75,7 +79,7 @@ class Stored:
     started_at: float
     updated_at: float
     expires_at: float
-    before: Stored | None = None
+    before: StoredEntry | None = None
     by: str | None = None
     outcome: str | None = None
     reason: str | None = None
@@ -96,17 +100,17 @@ class Stored:
         """A whole message is kept with it, and for its sake the entry has no time to live: until it is completed (TR-34)."""
         return self.expires_at == math.inf and self.state not in (State.COMPLETED, State.JOINED)
 
-    def waited_too_long(self, now: float) -> bool:
+    def is_expired_join(self, now: float) -> bool:
         """A set of messages that never became complete (TR-63)."""
         return self.state is State.IN_DOUBT and self.decision == "join" and self.locked_until <= now
 
-    def undecided(self, now: float) -> bool:
+    def is_undecided(self, now: float) -> bool:
         """A parked copy that waits for a decision, or whose run was abandoned."""
         if self.state is State.IN_DOUBT:
             return self.decision is None
         return self.keeps_copy and self.state is State.PROCESSING and self.locked_until <= now
 
-    def seen(self, now: float) -> Entry:
+    def to_entry(self, now: float) -> Entry:
         """The entry as the client is shown it."""
         return Entry(
             state=self.state,
@@ -128,7 +132,7 @@ class Stored:
         )
 
 
-def copy_change(before: Stored | None, after: Stored | None, command: Command) -> Literal["put", "add", "drop"] | None:
+def copy_change(before: StoredEntry | None, after: StoredEntry | None, command: Command) -> Literal["put", "add", "drop"] | None:
     """What a command does to the copy that is kept with an entry: `put` the command's own, `add` a member's frame, or drop it."""
     if isinstance(command, Join):
         return "add" if before is not None and before.state is State.IN_DOUBT else "put"
@@ -137,7 +141,7 @@ def copy_change(before: Stored | None, after: Stored | None, command: Command) -
     return "drop" if before is not None and before.keeps_copy and (after is None or not after.keeps_copy) else None
 
 
-class _Times(TypedDict):
+class _LeaseFields(TypedDict):
     """The fields that every write of a lease sets."""
 
     lease_until: float | None
@@ -145,7 +149,7 @@ class _Times(TypedDict):
     expires_at: float
 
 
-def apply(stored: Stored | None, command: Command, now: float, *, cautious: bool = False) -> tuple[Stored | None, Reply]:
+def apply(stored: StoredEntry | None, command: Command, now: float, *, cautious: bool = False) -> tuple[StoredEntry | None, Reply]:
     """The entry after `command`, and the answer. `stored` must be None where it is past its `expires_at` (TR-44)."""
     match command:
         case Claim():
@@ -169,38 +173,38 @@ def apply(stored: Stored | None, command: Command, now: float, *, cautious: bool
     raise TypeError(f"not a history command: {command!r}")
 
 
-def _claim(stored: Stored | None, command: Claim, now: float, cautious: bool) -> tuple[Stored | None, Reply]:
+def _claim(stored: StoredEntry | None, command: Claim, now: float, cautious: bool) -> tuple[StoredEntry | None, Reply]:
     if stored is not None and stored.version == VERSION and stored.state is State.PROCESSING and stored.token == command.token:
         # The first reply was lost: answer as then (TR-39), and let the lease run from now.
-        renewed = replace(stored, **_lease(stored, command, now))
-        return renewed, _owned(renewed, stored.before.seen(now) if stored.before else None, cautious)
-    before = stored.seen(now) if stored else None
-    put_back = _is_put_back(before, command.failed_run)
-    if not _may_claim(stored, command, now, cautious, put_back):
+        renewed = replace(stored, **_lease_fields(stored, command, now))
+        return renewed, _owned_reply(renewed, stored.before.to_entry(now) if stored.before else None, cautious)
+    before = stored.to_entry(now) if stored else None
+    is_requeued = _is_requeued_dead_letter(before, command.failed_run)
+    if not _may_claim(stored, command, now, cautious, is_requeued):
         return stored, Reply(done=False, entry=before, cautious=cautious)
-    claimed = Stored(
+    claimed = StoredEntry(
         state=State.PROCESSING,
         token=command.token,
-        fencing_token=_fence(stored, now),
-        attempt=stored.attempt + 1 if stored and not put_back else 1,
+        fencing_token=_next_fencing_token(stored, now),
+        attempt=stored.attempt + 1 if stored and not is_requeued else 1,
         started_at=now,
         before=replace(stored, before=None) if stored else None,
         owner=command.owner,
-        body_hash=command.body_hash if command.body_hash is not None or stored is None or put_back else stored.body_hash,
+        body_hash=command.body_hash if command.body_hash is not None or stored is None or is_requeued else stored.body_hash,
         decision=stored.decision if stored else None,
         decided_by=stored.decided_by if stored else None,
         decided_at=stored.decided_at if stored else None,
-        **_lease(stored, command, now),
+        **_lease_fields(stored, command, now),
     )
-    return claimed, _owned(claimed, before, cautious)
+    return claimed, _owned_reply(claimed, before, cautious)
 
 
-def _may_claim(stored: Stored | None, command: Claim, now: float, cautious: bool, put_back: bool) -> bool:
+def _may_claim(stored: StoredEntry | None, command: Claim, now: float, cautious: bool, is_requeued: bool) -> bool:
     if stored is None:
         return not command.decided and (command.undeterred or not cautious)
     if stored.version != VERSION:
         return False
-    if put_back:
+    if is_requeued:
         return True
     if command.body_hash is not None and stored.body_hash not in (None, command.body_hash):
         return False  # TR-47: another message under the same id
@@ -211,20 +215,20 @@ def _may_claim(stored: Stored | None, command: Claim, now: float, cautious: bool
     return command.take_over and stored.state is State.PROCESSING and stored.locked_until <= now
 
 
-def _is_put_back(before: Entry | None, failed_run: str | None) -> bool:
+def _is_requeued_dead_letter(before: Entry | None, failed_run: str | None) -> bool:
     """The command is about the dead letter of the run that left this entry (TR-70)."""
     if before is None or before.version != VERSION or failed_run is None:
         return False
     return before.is_left_by(failed_run)
 
 
-def _complete(stored: Stored | None, command: Complete, now: float) -> tuple[Stored | None, Reply]:
+def _complete(stored: StoredEntry | None, command: Complete, now: float) -> tuple[StoredEntry | None, Reply]:
     if _held_by_another(stored, command):
-        return stored, _lost(stored, now)
+        return stored, _lease_lost_reply(stored, now)
     if stored is not None and stored.state in (State.COMPLETED, State.JOINED):
-        return stored, _owned(stored, None, False)
+        return stored, _owned_reply(stored, None, False)
     completed = replace(
-        stored or _anew(command, now),
+        stored or _recreated_entry(command, now),
         state=State.JOINED if command.outcome == "joined" else State.COMPLETED,
         outcome=command.outcome,
         before=None,
@@ -232,40 +236,44 @@ def _complete(stored: Stored | None, command: Complete, now: float) -> tuple[Sto
         updated_at=now,
         expires_at=now + command.history_ttl,
     )
-    return completed, _owned(completed, None, False)
+    return completed, _owned_reply(completed, None, False)
 
 
-def _release(stored: Stored | None, command: Release, now: float) -> tuple[Stored | None, Reply]:
+def _release(stored: StoredEntry | None, command: Release, now: float) -> tuple[StoredEntry | None, Reply]:
     undo = command.to is None
-    before = stored.seen(now) if stored else None
+    before = stored.to_entry(now) if stored else None
     if undo and stored is not None and stored.by == command.token and stored.version == VERSION:
         return stored, Reply(done=True, entry=before, token=command.token)  # undone before; the reply was lost
     if _held_by_another(stored, command):
-        return stored, _lost(stored, now)
-    if stored is not None and stored.state not in ((State.PROCESSING,) if undo else OPEN):
+        return stored, _lease_lost_reply(stored, now)
+    if stored is not None and stored.state not in ((State.PROCESSING,) if undo else UNFINISHED_STATES):
         return stored, Reply(done=False, entry=before)
     if command.to is not None:
         released = replace(
-            stored or _anew(command, now), state=command.to, reason=command.reason, before=None, **_lease(stored, command, now)
+            stored or _recreated_entry(command, now),
+            state=command.to,
+            reason=command.reason,
+            before=None,
+            **_lease_fields(stored, command, now),
         )
-        return released, _owned(released, before, False)
-    left = None
+        return released, _owned_reply(released, before, False)
+    restored = None
     if stored is not None and stored.before is not None:
-        left = replace(stored.before, by=command.token, updated_at=now, expires_at=_end(stored, command, now))
-    return left, Reply(done=True, entry=before, token=command.token)
+        restored = replace(stored.before, by=command.token, updated_at=now, expires_at=_expiry(stored, command, now))
+    return restored, Reply(done=True, entry=before, token=command.token)
 
 
-def _renew(stored: Stored | None, command: Renew, now: float) -> tuple[Stored | None, Reply]:
+def _renew(stored: StoredEntry | None, command: Renew, now: float) -> tuple[StoredEntry | None, Reply]:
     if _held_by_another(stored, command):
-        return stored, _lost(stored, now)
+        return stored, _lease_lost_reply(stored, now)
     if stored is not None and stored.state not in (State.PROCESSING, State.RETRYING):
-        return stored, Reply(done=False, entry=stored.seen(now))
-    renewed = replace(stored or _anew(command, now), **_lease(stored, command, now))
-    return renewed, _owned(renewed, stored.seen(now) if stored else None, False)
+        return stored, Reply(done=False, entry=stored.to_entry(now))
+    renewed = replace(stored or _recreated_entry(command, now), **_lease_fields(stored, command, now))
+    return renewed, _owned_reply(renewed, stored.to_entry(now) if stored else None, False)
 
 
-def _abandon(stored: Stored | None, command: Abandon, now: float) -> tuple[Stored | None, Reply]:
-    before = stored.seen(now) if stored else None
+def _abandon(stored: StoredEntry | None, command: Abandon, now: float) -> tuple[StoredEntry | None, Reply]:
+    before = stored.to_entry(now) if stored else None
     if stored is None or _held_by_another(stored, command) or stored.state not in (State.PROCESSING, State.RETRYING):
         return stored, Reply(done=False, entry=before)
     if stored.locked_until > now + command.lease:
@@ -273,12 +281,12 @@ def _abandon(stored: Stored | None, command: Abandon, now: float) -> tuple[Store
     return stored, Reply(done=True, entry=before, token=stored.token, attempt=stored.attempt)
 
 
-def _park(stored: Stored | None, command: Park, now: float) -> tuple[Stored | None, Reply]:
-    before = stored.seen(now) if stored else None
+def _park(stored: StoredEntry | None, command: Park, now: float) -> tuple[StoredEntry | None, Reply]:
+    before = stored.to_entry(now) if stored else None
     if stored is not None and not _may_park(stored, command, now):
         return stored, Reply(done=False, entry=before)
-    parked = stored or _anew(command, now)
-    if parked.state is not State.IN_DOUBT or parked.waited_too_long(now):
+    parked = stored or _recreated_entry(command, now)
+    if parked.state is not State.IN_DOUBT or parked.is_expired_join(now):
         parked = replace(
             parked,
             state=State.IN_DOUBT,
@@ -297,18 +305,18 @@ def _park(stored: Stored | None, command: Park, now: float) -> tuple[Stored | No
     return parked, Reply(done=True, entry=before, token=parked.token, attempt=parked.attempt)
 
 
-def _may_park(stored: Stored, command: Park, now: float) -> bool:
+def _may_park(stored: StoredEntry, command: Park, now: float) -> bool:
     if stored.version != VERSION:
         return False
     if stored.state in (State.IN_DOUBT, State.FAILED):
         return True
-    over = stored.token == command.token or stored.locked_until <= now or command.reason == IN_PROGRESS
-    return stored.state in OPEN and over
+    is_free = stored.token == command.token or stored.locked_until <= now or command.reason == IN_PROGRESS
+    return stored.state in UNFINISHED_STATES and is_free
 
 
-def _decide(stored: Stored | None, command: Decide, now: float) -> tuple[Stored | None, Reply]:
-    before = stored.seen(now) if stored else None
-    decidable = stored is not None and (stored.state is State.IN_DOUBT or stored.undecided(now))
+def _decide(stored: StoredEntry | None, command: Decide, now: float) -> tuple[StoredEntry | None, Reply]:
+    before = stored.to_entry(now) if stored else None
+    decidable = stored is not None and (stored.state is State.IN_DOUBT or stored.is_undecided(now))
     if stored is None or stored.version != VERSION or not decidable:
         return stored, Reply(done=False, entry=before)
     decided = replace(
@@ -323,19 +331,19 @@ def _decide(stored: Stored | None, command: Decide, now: float) -> tuple[Stored 
     return decided, Reply(done=True, entry=before, token=decided.token, attempt=decided.attempt)
 
 
-def _join(stored: Stored | None, command: Join, now: float) -> tuple[Stored | None, Reply]:
-    before = stored.seen(now) if stored else None
-    if _is_put_back(before, command.failed_run) and stored is not None and stored.state is State.COMPLETED:
+def _join(stored: StoredEntry | None, command: Join, now: float) -> tuple[StoredEntry | None, Reply]:
+    before = stored.to_entry(now) if stored else None
+    if _is_requeued_dead_letter(before, command.failed_run) and stored is not None and stored.state is State.COMPLETED:
         stored = None
     members = (stored.body_hash if stored else None) or b"\n"
     if stored is not None and stored.version == VERSION and command.line in members:
         return stored, Reply(done=True, entry=before, token=stored.token, attempt=stored.attempt)
-    waits = stored is None or (stored.decision == "join" and stored.state is State.IN_DOUBT and stored.locked_until > now)
-    if not waits or command.prefix in members or (stored is not None and stored.version != VERSION):
+    is_open = stored is None or (stored.decision == "join" and stored.state is State.IN_DOUBT and stored.locked_until > now)
+    if not is_open or command.prefix in members or (stored is not None and stored.version != VERSION):
         return stored, Reply(done=False, entry=before)
     members += command.line[1:]
     complete = members.count(b"\n") - 1 >= command.needed
-    waiting = stored or replace(_anew(command, now), state=State.IN_DOUBT, attempt=0, expires_at=math.inf)
+    waiting = stored or replace(_recreated_entry(command, now), state=State.IN_DOUBT, attempt=0, expires_at=math.inf)
     joined = replace(
         waiting,
         body_hash=members,
@@ -348,8 +356,8 @@ def _join(stored: Stored | None, command: Join, now: float) -> tuple[Stored | No
     return joined, Reply(done=True, entry=before, token=joined.token, attempt=joined.attempt)
 
 
-def _forget(stored: Stored | None, command: Forget, now: float) -> tuple[Stored | None, Reply]:
-    before = stored.seen(now) if stored else None
+def _forget(stored: StoredEntry | None, command: Forget, now: float) -> tuple[StoredEntry | None, Reply]:
+    before = stored.to_entry(now) if stored else None
     if stored is None or stored.version != VERSION or stored.state is not State.COMPLETED:
         return stored, Reply(done=False, entry=before)
     forgotten = replace(
@@ -371,37 +379,37 @@ def _forget(stored: Stored | None, command: Forget, now: float) -> tuple[Stored 
 
 IN_PROGRESS = "in_progress"
 """The reason to park a copy although its owner's lease is alive, where a trigger says so (TR-35); a late `complete` settles it."""
-OPEN = (State.PROCESSING, State.RETRYING, State.FAILED)
+UNFINISHED_STATES = (State.PROCESSING, State.RETRYING, State.FAILED)
 """States whose owner has not finished."""
 
 
-def _fence(stored: Stored | None, now: float) -> int:
+def _next_fencing_token(stored: StoredEntry | None, now: float) -> int:
     """Rises for the id: max(last + 1, the store's time in microseconds) (TR-39)."""
     return max(stored.fencing_token + 1 if stored else 0, int(now * 1_000_000))
 
 
-def _end(stored: Stored | None, command: Command, now: float) -> float:
+def _expiry(stored: StoredEntry | None, command: Command, now: float) -> float:
     """When the entry disappears by itself: never, while a copy is kept with it."""
     return math.inf if stored is not None and stored.keeps_copy else now + command.history_ttl
 
 
-def _lease(stored: Stored | None, command: Claim | Release | Renew, now: float) -> _Times:
+def _lease_fields(stored: StoredEntry | None, command: Claim | Release | Renew, now: float) -> _LeaseFields:
     lease = command.lease
     if lease is None and stored is not None and stored.keeps_copy:
         lease = command.history_ttl
     return {
         "lease_until": None if lease is None else now + lease,
         "updated_at": now,
-        "expires_at": _end(stored, command, now),
+        "expires_at": _expiry(stored, command, now),
     }
 
 
-def _held_by_another(stored: Stored | None, command: Command) -> bool:
+def _held_by_another(stored: StoredEntry | None, command: Command) -> bool:
     """An entry of an unknown version counts as another's: it is never overwritten."""
     return stored is not None and (stored.token != command.token or stored.version != VERSION)
 
 
-def _owned(stored: Stored, before: Entry | None, cautious: bool) -> Reply:
+def _owned_reply(stored: StoredEntry, before: Entry | None, cautious: bool) -> Reply:
     return Reply(
         done=True,
         entry=before,
@@ -412,16 +420,16 @@ def _owned(stored: Stored, before: Entry | None, cautious: bool) -> Reply:
     )
 
 
-def _lost(stored: Stored | None, now: float) -> Reply:
-    return Reply(done=False, entry=stored.seen(now) if stored else None, lease_lost=True)
+def _lease_lost_reply(stored: StoredEntry | None, now: float) -> Reply:
+    return Reply(done=False, entry=stored.to_entry(now) if stored else None, lease_lost=True)
 
 
-def _anew(command: Command, now: float) -> Stored:
+def _recreated_entry(command: Command, now: float) -> StoredEntry:
     """The entry was absent (evicted, expired, lost): it is written again under the caller's token (TR-39)."""
-    return Stored(
+    return StoredEntry(
         state=State.PROCESSING,
         token=command.token,
-        fencing_token=_fence(None, now),
+        fencing_token=_next_fencing_token(None, now),
         lease_until=now,
         attempt=1,
         started_at=now,
@@ -429,3 +437,7 @@ def _anew(command: Command, now: float) -> Stored:
         expires_at=now,
         owner=command.owner if isinstance(command, Park) else None,
     )
+
+
+if not TYPE_CHECKING:
+    __getattr__ = forward_deprecated_names(__name__)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from jmsclient.errors import ConfigurationError, IllegalStateError
-from jmsclient.history.contract import SOURCES, DocumentHistory, as_listed, stored_id
+from jmsclient.history.contract import SOURCES, DocumentHistory, stored_id, stored_id_from_listing
 from jmsclient.history.entries import Entry, Forget, State
 
 
@@ -24,20 +24,20 @@ def forget(
     if not by:
         raise ConfigurationError("by='': specify who makes this change; the name is stored with the entry")
     sources = SOURCES if source is None else (source,)
-    asked = [(name, one) for name in dict.fromkeys((stored_id(id), as_listed(id))) for one in sources]
-    entries = zip(asked, history.lookup_many(trigger, asked), strict=True)
-    found = [(name, one, entry) for (name, one), entry in entries if entry is not None]
-    if len(found) > 1:
-        raise ConfigurationError(f"{id!r} is recorded under {len(found)} id sources; give source= ({', '.join(sources)})")
-    if not found:
+    keys = [(name, id_source) for name in dict.fromkeys((stored_id(id), stored_id_from_listing(id))) for id_source in sources]
+    entries = zip(keys, history.lookup_many(trigger, keys), strict=True)
+    matches = [(name, id_source, entry) for (name, id_source), entry in entries if entry is not None]
+    if len(matches) > 1:
+        raise ConfigurationError(f"{id!r} is recorded under {len(matches)} id sources; give source= ({', '.join(sources)})")
+    if not matches:
         raise IllegalStateError(f"no record of {id!r} in trigger {trigger!r}: it already counts as New")
-    ((name, one, entry),) = found
-    command = Forget(trigger=trigger, id=name, source=one, token="", by=by, history_ttl=history_ttl)
+    ((name, id_source, entry),) = matches
+    command = Forget(trigger=trigger, id=name, source=id_source, token="", by=by, history_ttl=history_ttl)
     if entry.state is not State.COMPLETED or not history.exchange([command])[0].done:
-        raise IllegalStateError(f"{id!r} of trigger {trigger!r} is not completed: {_instead(entry)}")
+        raise IllegalStateError(f"{id!r} of trigger {trigger!r} is not completed: {_advice(entry)}")
 
 
-def _instead(entry: Entry) -> str:
+def _advice(entry: Entry) -> str:
     """What fits a message that is not completed."""
     match entry.state:
         case State.IN_DOUBT:

@@ -4,21 +4,25 @@ from __future__ import annotations
 
 import hashlib
 
-LONGEST_ID = 200
+MAX_ID_BYTES = 200
 """The longest id, in bytes, that is stored unchanged. A longer one is stored as `sha256:` and its hash (TR-32)."""
 SOURCES = ("uuid", "JMSMessageID", "key")
 """Where the ids of messages come from (TR-32)."""
-LISTED = len("sha256:") + 64
+HASHED_ID_LENGTH = len("sha256:") + 64
 
 
 def stored_id(id: str) -> str:  # noqa: A002  the standard term
     """Return the stored form of an id (TR-32). One that is not valid Unicode is hashed too, so that every store accepts it."""
     raw = id.encode("utf-8", "surrogatepass")
-    if len(raw) > LONGEST_ID or id.startswith("sha256:") or (not id.isascii() and any("\ud800" <= char <= "\udfff" for char in id)):
+    if (
+        len(raw) > MAX_ID_BYTES
+        or id.startswith("sha256:")
+        or (not id.isascii() and any("\ud800" <= char <= "\udfff" for char in id))
+    ):
         return "sha256:" + hashlib.sha256(raw).hexdigest()
     return id
 
 
-def as_listed(id: str) -> str:  # noqa: A002
+def stored_id_from_listing(id: str) -> str:  # noqa: A002
     """Return the stored form of an id that was copied from a listing, and so may be hashed already."""
-    return id if len(id) == LISTED and id.isascii() and id.startswith("sha256:") else stored_id(id)
+    return id if len(id) == HASHED_ID_LENGTH and id.isascii() and id.startswith("sha256:") else stored_id(id)

@@ -15,12 +15,12 @@ from typing import NamedTuple
 from jmsclient.clock import SYSTEM_CLOCK, Clock
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history.contract import DocumentHistory, ParkedMessage
-from jmsclient.history.entries import Command, Complete, Entry, Join, Park, Reply, Stored, apply, copy_change
+from jmsclient.history.entries import Command, Complete, Entry, Join, Park, Reply, StoredEntry, apply, copy_change
 from jmsclient.history.memory_outbox import MemoryOutbox
 from jmsclient.history.sweeper import Sweeper
 from jmsclient.system.precise_time import precise
 
-SWEPT_AT_ONCE = 512
+SWEEP_BATCH_SIZE = 512
 """Entries that a sweep looks at before it lets go of the lock."""
 
 Key = tuple[str, str, str]
@@ -29,7 +29,7 @@ Key = tuple[str, str, str]
 class Record(NamedTuple):
     """An entry and its parked copy in one value, so that both change in one assignment (TR-34)."""
 
-    stored: Stored
+    stored: StoredEntry
     copy: Park | None
     parked_at: float
 
@@ -61,31 +61,31 @@ class MemoryHistory(DocumentHistory):
         with self._lock:
             self._check_open()
             now = self._clock.monotonic()
-            found = self._find(keys, now)
-        return [None if record is None else record.stored.seen(now) for record in found]
+            records = self._find(keys, now)
+        return [None if record is None else record.stored.to_entry(now) for record in records]
 
     def in_doubt(self, trigger: str | None = None) -> list[ParkedMessage]:
         with self._lock:
             self._check_open()
             now = self._clock.monotonic()
-            records = self._copies(trigger)
-        return [_parked(one, now) for one in records if one.stored.undecided(now)]
+            records = self._parked_records(trigger)
+        return [_parked_message(record, now) for record in records if record.stored.is_undecided(now)]
 
     def decided(self, trigger: str | None = None, *, limit: int = 100) -> list[ParkedMessage]:
         with self._lock:
             self._check_open()
             now = self._clock.monotonic()
-            records = self._copies(trigger)
-        left = [one for one in records if one.stored.decision is not None and one.stored.locked_until <= now]
-        return [_parked(one, now) for one in left[:limit]]
+            records = self._parked_records(trigger)
+        ready = [record for record in records if record.stored.decision is not None and record.stored.locked_until <= now]
+        return [_parked_message(record, now) for record in ready[:limit]]
 
     def purge_expired(self) -> int:
         removed = 0
         with self._lock:
             keys = list(self._records)
-        for start in range(0, len(keys), SWEPT_AT_ONCE):
+        for start in range(0, len(keys), SWEEP_BATCH_SIZE):
             with self._lock:
-                removed += self._purge(keys[start : start + SWEPT_AT_ONCE])
+                removed += self._purge(keys[start : start + SWEEP_BATCH_SIZE])
         return removed
 
     def _purge(self, keys: Iterable[Key]) -> int:
@@ -106,7 +106,7 @@ class MemoryHistory(DocumentHistory):
         with self._lock:
             self._check_open()
             now = self._clock.monotonic()
-            return dict(Counter(one.stored.state.value for one in self._records.values() if one.stored.expires_at > now))
+            return dict(Counter(record.stored.state.value for record in self._records.values() if record.stored.expires_at > now))
 
     def close(self) -> None:
         with self._lock:
@@ -118,7 +118,7 @@ class MemoryHistory(DocumentHistory):
 
     def _apply(self, command: Command, now: float) -> Reply:
         key = (command.trigger, command.source, command.id)
-        record = self._present(key, now)
+        record = self._unexpired(key, now)
         before = None if record is None else record.stored
         after, reply = apply(before, command, now)
         if after is None:
@@ -126,18 +126,18 @@ class MemoryHistory(DocumentHistory):
         elif after is not before:
             if isinstance(command, Complete) and command.outgoing:
                 self.outbox.add(command.trigger, command.outgoing)
-            self._records[key] = _record(after, record, command, now)
+            self._records[key] = _updated_record(after, record, command, now)
         return reply
 
-    def _copies(self, trigger: str | None) -> list[Record]:
+    def _parked_records(self, trigger: str | None) -> list[Record]:
         """The records that have a copy of their message, oldest first."""
-        found = [one for key, one in self._records.items() if one.copy is not None and trigger in (None, key[0])]
-        return sorted(found, key=lambda one: one.parked_at)
+        records = [record for key, record in self._records.items() if record.copy is not None and trigger in (None, key[0])]
+        return sorted(records, key=lambda record: record.parked_at)
 
     def _find(self, keys: Iterable[Key], now: float) -> list[Record | None]:
-        return [self._present(key, now) for key in keys]
+        return [self._unexpired(key, now) for key in keys]
 
-    def _present(self, key: Key, now: float) -> Record | None:
+    def _unexpired(self, key: Key, now: float) -> Record | None:
         record = self._records.get(key)
         return record if record is not None and record.stored.expires_at > now else None
 
@@ -146,11 +146,11 @@ class MemoryHistory(DocumentHistory):
             raise HistoryUnavailableError("the in-memory history is closed")
 
 
-def _record(after: Stored, record: Record | None, command: Command, now: float) -> Record:
+def _updated_record(after: StoredEntry, record: Record | None, command: Command, now: float) -> Record:
     """The copy is the first one of those that were parked, and stays until the entry is completed."""
     change = copy_change(None if record is None else record.stored, after, command)
     if change == "put":
-        return Record(after, _copy(command), now)
+        return Record(after, _parked_copy(command), now)
     if change == "add":
         assert record is not None
         assert record.copy is not None
@@ -159,14 +159,14 @@ def _record(after: Stored, record: Record | None, command: Command, now: float) 
     return Record(after, None, 0.0) if record is None or change == "drop" else record._replace(stored=after)
 
 
-def _copy(command: Command) -> Park:
+def _parked_copy(command: Command) -> Park:
     if isinstance(command, Join):  # the first of a set
         return Park(trigger=command.trigger, id=command.id, source=command.source, token=command.token, envelope=command.frame)
     assert isinstance(command, Park)
     return command
 
 
-def _parked(record: Record, now: float) -> ParkedMessage:
+def _parked_message(record: Record, now: float) -> ParkedMessage:
     stored, copy, parked_at = record
     assert copy is not None
     return ParkedMessage(

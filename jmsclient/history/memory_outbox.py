@@ -106,19 +106,19 @@ class MemoryOutbox(OutboxStore):
             return self._backlog(trigger)
 
     def _backlog(self, trigger: str) -> list[OutboxBacklog]:
-        now, found = self._clock.monotonic(), []
+        now, backlogs = self._clock.monotonic(), []
         for queue, state in self._queues.items():
             if queue.trigger == trigger:
                 state.sort()
                 held = sum(map(len, state.held.values()))
                 age = next((now - record.stored_at for record in state.waiting.values()), 0.0)
-                found.append(OutboxBacklog(*queue, len(state.waiting), len(state.refused), held, age))
-        return found
+                backlogs.append(OutboxBacklog(*queue, len(state.waiting), len(state.refused), held, age))
+        return backlogs
 
     def refused(self, queue: OutboxQueue, limit: int) -> list[RefusedMessage]:
         with self._lock:
             records = sorted(self._queues.get(queue, _Queue()).refused.items())[:limit]
-        return [RefusedMessage(queue, position, one.key, one.envelope, one.reason) for position, one in records]
+        return [RefusedMessage(queue, position, record.key, record.envelope, record.reason) for position, record in records]
 
     def resolve(self, message: RefusedMessage, *, retry: bool) -> None:
         with self._lock:

@@ -16,7 +16,7 @@ from jmsclient.system.processes import has_exited, pid_scope, start_time
 
 def this_process() -> str:
     """`HOST:PID/PLACE.START`, as a claim names its owner; without what is behind the slash where the system does not tell it."""
-    return _name(os.getpid())
+    return _process_name(os.getpid())
 
 
 def is_dead(owner: str | None) -> bool:
@@ -24,19 +24,19 @@ def is_dead(owner: str | None) -> bool:
     unless threads of it still run."""
     if owner == this_process():
         return False
-    who, _, where = (owner or "").rpartition("/")
-    place, _, started = where.partition(".")
-    pid = who.rpartition(":")[2]
-    if not place or place != pid_scope(os.getpid()) or not (pid.isascii() and pid.isdigit() and int(pid) > 0):
+    host_and_pid, _, scope_and_start = (owner or "").rpartition("/")
+    scope, _, started = scope_and_start.partition(".")
+    pid = host_and_pid.rpartition(":")[2]
+    if not scope or scope != pid_scope(os.getpid()) or not (pid.isascii() and pid.isdigit() and int(pid) > 0):
         return False
     return has_exited(int(pid), started)
 
 
 @lru_cache(maxsize=1)
-def _name(pid: int) -> str:
+def _process_name(pid: int) -> str:
     """Found out once, so a process keeps its name when its host gets another."""
-    started, place = start_time(pid), pid_scope(pid)
-    return f"{socket.gethostname()}:{pid}" + (f"/{place}.{started}" if started and place else "")
+    started, scope = start_time(pid), pid_scope(pid)
+    return f"{socket.gethostname()}:{pid}" + (f"/{scope}.{started}" if started and scope else "")
 
 
-after_fork(_name.cache_clear)  # a descendant may get the number of an ancestor that has ended
+after_fork(_process_name.cache_clear)  # a descendant may get the number of an ancestor that has ended

@@ -16,7 +16,7 @@ from jmsclient.transport.redaction import HOST_NAME, has_misplaced_parameter, re
 _GROUP = "jmsclient.histories"
 _ESCAPED_BYTE = re.compile("[\udc80-\udcff]")
 """How Python spells the bytes of a file name that is not UTF-8."""
-KINDS = (
+URL_FORMS = (
     "memory:, sqlite:PATH, redis://HOST:PORT/DB, rediss://HOST:PORT/DB, redis+sentinel://HOST:PORT/SERVICE, "
     "redis+cluster://HOST:PORT, postgresql://HOST/DATABASE"
 )
@@ -38,7 +38,9 @@ def open_history(url: str, *, namespace: str = "default", operation_timeout: flo
         StoreError: The file is unusable. It is left unchanged.
     """
     if not isinstance(url, str) or not url:
-        raise ConfigurationError(f"history: got {'an empty string' if url == '' else type(url).__name__}; expected a URL: {KINDS}")
+        raise ConfigurationError(
+            f"history: got {'an empty string' if url == '' else type(url).__name__}; expected a URL: {URL_FORMS}"
+        )
     key_part("namespace", namespace)
     if not namespace:
         raise ConfigurationError("namespace='': expected a name; it keeps the entries of unrelated workers apart")
@@ -46,24 +48,24 @@ def open_history(url: str, *, namespace: str = "default", operation_timeout: flo
     check_text("the history URL", _ESCAPED_BYTE.sub("", url) if scheme.lower() == "sqlite" else url)
     match scheme.lower() if colon else "":
         case "memory":
-            return _memory(rest, namespace)
+            return _open_memory(rest, namespace)
         case "sqlite":
-            return _sqlite(rest, namespace, operation_timeout)
+            return _open_sqlite(rest, namespace, operation_timeout)
         case "redis" | "rediss" | "redis+sentinel" | "rediss+sentinel" | "redis+cluster" | "rediss+cluster":
-            return _redis(url, namespace, operation_timeout)
+            return _open_redis(url, namespace, operation_timeout)
         case "postgresql" | "postgres":
-            return _postgresql("postgresql:" + rest, namespace, operation_timeout)
+            return _open_postgresql("postgresql:" + rest, namespace, operation_timeout)
     points = {point.name.lower(): point for point in entry_points(group=_GROUP)}
     if colon and scheme.lower() in points:
-        return _third_party(points[scheme.lower()], url, namespace, operation_timeout)
+        return _open_third_party(points[scheme.lower()], url, namespace, operation_timeout)
     if colon and re.fullmatch(r"(?i)valkeys?(\+sentinel|\+cluster)?", scheme):
-        return _redis(f"{scheme.lower().replace('valkey', 'redis')}:{rest}", namespace, operation_timeout)
+        return _open_redis(f"{scheme.lower().replace('valkey', 'redis')}:{rest}", namespace, operation_timeout)
     if colon and re.fullmatch(r"(?i)postgres(ql)?\+\w+", scheme):  # SQLAlchemy's URLs name a driver
-        return _postgresql("postgresql:" + rest, namespace, operation_timeout)
-    kinds = ", ".join([KINDS, *(f"{name}:" for name in sorted(points))])
-    shown = without_secrets(url)
-    kind = f" {scheme!r}" if shown.startswith(f"{scheme}:") else ""
-    raise ConfigurationError(f"history {shown!r}: unsupported scheme{kind}; expected {kinds}")
+        return _open_postgresql("postgresql:" + rest, namespace, operation_timeout)
+    kinds = ", ".join([URL_FORMS, *(f"{name}:" for name in sorted(points))])
+    redacted = without_secrets(url)
+    kind = f" {scheme!r}" if redacted.startswith(f"{scheme}:") else ""
+    raise ConfigurationError(f"history {redacted!r}: unsupported scheme{kind}; expected {kinds}")
 
 
 def without_secrets(url: str) -> str:
@@ -71,7 +73,7 @@ def without_secrets(url: str) -> str:
     return redact(url, details=False)
 
 
-def _memory(rest: str, namespace: str) -> DocumentHistory:
+def _open_memory(rest: str, namespace: str) -> DocumentHistory:
     from jmsclient.history.memory import MemoryHistory
 
     if rest not in ("", "//"):
@@ -81,7 +83,7 @@ def _memory(rest: str, namespace: str) -> DocumentHistory:
     return MemoryHistory(namespace=namespace)
 
 
-def _sqlite(rest: str, namespace: str, operation_timeout: float) -> DocumentHistory:
+def _open_sqlite(rest: str, namespace: str, operation_timeout: float) -> DocumentHistory:
     from jmsclient.history.sql.sqlite import SqliteHistory
 
     path = rest.removeprefix("//")
@@ -107,7 +109,7 @@ def _check_postgresql(url: str, settings: dict[str, Any]) -> None:
         raise ValueError
 
 
-def _postgresql(url: str, namespace: str, operation_timeout: float) -> DocumentHistory:
+def _open_postgresql(url: str, namespace: str, operation_timeout: float) -> DocumentHistory:
     from jmsclient.history.sql.store import SqlHistory
 
     try:
@@ -135,7 +137,7 @@ def _postgresql(url: str, namespace: str, operation_timeout: float) -> DocumentH
     return history
 
 
-def _redis(url: str, namespace: str, operation_timeout: float) -> DocumentHistory:
+def _open_redis(url: str, namespace: str, operation_timeout: float) -> DocumentHistory:
     try:
         from jmsclient.history.redis.store import RedisHistory
     except ImportError as error:
@@ -148,7 +150,7 @@ def _redis(url: str, namespace: str, operation_timeout: float) -> DocumentHistor
     return history
 
 
-def _third_party(point: EntryPoint, url: str, namespace: str, operation_timeout: float) -> DocumentHistory:
+def _open_third_party(point: EntryPoint, url: str, namespace: str, operation_timeout: float) -> DocumentHistory:
     subject = f"history {without_secrets(url)!r}: the entry point {point.value}"
     try:
         factory = point.load()

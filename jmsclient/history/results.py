@@ -60,7 +60,7 @@ class HistoryTransaction:
         """The DB-API or SQLAlchemy connection for the handler's work."""
 
 
-def _nothing() -> None:
+def _do_nothing() -> None:
     """Abandon an exchange that has not been sent yet: there is nothing to cancel."""
 
 
@@ -69,7 +69,7 @@ class Sent:
     """A pending batch of commands. Call either `replies` or `abandon`, once."""
 
     replies: Callable[[], list[list[Reply]]]
-    """Waits and returns a list of replies per `Alike`, or raises like `exchange`. Equal replies may be one object without a
+    """Waits and returns a list of replies per `CommandBatch`, or raises like `exchange`. Equal replies may be one object without a
     token."""
-    abandon: Callable[[], None] = _nothing
+    abandon: Callable[[], None] = _do_nothing
     """Returns at once, leaving the batch's outcome unknown."""

@@ -1,5 +1,8 @@
 """Re-exports `jmsclient.history.sql.tables` under its released import path."""
 
+from typing import TYPE_CHECKING
+
+from jmsclient.deprecated import forward_deprecated_names
 from jmsclient.history.sql.tables import (
     ADD,
     COPY,
@@ -13,16 +16,10 @@ from jmsclient.history.sql.tables import (
     UNDECIDED,
     UNPARK,
     WRITE,
-    Times,
     create,
-    given_text,
-    kept_text,
-    limit,
-    may_be_of_one_connection,
     missing,
     renewal_key,
     schema,
-    take_turns,
     uses_snapshot,
 )
 
@@ -36,18 +33,16 @@ __all__ = [
     "PURGE",
     "SELECT",
     "STATES",
-    "Times",
     "UNDECIDED",
     "UNPARK",
     "WRITE",
     "create",
-    "given_text",
-    "kept_text",
-    "limit",
-    "may_be_of_one_connection",
     "missing",
     "renewal_key",
     "schema",
-    "take_turns",
     "uses_snapshot",
 ]
+
+
+if not TYPE_CHECKING:
+    __getattr__ = forward_deprecated_names(__name__)

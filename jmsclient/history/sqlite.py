@@ -1,5 +1,12 @@
 """Re-exports `jmsclient.history.sql.sqlite` under its released import path."""
 
-from jmsclient.history.sql.sqlite import SWEPT_AT_ONCE, SqliteHistory
+from typing import TYPE_CHECKING
 
-__all__ = ["SWEPT_AT_ONCE", "SqliteHistory"]
+from jmsclient.deprecated import forward_deprecated_names
+from jmsclient.history.sql.sqlite import SqliteHistory
+
+__all__ = ["SqliteHistory"]
+
+
+if not TYPE_CHECKING:
+    __getattr__ = forward_deprecated_names(__name__)

@@ -13,9 +13,9 @@ from weakref import WeakMethod
 from jmsclient.clock import Clock, Wakeup
 from jmsclient.events import logger_of
 
-LONGEST_INTERVAL = 600.0
-SHORTEST_INTERVAL = 0.05
-DUTY = 20
+MAX_INTERVAL = 600.0
+MIN_INTERVAL = 0.05
+PAUSE_FACTOR = 20
 """A pause is at least so many times as long as the sweep before it: sweeping never takes more than a twentieth of a core."""
 
 _logger = logger_of("history")
@@ -30,14 +30,14 @@ class Sweeper:
         self._sweep = WeakMethod(sweep, lambda _: wakeup.wake())
         self._lock = threading.Lock()  # guards the start of the thread
         self._thread: threading.Thread | None = None
-        self._interval = LONGEST_INTERVAL
+        self._interval = MAX_INTERVAL
         self._closed = False
         self.removed = 0
         """How many entries all sweeps so far have removed."""
 
     def watch(self, history_ttl: float) -> None:
         """Something was written that may live for `history_ttl` seconds. The thread starts with the first."""
-        interval = max(SHORTEST_INTERVAL, history_ttl / 2)
+        interval = max(MIN_INTERVAL, history_ttl / 2)
         thread = self._thread
         if interval >= self._interval and thread is not None and thread.is_alive():  # not alive: this is a fork's child
             return
@@ -70,13 +70,13 @@ class Sweeper:
 
 
 def _run(sweeper: Sweeper, clock: Clock, wakeup: Wakeup, method: WeakMethod[Callable[[], int]]) -> None:
-    swept = clock.monotonic()
-    took = 0.0
+    last_sweep_end = clock.monotonic()
+    sweep_duration = 0.0
     while not sweeper.closed:
-        pause = max(sweeper.interval, took * DUTY)
-        wakeup.wait(max(0.0, swept + pause - clock.monotonic()))
+        pause = max(sweeper.interval, sweep_duration * PAUSE_FACTOR)
+        wakeup.wait(max(0.0, last_sweep_end + pause - clock.monotonic()))
         now = clock.monotonic()
-        if now < swept + pause and method() is not None:
+        if now < last_sweep_end + pause and method() is not None:
             continue  # rung for a shorter interval or for the end
         sweep = method()
         if sweep is None or sweeper.closed:
@@ -85,6 +85,6 @@ def _run(sweeper: Sweeper, clock: Clock, wakeup: Wakeup, method: WeakMethod[Call
             sweeper.removed += sweep() or 0
         except Exception:  # the store is in trouble: whoever uses it is told by their own call
             _logger.warning("could not remove expired history entries; the sweep will be retried", exc_info=True)
-        swept = clock.monotonic()
-        took = swept - now
+        last_sweep_end = clock.monotonic()
+        sweep_duration = last_sweep_end - now
         del sweep  # no reference while waiting

@@ -9,24 +9,24 @@ from itertools import count
 from jmsclient.system.fork import after_fork
 
 
-class _Tokens:
+class _TokenGenerator:
     """This process's tokens: a random prefix and a counter, so that a token costs no system call."""
 
     def __init__(self) -> None:
-        self.begin()
-        after_fork(self.begin)
+        self.reset()
+        after_fork(self.reset)
 
-    def begin(self) -> None:
-        _, self.next = token_maker()
+    def reset(self) -> None:
+        _, self.next = token_factory()
 
 
-def token_maker() -> tuple[str, Callable[[], str]]:
+def token_factory() -> tuple[str, Callable[[], str]]:
     """Return a unique prefix and a thread-safe function that creates tokens with it. Do not use the function after a fork."""
     prefix = secrets.token_hex(8)
     return prefix, map((prefix + "-{:x}").format, count()).__next__
 
 
-_tokens = _Tokens()
+_tokens = _TokenGenerator()
 
 
 def new_token() -> str:

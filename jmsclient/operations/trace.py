@@ -19,7 +19,7 @@ from jmsclient.destination import Destination, Queue
 from jmsclient.errors import ConfigurationError, JmsClientError
 from jmsclient.events import as_json
 from jmsclient.history import DocumentHistory, Entry
-from jmsclient.history.contract import SOURCES, as_listed
+from jmsclient.history.contract import SOURCES, stored_id_from_listing
 from jmsclient.jms.connection import Connection
 from jmsclient.message import Message
 from jmsclient.message.copies import ORIGINAL_ID
@@ -47,7 +47,7 @@ class Trace:
     """What is known of one message so far; it grows with each source that is asked. For one thread."""
 
     def __init__(self, ids: Iterable[str], triggers: Iterable[str]) -> None:
-        self.names = {name for one in ids for name in (one, as_listed(one))}
+        self.names = {name for one in ids for name in (one, stored_id_from_listing(one))}
         self.triggers = dict.fromkeys(triggers)
         """The triggers that may have had the message."""
         self.gaps: list[str] = []

@@ -71,7 +71,7 @@ class OutboxMonitor:
         """Stop watching a relay. After the last one, wait up to `timeout` seconds for the query in progress."""
         with self._lock:
             last = self._relays == (relay,)
-            self._relays = tuple(one for one in self._relays if one is not relay)
+            self._relays = tuple(other for other in self._relays if other is not relay)
         if last:
             self._stopped.wake()
             if self._ended.wait(timeout):
@@ -131,6 +131,6 @@ class OutboxMonitor:
         started = self._clock.monotonic()
         if started >= self._count_at or relays != self.counted:
             for relay in relays:
-                relay.backlog = [one for trigger in relay.triggers for one in self._store.backlog(trigger)]
+                relay.backlog = [backlog for trigger in relay.triggers for backlog in self._store.backlog(trigger)]
             self.counted = relays
             self._count_at = started + max(COUNT_INTERVAL, 20 * (self._clock.monotonic() - started))

@@ -15,7 +15,7 @@ from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.destination import EXCHANGE_PREFIXES, Destination, parse_destination
 from jmsclient.errors import InvalidDestinationError, MessageFormatError
 from jmsclient.history.commands import Outgoing
-from jmsclient.history.contract import LONGEST_ID
+from jmsclient.history.contract import MAX_ID_BYTES
 from jmsclient.history.outbox import Row
 from jmsclient.instrumentation import instruments
 from jmsclient.jms.sending.outgoing import outgoing, overridden
@@ -118,6 +118,6 @@ def from_record(envelope: bytes, now: float) -> PlainContent:
 
 
 def _stored_key(key: str) -> str:
-    if 0 < len(key) <= LONGEST_ID and key.isprintable():
+    if 0 < len(key) <= MAX_ID_BYTES and key.isprintable():
         return key
     return hashlib.sha256(key.encode("utf-8", "surrogatepass")).hexdigest()

@@ -16,7 +16,7 @@ from jmsclient.history.contract import new_token
 from jmsclient.history.outbox import APPLICATION, OutboxBacklog, OutboxQueue, OutboxStore
 from jmsclient.outbox.monitor import OutboxMonitor
 from jmsclient.outbox.sender import BatchResult, BatchSender
-from jmsclient.outbox.spellings import Spellings
+from jmsclient.outbox.spellings import SpellingOrder
 from jmsclient.transport.contract import Transport
 
 LEASE = 4.0
@@ -66,7 +66,7 @@ class Relay:
         self._clock = clock
         self._on_failed = on_failed
         self._sender = BatchSender(transport, clock)
-        self._spellings = Spellings(store)
+        self._spellings = SpellingOrder(store)
         self._owner = new_token()
         self._unsettled: tuple[OutboxQueue, BatchResult] | None = None
         self._retry_at: dict[OutboxQueue, float] = {}

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from jmsclient.history.contract import MANY
+from jmsclient.history.contract import NO_LIMIT
 from jmsclient.history.outbox import OutboxQueue, OutboxStore, Row
 from jmsclient.outbox.records import plain_address
 
 
-class Spellings:
+class SpellingOrder:
     """Makes the queue of a plain address yield to older messages under its other spellings. Use it from one thread."""
 
     def __init__(self, store: OutboxStore) -> None:
@@ -38,18 +38,18 @@ class Spellings:
     def _refused_keys(self, queue: OutboxQueue) -> dict[str, str]:
         """Return the keys that are refused under other spellings, each with that spelling."""
         if queue.trigger not in self._inherited:
-            self._inherited[queue.trigger] = {one for one, _ in self._ages(queue.trigger) if one != _plain(one)}
+            self._inherited[queue.trigger] = {other for other, _ in self._ages(queue.trigger) if other != _plain(other)}
         inherited = self._inherited[queue.trigger]
-        found: dict[str, str] = {}
-        for spelled in sorted(one for one in inherited if _plain(one) == queue):
-            keys = {message.key: spelled.destination for message in self._store.refused(spelled, MANY) if message.key}
+        spelling_by_key: dict[str, str] = {}
+        for spelled in sorted(other for other in inherited if _plain(other) == queue):
+            keys = {message.key: spelled.destination for message in self._store.refused(spelled, NO_LIMIT) if message.key}
             if not keys and spelled.destination not in self._store.destinations(queue.trigger):
                 inherited.remove(spelled)
-            found |= keys
-        return found
+            spelling_by_key |= keys
+        return spelling_by_key
 
     def _ages(self, trigger: str) -> list[tuple[OutboxQueue, float]]:
-        return [(OutboxQueue(trigger, one.destination), one.age) for one in self._store.backlog(trigger)]
+        return [(OutboxQueue(trigger, backlog.destination), backlog.age) for backlog in self._store.backlog(trigger)]
 
 
 def _plain(queue: OutboxQueue) -> OutboxQueue:

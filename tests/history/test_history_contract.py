@@ -10,7 +10,7 @@ import pytest
 from jmsclient.errors import HistoryUnavailableError, LeaseLostError
 from jmsclient.history import Claim, Claimed, Complete, DocumentHistory, Park, Release, Renew, State
 from jmsclient.history.contract import stored_id
-from jmsclient.history.entries import Alike, Reply
+from jmsclient.history.entries import CommandBatch, Reply
 
 T = "orders"
 Forge = Callable[..., None]
@@ -43,7 +43,7 @@ def test_commands_that_are_alike_are_answered_in_their_order_whatever_is_there(h
     history.complete(T, "done", token="earlier")
     history.claim(T, "runs", token="other")
     history.claim(T, "mine", token="t2")
-    claims = Alike(
+    claims = CommandBatch(
         Claim(trigger=T, id="", token="", brief=True), ["new", "done", "mine", "runs", "new"], ["t0", "t1", "t2", "t3", "t4"]
     )
     (replies,) = history.begin([claims]).replies()
@@ -62,12 +62,12 @@ def test_commands_that_are_alike_are_answered_in_their_order_whatever_is_there(h
 def test_several_kinds_of_commands_go_in_one_group_in_the_order_given(history: DocumentHistory) -> None:
     claim, complete = Claim(trigger=T, id="", token="", brief=True), Complete(trigger=T, id="", token="")
     asked = [
-        Alike(claim, ["1", "2", "3"], ["a", "b", "c"], lasting=True),
-        Alike(complete, ["1", "2"], ["a", "b"], lasting=True),
-        Alike.of(Complete(trigger=T, id="3", token="another")),
-        Alike(claim, ["2", "4"], ["d", "e"], lasting=True),
-        Alike(complete, ["4", "3"], ["e", "c"], lasting=True),
-        Alike.of(Claim(trigger="another", id="1", token="f")),
+        CommandBatch(claim, ["1", "2", "3"], ["a", "b", "c"], lasting=True),
+        CommandBatch(complete, ["1", "2"], ["a", "b"], lasting=True),
+        CommandBatch.of(Complete(trigger=T, id="3", token="another")),
+        CommandBatch(claim, ["2", "4"], ["d", "e"], lasting=True),
+        CommandBatch(complete, ["4", "3"], ["e", "c"], lasting=True),
+        CommandBatch.of(Claim(trigger="another", id="1", token="f")),
     ]
     for _ in range(2):  # a repeat with the same tokens changes nothing but for what is completed
         replies = history.begin(asked).replies()
@@ -551,6 +551,6 @@ def test_claimed_is_a_value(history: DocumentHistory) -> None:
 def test_a_group_claims_each_new_id_once(history, known):
     history.claim("orders", known)
     ids = list("abcdbe")
-    group = Alike(Claim(trigger="orders", id="", token=""), ids, [f"token-{number}" for number in range(len(ids))])
+    group = CommandBatch(Claim(trigger="orders", id="", token=""), ids, [f"token-{number}" for number in range(len(ids))])
     (replies,) = history.begin([group]).replies()
     assert [one for one, reply in zip(ids, replies, strict=True) if reply.done] == [one for one in "abcde" if one != known]

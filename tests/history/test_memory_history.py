@@ -11,7 +11,7 @@ import pytest
 
 from jmsclient.history import State
 from jmsclient.history.memory import MemoryHistory
-from jmsclient.history.sweeper import LONGEST_INTERVAL, Sweeper
+from jmsclient.history.sweeper import MAX_INTERVAL, Sweeper
 from jmsclient.testing import ManualClock
 from tests.support.waiting import wait_until
 
@@ -70,7 +70,7 @@ def test_a_shorter_history_ttl_shortens_the_interval_to_half_of_it() -> None:
     clock = ManualClock()
     with MemoryHistory(clock=clock) as history:
         history.claim(T, "1", history_ttl=86_400.0)
-        assert history._sweeper.interval == LONGEST_INTERVAL
+        assert history._sweeper.interval == MAX_INTERVAL
         history.claim(T, "2", history_ttl=30.0)
         assert history._sweeper.interval == 15.0
 

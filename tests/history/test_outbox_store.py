@@ -5,7 +5,7 @@ from uuid import uuid4
 import pytest
 
 from jmsclient.history import open_history
-from jmsclient.history.commands import Alike, Complete, Outgoing
+from jmsclient.history.commands import CommandBatch, Complete, Outgoing
 from jmsclient.history.outbox import BATCH_BYTES
 from tests.support.outbox_store import QUEUE, complete, drain
 
@@ -37,7 +37,7 @@ def test_a_group_of_completions_keeps_its_order(history, monkeypatch):
     bodies = [b" 1 \n\0\xff%d" % n for n in range(200)]
     messages = [Outgoing(QUEUE.destination, "", body) for body in bodies]
     like = Complete(trigger=QUEUE.trigger, id="", token="")
-    group = Alike(like, list("abc"), list("xyz"), outgoing=[messages[:1], [], messages[1:]])
+    group = CommandBatch(like, list("abc"), list("xyz"), outgoing=[messages[:1], [], messages[1:]])
     history.begin([group.part(0, 1), group.part(1, 3)]).replies()
     assert history.outbox.backlog(QUEUE.trigger)[0].waiting == 200
     assert drain(history.outbox) == bodies

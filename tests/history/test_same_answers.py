@@ -35,7 +35,7 @@ from jmsclient.history import (
     State,
     open_history,
 )
-from jmsclient.history.entries import Command, Stored, apply
+from jmsclient.history.entries import Command, StoredEntry, apply
 from jmsclient.history.redis.store import RedisHistory
 from jmsclient.history.sql.store import SqlHistory
 from tests.support.history import REAL, trust
@@ -109,7 +109,7 @@ class Model:
 
     def __init__(self, cautious: bool) -> None:
         self.cautious = cautious
-        self.entries: dict[str, Stored] = {}
+        self.entries: dict[str, StoredEntry] = {}
         self.copies: dict[str, tuple[Any, ...]] = {}
 
     def exchange(self, commands: list[Command]) -> list[Reply]:
@@ -132,7 +132,7 @@ class Model:
         return reply
 
     def in_doubt(self) -> list[tuple[Any, ...]]:
-        return sorted(self.copy(id_) for id_ in self.copies if self.entries[id_].undecided(1e6))
+        return sorted(self.copy(id_) for id_ in self.copies if self.entries[id_].is_undecided(1e6))
 
     def decided(self) -> list[tuple[Any, ...]]:
         left = [id_ for id_ in self.copies if self.entries[id_].decision and self.entries[id_].locked_until <= 1e6]
@@ -197,7 +197,9 @@ def test_every_store_answers_as_the_pure_transitions(store: DocumentHistory, gro
         rises(group, there, fences)
     for id_ in ("1", "2"):
         found, expected = store.lookup(trigger, id_), model.entries.get(id_)
-        assert (None if found is None else entry_shape(found)) == (None if expected is None else entry_shape(expected.seen(1e6)))
+        assert (None if found is None else entry_shape(found)) == (
+            None if expected is None else entry_shape(expected.to_entry(1e6))
+        )
     assert sorted(map(shown, store.in_doubt(trigger))) == model.in_doubt()
     assert sorted(map(shown, store.decided(trigger))) == model.decided()
     assert {one.id for one in (*store.in_doubt(trigger), *store.decided(trigger))} <= set(model.copies)

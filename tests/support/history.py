@@ -112,7 +112,7 @@ def forge_entry(history: DocumentHistory, trigger: str, id: str, **values: Any) 
                 connection.execute(f"UPDATE entries SET {SQLITE_COLUMNS[name]} = ? WHERE id = ?", (value, id))
         connection.close()
     elif isinstance(history, SqlHistory):
-        with history._own() as connection:
+        with history._writing() as connection:
             for name, value in values.items():
                 run(connection, f"UPDATE jmsclient_entries SET {SQLITE_COLUMNS[name]} = ? WHERE id = ?", (value, id))
     else:

@@ -116,8 +116,8 @@ class MessageDecoder:
             properties = {unescape_name(name): _property(value) for name, value in properties.items()}
             if PACKED in properties:
                 properties = unpack_properties(properties)
-            if lasting_id := self._context.profile.lasting_id(properties):
-                properties.setdefault(ORIGINAL_ID, lasting_id)  # so that a history recognises a redelivery
+            if stable_id := self._context.profile.stable_id(properties):
+                properties.setdefault(ORIGINAL_ID, stable_id)  # so that a history recognises a redelivery
         content = (UnreadableContent if error else PlainContent)(
             kind=_KINDS[kind],
             body=body if kind == "text" else self._opaque(index, raw) if error or kind == "object" else _body(kind, body, raw),

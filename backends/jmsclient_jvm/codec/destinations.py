@@ -25,17 +25,19 @@ def to_java(context: JvmContext, session: Any, destination: Destination, *, take
     if destination.jndi and context.naming is None:
         raise InvalidDestinationError(f"{destination.address} is a JNDI name, but the URL has no jndi.* parameters; add them")
     with context.naming_lock:
-        found = context.profile.java_destination(session, context.naming, destination, takes=takes)
-    if not isinstance(found, context.api.Topic if isinstance(destination, Topic) else context.api.Queue):
-        raise InvalidDestinationError(f"{destination.address} is a {type(found).__name__}; give the name of a {destination.scheme}")
-    return found
+        java_destination = context.profile.java_destination(session, context.naming, destination, takes=takes)
+    if not isinstance(java_destination, context.api.Topic if isinstance(destination, Topic) else context.api.Queue):
+        raise InvalidDestinationError(
+            f"{destination.address} is a {type(java_destination).__name__}; give the name of a {destination.scheme}"
+        )
+    return java_destination
 
 
 def from_java(context: JvmContext, destination: Any) -> Destination:
     """Return our destination for a Java one."""
     api = context.api
-    found = context.profile.python_destination(destination, is_queue=isinstance(destination, api.Queue))
+    converted = context.profile.python_destination(destination, is_queue=isinstance(destination, api.Queue))
     if isinstance(destination, (api.TemporaryQueue, api.TemporaryTopic)):
         with _lock:
-            _temporaries[context.vendor, found.address] = destination
-    return found
+            _temporaries[context.vendor, converted.address] = destination
+    return converted

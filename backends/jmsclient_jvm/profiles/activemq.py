@@ -40,7 +40,7 @@ class ArtemisProfile(Profile):
     def acknowledgement_transaction(self, session: Any) -> Any:
         return session.getClass().getMethod("getCoreSession").invoke(session)  # the JMS interface hides it
 
-    def lasting_id(self, properties: Mapping[str, Any]) -> str | None:
+    def stable_id(self, properties: Mapping[str, Any]) -> str | None:
         """Artemis converts an AMQP message for each delivery, and makes up an id unless the sender's is a UUID."""
         native = properties.get("NATIVE_MESSAGE_ID")
         return native if isinstance(native, str) and not native.startswith("ID:AMQP_UUID:") else None

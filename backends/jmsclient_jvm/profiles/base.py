@@ -89,12 +89,12 @@ class Profile:
             takes: The consumer acknowledges every message on arrival, so the vendor's read ahead is safe.
         """
         if destination.jndi:
-            found = context.lookup(destination.name)
+            target = context.lookup(destination.name)
         else:
-            found = (session.createTopic if isinstance(destination, Topic) else session.createQueue)(destination.name)
+            target = (session.createTopic if isinstance(destination, Topic) else session.createQueue)(destination.name)
         for name, value in destination.properties:
-            set_property(found, name.removeprefix("vendor."), value)
-        return found
+            set_property(target, name.removeprefix("vendor."), value)
+        return target
 
     def address(self, destination: Destination) -> str:
         """Return the address that a message from this destination shows."""
@@ -116,7 +116,7 @@ class Profile:
         """Return the number of deliveries after which the provider removes a message from a Java queue, if it can tell."""
         return None
 
-    def lasting_id(self, properties: Mapping[str, Any]) -> str | None:
+    def stable_id(self, properties: Mapping[str, Any]) -> str | None:
         """Return the id of a received message whose JMSMessageID changes with each delivery, or None."""
         return None
 

@@ -44,13 +44,13 @@ def prefetch_advice(factory: Any) -> str:
 
 def prefetch_settings(bean: Any, depth: int = 2) -> dict[str, int]:
     """Return the numeric properties whose names suggest a prefetch, named as in `set.NAME`."""
-    found: dict[str, int] = {}
+    settings: dict[str, int] = {}
     for getter in filter(_PREFETCH_GETTER.fullmatch, dir(bean)):
         name = getter[3].lower() + getter[4:]
         with suppress(jpype.JException, TypeError):  # TypeError: the getter has parameters
             value = getattr(bean, getter)()
             if isinstance(value, int):
-                found[name] = int(value)
+                settings[name] = int(value)
             elif value is not None and depth > 1:
-                found |= {f"{name}.{inner}": number for inner, number in prefetch_settings(value, depth - 1).items()}
-    return found
+                settings |= {f"{name}.{inner}": number for inner, number in prefetch_settings(value, depth - 1).items()}
+    return settings

@@ -51,38 +51,38 @@ class IbmMqProfile(Profile):
     knows_delivery_limits = True
 
     def parameters(self, endpoint: Endpoint) -> dict[str, str]:
-        given = dict(endpoint.parameters)
+        options = dict(endpoint.parameters)
         hosts, _, queue_manager = endpoint.address.removeprefix("//").partition("/")
-        ccdt, bindings, _ = (given.pop(name, "") for name in ("ccdt", "bindings", "tls"))
+        ccdt, bindings, _ = (options.pop(name, "") for name in ("ccdt", "bindings", "tls"))
         if sum(map(bool, (hosts, ccdt, bindings))) != 1:
             raise ConfigurationError("an ibmmq: URL needs exactly one of a host, ccdt=FILE and bindings=FOLDER")
         if UrlParameters(endpoint.parameters, hide_values=True).boolean("tls", default=False):
-            given.setdefault("cipher_suite", "*TLS12ORHIGHER")
-        if ccdt and given.keys() & {"channel", "cipher_suite", "peer_name"}:
+            options.setdefault("cipher_suite", "*TLS12ORHIGHER")
+        if ccdt and options.keys() & {"channel", "cipher_suite", "peer_name"}:
             raise ConfigurationError("with ccdt=, the channel and its TLS settings come from that file; remove them from the URL")
-        if hosts and not given.get("channel"):
+        if hosts and not options.get("channel"):
             raise ConfigurationError("an ibmmq: URL needs a server-connection channel; add channel=NAME")
-        if hosts and "peer_name" in given and not given.get("cipher_suite"):
+        if hosts and "peer_name" in options and not options.get("cipher_suite"):
             raise ConfigurationError("peer_name has no effect without TLS; add tls=yes")
 
-        if "cipher_suite" in given:
-            given["cipher_suite"] = java_cipher_suite(given["cipher_suite"])
-        derived = {f"set.{setter}": given.pop(name) for name, setter in _SETTERS.items() if name in given}
+        if "cipher_suite" in options:
+            options["cipher_suite"] = java_cipher_suite(options["cipher_suite"])
+        derived = {f"set.{setter}": options.pop(name) for name, setter in _SETTERS.items() if name in options}
         if queue_manager:
             derived["set.queueManager"] = unquote(queue_manager)
         if bindings:
-            if "factory" not in given:
+            if "factory" not in options:
                 raise ConfigurationError("bindings= needs the name of a connection factory in that file; add factory=NAME")
             derived[CONTEXT_FACTORY] = "com.sun.jndi.fscontext.RefFSContextFactory"
             folder = _existing(Path(bindings.removesuffix(".bindings"), ".bindings")).parent
             derived[PROVIDER_URL] = f"file:{folder.as_posix()}"  # fscontext cannot decode percent escapes on Java 17
-            return derived | given
+            return derived | options
         if ccdt:
             derived["set.CCDTURL"] = ccdt if "://" in ccdt else _existing(Path(ccdt)).as_uri()
         else:
             names = (f"{host.strip('[]')}({port})" for host, port in servers("ibmmq", hosts, DEFAULT_PORT))
             derived["set.connectionNameList"] = ",".join(names)
-        return {"factory": f"{__name__}:connection_factory", "set.transportType": _CLIENT_TRANSPORT} | derived | given
+        return {"factory": f"{__name__}:connection_factory", "set.transportType": _CLIENT_TRANSPORT} | derived | options
 
     def configure(self, factory: Any) -> None:
         factory.setClientReconnectOptions(_RECONNECT_DISABLED)
@@ -105,19 +105,19 @@ class IbmMqProfile(Profile):
     def java_destination(self, session: Any, context: Any, destination: Destination, *, takes: bool) -> Any:
         properties = tuple((_DESTINATION_SETTERS.get(name, name), value) for name, value in destination.properties)
         translated = replace(destination, name=_full_name(destination), properties=properties)
-        found = super().java_destination(session, context, translated, takes=takes)
+        target = super().java_destination(session, context, translated, takes=takes)
         for name, _ in properties:  # IBM's setProperty accepts any name
-            if f"set{name.lower()}" not in map(str.lower, dir(found)):
+            if f"set{name.lower()}" not in map(str.lower, dir(target)):
                 raise InvalidDestinationError(f"{destination}: IBM MQ has no property {name!r}; use a setter of MQDestination")
         if destination.queue_manager and not isinstance(destination, Topic):
-            found.setBaseQueueManagerName(destination.queue_manager)
-        found.setPutAsyncAllowed(0)  # an asynchronous put returns before the queue manager has the message
+            target.setBaseQueueManagerName(destination.queue_manager)
+        target.setPutAsyncAllowed(0)  # an asynchronous put returns before the queue manager has the message
         if not takes:
-            found.setReadAheadAllowed(int(ReadAheadAllowed.NO))
+            target.setReadAheadAllowed(int(ReadAheadAllowed.NO))
         elif not destination.jndi or destination.read_ahead_allowed is not ReadAheadAllowed.AS_DEST:
-            found.setReadAheadAllowed(int(destination.read_ahead_allowed))
-            found.setReadAheadClosePolicy(int(destination.read_ahead_close_policy))
-        return found
+            target.setReadAheadAllowed(int(destination.read_ahead_allowed))
+            target.setReadAheadClosePolicy(int(destination.read_ahead_close_policy))
+        return target
 
     def read_ahead_note(self, destination: Destination, *, takes: bool) -> str:
         if takes:

@@ -14,13 +14,13 @@ _SERVER = re.compile(r"([\w.-]+|\[[0-9A-Fa-f:.]+\])(?::([0-9]{1,5}))?")
 
 def servers(scheme: str, authority: str, default_port: int) -> list[tuple[str, int]]:
     """Parse `host:port,host:port`. Raises ConfigurationError."""
-    found = []
+    addresses = []
     for text in authority.strip("/").split(","):
         match = _SERVER.fullmatch(text)
         if match is None or not 0 < (port := int(match[2] or default_port)) < 65536:
             raise ConfigurationError(f"the URL has no valid host and port; write {scheme}://user:password@host:{default_port}")
-        found.append((match[1], port))
-    return found
+        addresses.append((match[1], port))
+    return addresses
 
 
 def jndi_parameters(endpoint: Endpoint, context_factory: str, provider_url: str) -> dict[str, str]:

@@ -113,10 +113,10 @@ class ListeningReceiver(SettledReceiver):
         self._deliver_settled(self._decoder.receive_many(self._inbox, self._batch_size()))
 
     def _recover(self, error: JmsClientError) -> None:
-        self._rest()
+        self._free_buffered_messages()
         super()._recover(error)
 
-    def _rest(self) -> None:
+    def _free_buffered_messages(self) -> None:
         inbox, self._inbox = self._inbox, None
         if inbox is None:
             return
@@ -127,7 +127,7 @@ class ListeningReceiver(SettledReceiver):
             self._deliver_settled(self._decoder.receive_many(inbox, MAX_BATCH))
 
     def _detach(self) -> None:
-        self._rest()
+        self._free_buffered_messages()
         super()._detach()
 
 

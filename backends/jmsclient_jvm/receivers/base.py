@@ -103,7 +103,7 @@ class PollingReceiver(Receiver):
         """Return whether another message may be received now. Called under the lock."""
         return True
 
-    def _rest(self) -> None:
+    def _free_buffered_messages(self) -> None:
         """Free the messages that the client may hold for an idle consumer."""
 
     def request(self, count: int) -> None:
@@ -148,7 +148,7 @@ class PollingReceiver(Receiver):
     def _end_demand(self, requested: int) -> None:
         with self._lock:
             self._served = max(self._served, requested)
-        self._rest()
+        self._free_buffered_messages()
 
     def _poll(self) -> None:
         with self._lock:

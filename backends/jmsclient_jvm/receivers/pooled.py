@@ -50,7 +50,7 @@ class PooledReceiver(PollingReceiver):
         slot = self._slots[0]
         self._resolve(slot.session)
         slot.consumer = self._create_consumer(slot.session)
-        self._rest()
+        self._free_buffered_messages()
 
     def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
         if self.is_disposed or self._context.failure is not None:
@@ -248,7 +248,7 @@ class PooledReceiver(PollingReceiver):
                 slot.idle_since = time.monotonic()
                 self._free.append(slot)
 
-    def _rest(self) -> None:
+    def _free_buffered_messages(self) -> None:
         slot = self._current
         if self._outlives_consumers and slot is not None and slot.work.is_empty:
             slot.close_consumer()

@@ -39,7 +39,7 @@ class StreamingReceiver(PooledReceiver):
         self._prefetching: ConsumerSlot | None = None
         self._is_flowing = False
         """The second connection has delivered a message since the last check for idleness."""
-        self._singles = FIRST_RUN
+        self._singles_remaining = FIRST_RUN
         """How many more non-persistent messages must arrive before batches begin."""
         self._mixed: dict[ConsumerSlot, list[Content]] = {}
         """The unsettled batches that end in a persistent message."""
@@ -48,8 +48,8 @@ class StreamingReceiver(PooledReceiver):
 
     @property
     def read_ahead_note(self) -> str:  # type: ignore[override]
-        if self._singles:
-            path = f"Messages are fetched one by one until {self._singles} more non-persistent ones have arrived, then in batches"
+        if remaining := self._singles_remaining:
+            path = f"Messages are fetched one by one until {remaining} more non-persistent ones have arrived, then in batches"
         else:
             path = "Messages are fetched and acknowledged in batches"
         prefetch = "with" if self._may_prefetch or self._context.prefetches else "without"
@@ -59,7 +59,7 @@ class StreamingReceiver(PooledReceiver):
         super().open()
         self._may_prefetch = self.spec.kind == "queue" and self._can_use_second_connection()
         if self._may_prefetch and self._context.profile.individual_acknowledge:
-            self._singles = 0
+            self._singles_remaining = 0
 
     def dispose(self) -> None:
         for slot in tuple(self._mixed):
@@ -83,13 +83,13 @@ class StreamingReceiver(PooledReceiver):
         return super()._can_fetch()
 
     def _fetch(self) -> None:
-        if not self._singles and self._may_prefetch and self._prefetching is None:
+        if not self._singles_remaining and self._may_prefetch and self._prefetching is None:
             self._start_prefetching()
         slot = self._prefetching or self._current or self._next_slot()
         if slot is None:
             return
         with slot.lock:
-            batch = self._receive_batch(slot, 1 if self._singles else self._batch_size())
+            batch = self._receive_batch(slot, 1 if self._singles_remaining else self._batch_size())
             failure = self._decoder.failure
             if failure is not None and not isinstance(self._context.translate(failure), DestinationPausedError):
                 raise failure  # the transaction may hold a message that could not be read
@@ -99,7 +99,7 @@ class StreamingReceiver(PooledReceiver):
             elif batch[-1][0].persistent and not self._was_accepted(batch[-1]):
                 self._end_batches(slot, batch)
             else:
-                self._singles = max(0, self._singles - len(batch))
+                self._singles_remaining = max(0, self._singles_remaining - len(batch))
                 self._is_flowing = True
                 self._take(slot, batch)
 
@@ -117,7 +117,7 @@ class StreamingReceiver(PooledReceiver):
 
     def _end_batches(self, slot: ConsumerSlot, batch: list[Received]) -> None:
         """Deal with a batch whose last message is persistent."""
-        self._singles = RUN_AFTER_PERSISTENT
+        self._singles_remaining = RUN_AFTER_PERSISTENT
         if slot.acknowledges_individually:
             self._take(slot, batch[:-1])
             self._stop_prefetching()
@@ -148,13 +148,13 @@ class StreamingReceiver(PooledReceiver):
     def _drop_accepted(self, slot: ConsumerSlot) -> None:
         """Consume the accepted messages at the start of a rolled back batch now, before another consumer gets them."""
         with self._lock:
-            left = len(list(takewhile(lambda content: _identity(content) in self._accepted, self._mixed[slot])))
-        while left and (batch := self._receive_batch(slot, left)):
+            remaining = len(list(takewhile(lambda content: _identity(content) in self._accepted, self._mixed[slot])))
+        while remaining and (batch := self._receive_batch(slot, remaining)):
             if self._decoder.failure is not None or not all(map(self._was_accepted, batch)):
                 slot.rollback()
                 break
             slot.commit()
-            left -= len(batch)
+            remaining -= len(batch)
         if self._outlives_consumers:
             slot.close_consumer()
 
@@ -168,16 +168,16 @@ class StreamingReceiver(PooledReceiver):
             del self._finishing[slot], self._mixed[slot]
 
     def _recover(self, error: JmsClientError) -> None:
-        self._singles = max(self._singles, FIRST_RUN)
+        self._singles_remaining = max(self._singles_remaining, FIRST_RUN)
         if self._prefetching is not None:
             self._stop_prefetching()
         else:
             super()._recover(error)
 
-    def _rest(self) -> None:
+    def _free_buffered_messages(self) -> None:
         if self._prefetching is not None and self._prefetching not in self._mixed:
             self._prefetching.close_consumer()
-        super()._rest()
+        super()._free_buffered_messages()
 
     def _detach(self) -> None:
         if self._prefetching not in self._mixed:
@@ -189,7 +189,7 @@ class StreamingReceiver(PooledReceiver):
         individual = self._context.profile.individual_acknowledge
         self._prefetching = slot = self._open_prefetching_slot(individual[0] if individual else self._context.receive_mode)
         if slot is None:
-            self._may_prefetch, self._singles = False, FIRST_RUN
+            self._may_prefetch, self._singles_remaining = False, FIRST_RUN
         else:
             self.executor.post_later(IDLE_TIMEOUT, self._check_flow)
 
@@ -202,7 +202,7 @@ class StreamingReceiver(PooledReceiver):
             self._is_flowing = False
             self.executor.post_later(IDLE_TIMEOUT, self._check_flow)
         else:
-            self._singles = FIRST_RUN
+            self._singles_remaining = FIRST_RUN
             self._stop_prefetching()
 
     def _stop_prefetching(self) -> None:

@@ -125,7 +125,7 @@ class TransactedReceiver(PollingReceiver):
         if self._outlives_consumers and self._slot.work.is_empty:
             self._close_consumer()
 
-    _rest = close_idle_consumer
+    _free_buffered_messages = close_idle_consumer
 
     def _can_fetch(self) -> bool:
         return self._transaction.active in (None, self)

@@ -14,7 +14,7 @@ from jmsclient import ConfigurationError
 from jmsclient.contrib.django.conf import history_alias, project_settings
 from jmsclient.contrib.django.database import VENDORS, connection_for, supported_connection
 
-MOST_MODELS = 5
+MAX_LISTED_MODELS = 5
 
 
 def check_settings(**_: Any) -> list[Any]:
@@ -26,23 +26,23 @@ def check_settings(**_: Any) -> list[Any]:
             aliases.add(supported_connection(alias).alias)
     except ConfigurationError as error:
         return [checks.Error(str(error), id="jmsclient.E001")]
-    found = []
+    problems = []
     if (settings.history or "").lower().startswith("postgres"):
         text = "JMSCLIENT['HISTORY'] is a PostgreSQL URL, so a HistoryTransaction does not include ORM writes"
-        found.append(checks.Warning(text, hint="Remove the key to keep the history in Django's database.", id="jmsclient.W001"))
+        problems.append(checks.Warning(text, hint="Remove the key to keep the history in Django's database.", id="jmsclient.W001"))
     for alias in sorted(aliases):
-        found += [*_check_routers(alias), *_check_sqlite(alias)]
-    return found
+        problems += [*_check_routers(alias), *_check_sqlite(alias)]
+    return problems
 
 
 def _check_routers(alias: str) -> Iterator[Any]:
-    elsewhere: dict[str, list[str]] = {}
+    labels_by_database: dict[str, list[str]] = {}
     for model in apps.get_models():
         with suppress(Exception):  # a router that needs a request or an instance; its writes are checked at run time
             if (other := router.db_for_write(model)) != alias:
-                elsewhere.setdefault(other, []).append(model._meta.label)
-    for other, labels in elsewhere.items():
-        names = ", ".join(labels[:MOST_MODELS]) + (" and other models" if len(labels) > MOST_MODELS else "")
+                labels_by_database.setdefault(other, []).append(model._meta.label)
+    for other, labels in labels_by_database.items():
+        names = ", ".join(labels[:MAX_LISTED_MODELS]) + (" and other models" if len(labels) > MAX_LISTED_MODELS else "")
         yield checks.Warning(
             f"Writes of {names} go to database {other!r}, so they do not commit with the history entries or outbox messages "
             f"in {alias!r}",

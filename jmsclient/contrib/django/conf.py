@@ -35,18 +35,18 @@ class ProjectSettings:
 
 def project_settings() -> ProjectSettings:
     """Return the current settings. Raises ConfigurationError if they are invalid."""
-    given = getattr(settings, "JMSCLIENT", {})
-    if not isinstance(given, Mapping):
-        raise ConfigurationError(f"the JMSCLIENT setting is a {type(given).__name__}: expected a dict")
-    for key, value in given.items():
+    configured = getattr(settings, "JMSCLIENT", {})
+    if not isinstance(configured, Mapping):
+        raise ConfigurationError(f"the JMSCLIENT setting is a {type(configured).__name__}: expected a dict")
+    for key, value in configured.items():
         if key not in _TYPES:
             raise ConfigurationError(f"JMSCLIENT has the unknown key {key!r}: expected {', '.join(_TYPES)}")
         if not isinstance(value, _TYPES[key]):
             raise ConfigurationError(f"JMSCLIENT[{key!r}] has type {type(value).__name__}: expected {_TYPES[key][0].__name__}")
         if value == "":
             raise ConfigurationError(f"JMSCLIENT[{key!r}] is empty: set a value or remove the key")
-    database = given.get("DATABASE", "default")
-    values = {"DATABASE": database, "HISTORY": f"django:{database}", **given}
+    database = configured.get("DATABASE", "default")
+    values = {"DATABASE": database, "HISTORY": f"django:{database}", **configured}
     return ProjectSettings(**{key.lower(): value for key, value in values.items()})
 
 

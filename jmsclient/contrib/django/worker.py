@@ -67,11 +67,11 @@ class DjangoWorker(Worker):
         """Keep the history and the outbox in the test database while the `jms` fixture runs this worker."""
         history_for = environment["history_for"]
 
-        def test_history(given: str | DocumentHistory, namespace: str) -> DocumentHistory:
-            if (alias := history_alias(given)) is None:
-                return history_for(given, namespace)
+        def test_history(history: str | DocumentHistory, namespace: str) -> DocumentHistory:
+            if (alias := history_alias(history)) is None:
+                return history_for(history, namespace)
             require_test_database(alias)
-            return history_for(given, namespace, DjangoDatabase(alias))
+            return history_for(history, namespace, DjangoDatabase(alias))
 
         if self._has_outbox:
             require_test_database(self._project.database)
@@ -96,8 +96,8 @@ def _discover_routers() -> list[Router]:
 
 def _load_middleware(path: str) -> Middleware:
     try:
-        found = import_string(str(path))
+        imported = import_string(str(path))
     except ImportError as error:
         raise ConfigurationError(f"JMSCLIENT['MIDDLEWARE']: cannot import {path!r} ({error}); expected a dotted path") from error
-    middleware: Middleware = found() if callable(found) else found
+    middleware: Middleware = imported() if callable(imported) else imported
     return middleware

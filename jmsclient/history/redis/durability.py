@@ -14,136 +14,138 @@ from jmsclient.errors import HistoryUnavailableError
 from jmsclient.events import emit
 from jmsclient.history.contract import OPERATION_TIMEOUT
 from jmsclient.history.failures import history_error
-from jmsclient.history.redis.servers import Connections, Question, information, receive, send
-from jmsclient.history.redis.url import Confirm
+from jmsclient.history.redis.servers import ConnectionManager, Request, read_info, receive, send
+from jmsclient.history.redis.url import ConfirmPolicy
 
 CHECK_INTERVAL = 60.0
 EVICTING_CHECK_INTERVAL = 5.0
 QUIET_TIME = 600.0
 """Seconds without an eviction after which the next one is reported."""
-CONFIRM_SHARE = 0.75
+CONFIRM_TIMEOUT_FRACTION = 0.75
 """How much of the time limit of the whole question the server may wait for replicas or its disk."""
-FSYNC_SINCE = (7, 2)
-NEW, CHANGED = 1, 2
+MIN_FSYNC_VERSION = (7, 2)
+MARK_MISSING, MARK_CHANGED = 1, 2
 TRUSTED = b"0"
 """The time of loss in a mark after `history trust`."""
 REDIRECTIONS = (redis.exceptions.AskError, redis.exceptions.TryAgainError)
 """A cluster's replies for a slot that is moving or has moved."""
 
 
-class Confirming:
+class WriteConfirmation:
     """The question that follows a script, and what its answer has to be (TR-51)."""
 
-    def __init__(self, confirm: Confirm, shown: str, operation_timeout: float = OPERATION_TIMEOUT) -> None:
+    def __init__(self, confirm: ConfirmPolicy, display_name: str, operation_timeout: float = OPERATION_TIMEOUT) -> None:
         self._confirm = confirm
-        self._shown = shown
-        self._timeout = operation_timeout * CONFIRM_SHARE
+        self._display_name = display_name
+        self._timeout = operation_timeout * CONFIRM_TIMEOUT_FRACTION
         milliseconds = max(1, int(self._timeout * 1000))  # 0 would be for ever
-        wait: Question = ("WAITAOF", 1, 0, milliseconds) if confirm.fsync else ("WAIT", confirm.replicas, milliseconds)
-        self.questions: tuple[Question, ...] = (wait,) if confirm else ()
+        wait: Request = ("WAITAOF", 1, 0, milliseconds) if confirm.fsync else ("WAIT", confirm.replicas, milliseconds)
+        self.requests: tuple[Request, ...] = (wait,) if confirm else ()
         self.replicas = confirm.replicas
         self.level = 1 + confirm.replicas if confirm else 0
         """The script's argument: 0 without confirmation, else 1 plus the number of replicas."""
 
-    def refusal(self, server: dict[str, str]) -> str | None:
+    def unsupported_reason(self, server: dict[str, str]) -> str | None:
         """Why this server cannot confirm so; None: it can, or will say so itself."""
         if not self._confirm.fsync:
             return None
         version = server.get("redis_version", "")
         if server.get("server_name") == "valkey" or not version:
             return None
-        if tuple(int(part) for part in version.split(".")[:2] if part.isdigit()) >= FSYNC_SINCE:
+        if tuple(int(part) for part in version.split(".")[:2] if part.isdigit()) >= MIN_FSYNC_VERSION:
             return None
-        return f"history {self._shown}: confirm=fsync needs Redis 7.2 or Valkey, the server is Redis {version}"
+        return f"history {self._display_name}: confirm=fsync needs Redis 7.2 or Valkey, the server is Redis {version}"
 
-    def check(self, answers: list[Any]) -> None:
+    def check(self, responses: list[Any]) -> None:
         """Raises HistoryUnavailableError where too few confirmed."""
-        for answer in answers:
-            if isinstance(answer, Exception):
-                raise HistoryUnavailableError(f"history {self._shown}: confirm={self._confirm}: {answer}") from answer
-            confirmed, wanted = (answer[0], 1) if isinstance(answer, list) else (answer, self._confirm.replicas)
-            if confirmed < wanted:
-                found = "the disk did not confirm" if self._confirm.fsync else f"{confirmed} of {wanted} replicas confirmed"
-                raise HistoryUnavailableError(f"history {self._shown}: confirm={self._confirm}: {found} within {self._timeout:g} s")
+        for response in responses:
+            if isinstance(response, Exception):
+                raise HistoryUnavailableError(f"history {self._display_name}: confirm={self._confirm}: {response}") from response
+            confirmed, required = (response[0], 1) if isinstance(response, list) else (response, self._confirm.replicas)
+            if confirmed < required:
+                problem = "the disk did not confirm" if self._confirm.fsync else f"{confirmed} of {required} replicas confirmed"
+                raise HistoryUnavailableError(
+                    f"history {self._display_name}: confirm={self._confirm}: {problem} within {self._timeout:g} s"
+                )
 
 
-class Eviction:
+class EvictionCheck:
     """Reads `maxmemory-policy` and the count of evicted keys at the start and every minute, or more often if the policy evicts
     (TR-52): an evicted entry is a forgotten one."""
 
-    def __init__(self, connections: Connections, shown: str) -> None:
+    def __init__(self, connections: ConnectionManager, display_name: str) -> None:
         self._connections = connections
-        self._shown = shown
-        self._due = 0.0
-        self._told: str | None = None
+        self._display_name = display_name
+        self._check_at = 0.0
+        self._reported_policy: str | None = None
         self._evicted: dict[Any, int] = {}  # by pool
         self._evicted_at = -math.inf
         self.strict = False
 
     @property
-    def due(self) -> bool:
-        return time.monotonic() >= self._due
+    def is_due(self) -> bool:
+        return time.monotonic() >= self._check_at
 
-    def look(self) -> str | None:
+    def check(self) -> str | None:
         """The first policy that evicts, None where none does. Says what it finds, once. Raises one of FAILURES."""
-        self._due = time.monotonic() + CHECK_INTERVAL
+        self._check_at = time.monotonic() + CHECK_INTERVAL
         policies = {self._policy(pool) for pool in self._connections.servers.pools()}
         evicting = next((policy for policy in sorted(policies - {None, "noeviction"}, key=str)), None)
         self._count_evictions(policies)
         if evicting is not None:
-            self._due = time.monotonic() + min(CHECK_INTERVAL, EVICTING_CHECK_INTERVAL)
+            self._check_at = time.monotonic() + min(CHECK_INTERVAL, EVICTING_CHECK_INTERVAL)
             level = logging.ERROR if self.strict else logging.WARNING
-            self._tell("history_evicts", evicting, self.text(evicting), level)
+            self._report("history_evicts", evicting, self.warning_text(evicting), level)
         elif None in policies:
-            text = f"history {self._shown}: the eviction policy cannot be read; make sure that it is noeviction"
-            self._tell("history_policy_unreadable", "", text, logging.WARNING)
+            text = f"history {self._display_name}: the eviction policy cannot be read; make sure that it is noeviction"
+            self._report("history_policy_unreadable", "", text, logging.WARNING)
         else:
-            self._told = None
+            self._reported_policy = None
         return evicting
 
-    def text(self, policy: str) -> str:
+    def warning_text(self, policy: str) -> str:
         return (
-            f"history {self._shown}: maxmemory-policy is {policy}: "
+            f"history {self._display_name}: maxmemory-policy is {policy}: "
             "the server may evict entries, so processed messages could run again; set noeviction"
         )
 
-    def _tell(self, name: str, policy: str, text: str, level: int) -> None:
-        if self._told != policy:
-            self._told = policy
-            emit("history", name, text, level=level, history=self._shown, policy=policy or None)
+    def _report(self, name: str, policy: str, text: str, level: int) -> None:
+        if self._reported_policy != policy:
+            self._reported_policy = policy
+            emit("history", name, text, level=level, history=self._display_name, policy=policy or None)
 
     def _count_evictions(self, policies: set[str | None]) -> None:
         """Report keys that were evicted since the last check. Evictions that go on are reported once."""
         evicted = 0
         for pool in self._connections.servers.pools():
-            with self._connections.on(pool) as connection:
-                count = int(information(connection, "stats").get("evicted_keys", 0))
-            before, self._evicted[pool] = self._evicted.get(pool, count), count
-            evicted += count - before if count >= before else count  # a restart resets the count
+            with self._connections.connection(pool) as connection:
+                count = int(read_info(connection, "stats").get("evicted_keys", 0))
+            previous, self._evicted[pool] = self._evicted.get(pool, count), count
+            evicted += count - previous if count >= previous else count  # a restart resets the count
         if not evicted:
             return
-        before_at, self._evicted_at = self._evicted_at, time.monotonic()
-        if self._evicted_at - before_at > QUIET_TIME:
-            spared = all(str(policy).startswith("volatile") for policy in policies)
-            stored = "have no expiry, so this policy keeps them" if spared else "may be lost too"
+        previous_at, self._evicted_at = self._evicted_at, time.monotonic()
+        if self._evicted_at - previous_at > QUIET_TIME:
+            spares_persistent_keys = all(str(policy).startswith("volatile") for policy in policies)
+            consequence = "have no expiry, so this policy keeps them" if spares_persistent_keys else "may be lost too"
             text = (
-                f"history {self._shown}: the server evicted {evicted} keys, so processed messages may run again; "
-                f"parked and unsent outbox messages {stored}; set maxmemory-policy to noeviction"
+                f"history {self._display_name}: the server evicted {evicted} keys, so processed messages may run again; "
+                f"parked and unsent outbox messages {consequence}; set maxmemory-policy to noeviction"
             )
-            emit("history", "history_evicted", text, level=logging.ERROR, history=self._shown, count=evicted)
+            emit("history", "history_evicted", text, level=logging.ERROR, history=self._display_name, count=evicted)
 
     def _policy(self, pool: Any) -> str | None:
-        with self._connections.on(pool) as connection:
-            policy = information(connection, "memory").get("maxmemory_policy")
+        with self._connections.connection(pool) as connection:
+            policy = read_info(connection, "memory").get("maxmemory_policy")
             return policy or _setting(connection, "maxmemory-policy")  # an older server, or a user who may only read settings
 
 
 class PersistenceCheck:
     """Warns once if a server keeps nothing on disk."""
 
-    def __init__(self, connections: Connections, shown: str) -> None:
+    def __init__(self, connections: ConnectionManager, display_name: str) -> None:
         self._connections = connections
-        self._shown = shown
+        self._display_name = display_name
         self._unchecked = threading.Semaphore()
 
     def check(self) -> None:
@@ -157,65 +159,67 @@ class PersistenceCheck:
             raise
         if volatile:
             text = (
-                f"history {self._shown} has no persistence: a restart of the server deletes all entries, "
+                f"history {self._display_name} has no persistence: a restart of the server deletes all entries, "
                 "parked messages and unsent outbox messages; set appendonly to yes"
             )
-            emit("history", "history_not_persistent", text, level=logging.WARNING, history=self._shown)
+            emit("history", "history_not_persistent", text, level=logging.WARNING, history=self._display_name)
 
     def _is_volatile(self, pool: Any) -> bool:
         """A server that hides its settings gets the benefit of the doubt."""
-        with self._connections.on(pool) as connection:
-            return information(connection, "persistence").get("aof_enabled") == "0" and _setting(connection, "save") == ""
+        with self._connections.connection(pool) as connection:
+            return read_info(connection, "persistence").get("aof_enabled") == "0" and _setting(connection, "save") == ""
 
 
-class Loss:
+class DataLossReporter:
     """Reports that a store has lost data, or may have (TR-53). Thread-safe."""
 
-    def __init__(self, shown: str) -> None:
-        self._shown = shown
+    def __init__(self, display_name: str) -> None:
+        self._display_name = display_name
         self._lock = threading.Lock()  # guards _seen
         self._seen: dict[str, set[object]] = {}
         """The times of loss that each mark has had. Replies may arrive out of order, so the latest is not enough."""
 
-    def noticed(self, key: str, change: int, lost_at: object) -> None:
+    def observe(self, key: str, change: int, lost_at: object) -> None:
         """Take what the script said of the mark under `key`. Only the first caller after a loss finds a `change`, and all other
         processes find a new `lost_at`."""
         if lost_at in self._seen.get(key, ()):
             return
         with self._lock:
             seen = self._seen.setdefault(key, set())
-            is_new, known = lost_at not in seen and lost_at != TRUSTED, bool(seen) or change == CHANGED
+            is_new, is_change = lost_at not in seen and lost_at != TRUSTED, bool(seen) or change == MARK_CHANGED
             seen.add(lost_at)
-        if is_new and (known or change == NEW):
-            text = "restarted, failed over or was emptied, and may have lost" if known else "is new or was emptied, which deletes"
+        if is_new and (is_change or change == MARK_MISSING):
+            text = (
+                "restarted, failed over or was emptied, and may have lost" if is_change else "is new or was emptied, which deletes"
+            )
             emit(
                 "history",
                 "history_lost",
-                f"history {self._shown} {text} entries, parked messages and unsent outbox messages. "
+                f"history {self._display_name} {text} entries, parked messages and unsent outbox messages. "
                 "Until history_ttl has passed, redelivered messages with no entry are In Doubt or go to the resolver. "
                 "If this is a new installation or nothing was lost, run: jmsclient history trust URL",
-                level=logging.WARNING if known else logging.INFO,
-                history=self._shown,
-                reason="changed" if known else "missing",
+                level=logging.WARNING if is_change else logging.INFO,
+                history=self._display_name,
+                reason="changed" if is_change else "missing",
             )
 
 
 def _setting(connection: Any, name: str) -> str | None:
     """Return a server setting, or None if this user may not read it."""
     send(connection, [("CONFIG", "GET", name)])
-    (answer,) = receive(connection, 1)
-    return answer[1].decode() if isinstance(answer, list) and len(answer) > 1 else None
+    (response,) = receive(connection, 1)
+    return response[1].decode() if isinstance(response, list) and len(response) > 1 else None
 
 
-def unavailable(shown: str, error: Exception) -> HistoryUnavailableError:
+def translate_error(display_name: str, error: Exception) -> HistoryUnavailableError:
     if isinstance(error, redis.exceptions.OutOfMemoryError):
-        return HistoryUnavailableError(f"history {shown}: out of memory, nothing was written: {error}")
+        return HistoryUnavailableError(f"history {display_name}: out of memory, nothing was written: {error}")
     if isinstance(error, redis.exceptions.MovedError):
         return HistoryUnavailableError(
-            f"history {shown}: the keys moved to another node ({error}); a cluster needs a redis+cluster:// URL"
+            f"history {display_name}: the keys moved to another node ({error}); a cluster needs a redis+cluster:// URL"
         )
     if isinstance(error, REDIRECTIONS):
         return HistoryUnavailableError(
-            f"history {shown}: the cluster is resharding; the entries are unavailable until their slot has moved ({error})"
+            f"history {display_name}: the cluster is resharding; the entries are unavailable until their slot has moved ({error})"
         )
-    return history_error(f"history {shown}: {error}", error)
+    return history_error(f"history {display_name}: {error}", error)

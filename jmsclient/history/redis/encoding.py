@@ -16,9 +16,9 @@ from jmsclient.history.contract import ParkedMessage
 from jmsclient.history.entries import (
     KNOWN,
     Abandon,
-    Alike,
     Claim,
     Command,
+    CommandBatch,
     Complete,
     Decide,
     Entry,
@@ -32,26 +32,26 @@ from jmsclient.history.entries import (
 )
 
 PREFIX = "jmsclient"
-LONGEST = 1e9
+MAX_DURATION = 1e9
 """Seconds: longer leases and lives are cut to it, about 31 years, so that times stay whole numbers in a script."""
-SHOWN = ("s", "t", "f", "l", "a", "c", "u", "o", "r", "w", "h", "n", "v", "k", "q", "z")
-COPY = ("p", "r", "d", "n", "w", "a", "e", "k", "q", "z", "s", "l")
+ENTRY_FIELDS = ("s", "t", "f", "l", "a", "c", "u", "o", "r", "w", "h", "n", "v", "k", "q", "z")
+PARKED_FIELDS = ("p", "r", "d", "n", "w", "a", "e", "k", "q", "z", "s", "l")
 
 
 MARK = f"{PREFIX}:mark"
 ALL_ENTRIES = f"{PREFIX}:entry:{{*"
 
 
-class Keys:
-    """The keys of one namespace. `slotted`: for a cluster, where the mark and the set of triggers are kept once a trigger, in the
+class KeyLayout:
+    """The keys of one namespace. `is_cluster`: for a cluster, where the mark and the set of triggers are kept per trigger, in the
     slot of its entries, because one script call reaches one slot only."""
 
-    def __init__(self, namespace: str, *, slotted: bool = False) -> None:
+    def __init__(self, namespace: str, *, is_cluster: bool = False) -> None:
         self._namespace = escaped(namespace)
-        self._slotted = slotted
+        self._is_cluster = is_cluster
         self.entries = f"{PREFIX}:entry:{{{self._namespace}:*"
         """A pattern that every entry's key fits."""
-        self.all_triggers = f"{PREFIX}:triggers:{{{self._namespace}:*" if slotted else f"{PREFIX}:triggers:{self._namespace}"
+        self.all_triggers = f"{PREFIX}:triggers:{{{self._namespace}:*" if is_cluster else f"{PREFIX}:triggers:{self._namespace}"
         """The set of triggers with parked messages; on a cluster the pattern of such sets."""
         self.marks = f"{MARK}:{{{self._namespace}:*"
         """A pattern that every mark fits, on a cluster."""
@@ -70,27 +70,27 @@ class Keys:
         return _index(self._namespace, trigger)
 
     def mark(self, trigger: str) -> str:
-        return f"{PREFIX}:mark:{self.tag(trigger)}" if self._slotted else MARK
+        return f"{PREFIX}:mark:{self.tag(trigger)}" if self._is_cluster else MARK
 
     def triggers(self, trigger: str) -> str:
-        return f"{PREFIX}:triggers:{self.tag(trigger)}" if self._slotted else self.all_triggers
+        return f"{PREFIX}:triggers:{self.tag(trigger)}" if self._is_cluster else self.all_triggers
 
 
 def namespaces_of(entry_keys: Iterable[bytes]) -> dict[str, set[str]]:
     """Return the triggers that these keys belong to, by namespace."""
-    found: dict[str, set[str]] = {}
+    triggers: dict[str, set[str]] = {}
     for tag in {key.partition(b"{")[2].partition(b"}")[0] for key in entry_keys}:
         namespace, _, trigger = (unquote(part, errors="surrogatepass") for part in tag.partition(b":"))
-        found.setdefault(namespace, set()).add(trigger)
-    return found
+        triggers.setdefault(namespace, set()).add(trigger)
+    return triggers
 
 
-def undecided(state: bytes, decided: bool, over: bool) -> bool:
-    return (state == b"in_doubt" and not decided) or (state == b"processing" and over)
+def is_undecided(state: bytes, decided: bool, lease_expired: bool) -> bool:
+    return (state == b"in_doubt" and not decided) or (state == b"processing" and lease_expired)
 
 
-def to_carry_out(state: bytes, decided: bool, over: bool) -> bool:
-    return decided and over
+def is_ready_to_apply(state: bytes, decided: bool, lease_expired: bool) -> bool:
+    return decided and lease_expired
 
 
 VERBS: dict[type[Command], str] = {
@@ -126,11 +126,11 @@ def _entry_prefix(namespace: str, trigger: str, source: str) -> str:
 
 
 def milliseconds(seconds: float) -> int:
-    return math.ceil(min(seconds, LONGEST) * 1000)
+    return math.ceil(min(seconds, MAX_DURATION) * 1000)
 
 
 def _microseconds(seconds: float | None) -> int | str:
-    return "" if seconds is None else int(max(-LONGEST, min(seconds, LONGEST)) * 1_000_000)
+    return "" if seconds is None else int(max(-MAX_DURATION, min(seconds, MAX_DURATION)) * 1_000_000)
 
 
 def _optional(value: str | bytes | None) -> str | bytes:
@@ -139,7 +139,7 @@ def _optional(value: str | bytes | None) -> str | bytes:
     return "=" + value if isinstance(value, str) else b"=" + value
 
 
-def arguments_of(command: Command) -> tuple[str | bytes | int, ...]:
+def script_arguments(command: Command) -> tuple[str | bytes | int, ...]:
     """What the verb needs beside token and history_ttl, in the script's order."""
     match command:
         case Claim():
@@ -174,7 +174,7 @@ def arguments_of(command: Command) -> tuple[str | bytes | int, ...]:
     raise TypeError(f"not a history command: {command!r}")
 
 
-def _with_outgoing(token: str, messages: Sequence[Outgoing]) -> bytes:
+def _pack_completion(token: str, messages: Sequence[Outgoing]) -> bytes:
     """Pack a completion into one argument: "DESTINATION LENGTH RECORD" for each message, then a space and the token."""
     parts = []
     for destination, key, envelope in messages:
@@ -183,37 +183,37 @@ def _with_outgoing(token: str, messages: Sequence[Outgoing]) -> bytes:
     return b"%b %b" % (b"".join(parts), token.encode())
 
 
-def replies_of(answers: Sequence[Any], now: int) -> list[Reply]:
+def decode_replies(responses: Sequence[Any], now: int) -> list[Reply]:
     """What the script answered to commands that are alike; `now`: the server's time."""
-    first = answers[0]
-    if isinstance(first, int) and answers.count(first) == len(answers):  # as most groups: claimed or completed in one go
-        return [_reply_of(first, now)] * len(answers)
-    return [_reply_of(answer, now) for answer in answers]
+    first = responses[0]
+    if isinstance(first, int) and responses.count(first) == len(responses):  # as most groups: claimed or completed in one go
+        return [_decode_reply(first, now)] * len(responses)
+    return [_decode_reply(response, now) for response in responses]
 
 
-def _reply_of(answer: Any, now: int) -> Reply:
-    if isinstance(answer, int):  # what happens to almost every message
-        return KNOWN if answer == 0 else Reply(True, None, "", abs(answer), cautious=answer < 0)
-    done, lost, fencing_token, attempt, token, fields, *cautious = answer
-    entry = None if fields is None else _entry(fields, now)
+def _decode_reply(response: Any, now: int) -> Reply:
+    if isinstance(response, int):  # what happens to almost every message
+        return KNOWN if response == 0 else Reply(True, None, "", abs(response), cautious=response < 0)
+    done, lost, fencing_token, attempt, token, fields, *cautious = response
+    entry = None if fields is None else _decode_entry(fields, now)
     return Reply(done == 1, entry, token.decode(), fencing_token, attempt, lost == 1, cautious == [1])
 
 
-def entry_looked_up(fields: Any, left: int, now: int) -> Entry | None:
+def decode_lookup(fields: Any, ttl_milliseconds: int, now: int) -> Entry | None:
     if isinstance(fields, Exception):  # another program's value under our key
         return Entry(state=State.UNKNOWN, version=0)
     if fields[0] is None:
         return None
-    state, fence, lease, started, updated, outcome = (fields[place] for place in (0, 2, 3, 5, 6, 7))
+    state, fence, lease, started, updated, outcome = (fields[index] for index in (0, 2, 3, 5, 6, 7))
     fields[2], fields[6] = fence or started, updated or started  # left out of a new entry
     if state == b"completed":
         fields[3], fields[7] = b"0", outcome or b"done"
     elif not lease:  # no deadline: locked as long as the key lives (TR-41)
-        fields[3] = b"%d" % (now + left * 1000 if left >= 0 else 2**53)
-    return _entry(fields, now)
+        fields[3] = b"%d" % (now + ttl_milliseconds * 1000 if ttl_milliseconds >= 0 else 2**53)
+    return _decode_entry(fields, now)
 
 
-def _entry(fields: Sequence[Any], now: int) -> Entry:
+def _decode_entry(fields: Sequence[Any], now: int) -> Entry:
     state, token, fence, lease, attempt, started, updated, outcome, reason, owner, body_hash, copies, version, *decision = fields
     decided, by, at = decision
     return Entry(
@@ -246,10 +246,10 @@ def _text(value: bytes | None) -> str | None:
     return None if value is None else value.decode("utf-8", "replace")
 
 
-def parked_of(key: bytes, values: Sequence[Any], now: int) -> ParkedMessage:
+def decode_parked(key: bytes, values: Sequence[Any], now: int) -> ParkedMessage:
     parked_at, reason, delivery_count, copies, owner, attempt, envelope, decision, by, decided_at = values
-    tag, _, place = key.decode("utf-8", "surrogatepass").partition("}:")
-    source, _, id_ = place.partition(":")
+    tag, _, source_and_id = key.decode("utf-8", "surrogatepass").partition("}:")
+    source, _, id_ = source_and_id.partition(":")
     return ParkedMessage(
         trigger=unquote(tag.rpartition(":")[2], errors="surrogatepass"),
         id=id_,
@@ -267,81 +267,83 @@ def parked_of(key: bytes, values: Sequence[Any], now: int) -> ParkedMessage:
     )
 
 
-Setting = tuple[str | bytes | int, ...]
+EncodedTemplate = tuple[str | bytes | int, ...]
 
 
-class KnownSettings:
+class TemplateCache:
     """What lasting commands come to: how their keys begin, and their setting. Thread-safe: plain stores of whole values."""
 
-    MOST = 1000
+    MAX_SIZE = 1000
 
     def __init__(self) -> None:
-        self._known: dict[int, tuple[Command, str, Setting]] = {}  # with the command, so that no other gets its identity
+        self._templates: dict[
+            int, tuple[Command, str, EncodedTemplate]
+        ] = {}  # with the command, so that no other gets its identity
 
-    def of(self, asked: Alike, keys: Keys, trigger: int) -> tuple[str, Setting]:
-        """`trigger`: its number in the call."""
-        like = asked.like
-        found = self._known.get(id(like))
-        if found is not None and trigger == 1:
-            return found[1], found[2]
-        setting = (VERBS[type(like)], trigger, milliseconds(like.history_ttl), *arguments_of(like))
-        prefix = keys.prefix(like.trigger, like.source)
-        if asked.lasting and trigger == 1:
-            if len(self._known) >= self.MOST:
-                self._known.clear()
-            self._known[id(like)] = (like, prefix, setting)
-        return prefix, setting
+    def get(self, batch: CommandBatch, keys: KeyLayout, trigger_number: int) -> tuple[str, EncodedTemplate]:
+        """`trigger_number`: its number in the call."""
+        command = batch.like
+        cached = self._templates.get(id(command))
+        if cached is not None and trigger_number == 1:
+            return cached[1], cached[2]
+        template = (VERBS[type(command)], trigger_number, milliseconds(command.history_ttl), *script_arguments(command))
+        prefix = keys.prefix(command.trigger, command.source)
+        if batch.lasting and trigger_number == 1:
+            if len(self._templates) >= self.MAX_SIZE:
+                self._templates.clear()
+            self._templates[id(command)] = (command, prefix, template)
+        return prefix, template
 
 
 class ScriptCall:
     """The commands of one script call: their keys and arguments. What is alike (verb, lease, owner, lives) is sent once: arguments
     cost more than the rest of a call."""
 
-    __slots__ = ("_entries", "_keys", "_runs", "_settings", "_triggers", "mark", "triggers_key")
+    __slots__ = ("_entries", "_keys", "_runs", "_templates", "_triggers", "mark", "triggers_key")
 
-    def __init__(self, keys: Keys, asked: Sequence[Alike], known: KnownSettings) -> None:
+    def __init__(self, keys: KeyLayout, batches: Sequence[CommandBatch], cache: TemplateCache) -> None:
         """Prepare one call for at least one command. On a cluster all of them are one trigger's."""
         self._keys = keys
-        self.mark = keys.mark(asked[0].like.trigger)
-        self.triggers_key = keys.triggers(asked[0].like.trigger)
+        self.mark = keys.mark(batches[0].like.trigger)
+        self.triggers_key = keys.triggers(batches[0].like.trigger)
         self._triggers: dict[str, int] = {}
-        self._settings: list[Setting] = []
+        self._templates: list[EncodedTemplate] = []
         self._entries: list[str | bytes] = []
         self._runs: list[tuple[int, Sequence[str | bytes]]] = []
         numbers: dict[int, int] = {}
-        for one in asked:
-            like = one.like
-            number = numbers.get(id(like))
-            trigger = self._triggers.setdefault(like.trigger, len(self._triggers) + 1)
-            prefix, setting = known.of(one, keys, trigger)
-            tokens: Sequence[str | bytes] = one.tokens
-            if one.outgoing:
-                self._settings.append(("complete_outbox", *setting[1:]))
-                number, tokens = len(self._settings), list(map(_with_outgoing, one.tokens, one.outgoing))
+        for batch in batches:
+            command = batch.like
+            number = numbers.get(id(command))
+            trigger = self._triggers.setdefault(command.trigger, len(self._triggers) + 1)
+            prefix, template = cache.get(batch, keys, trigger)
+            tokens: Sequence[str | bytes] = batch.tokens
+            if batch.outgoing:
+                self._templates.append(("complete_outbox", *template[1:]))
+                number, tokens = len(self._templates), list(map(_pack_completion, batch.tokens, batch.outgoing))
             elif number is None:
-                self._settings.append(setting)
-                number = numbers[id(like)] = len(self._settings)
+                self._templates.append(template)
+                number = numbers[id(command)] = len(self._templates)
             self._runs.append((number, tokens))
-            if "".join(one.ids).isascii():  # as nearly all: the client packs texts faster than bytes
-                self._entries += [prefix + id_ for id_ in one.ids]
+            if "".join(batch.ids).isascii():  # as nearly all: the client packs texts faster than bytes
+                self._entries += [prefix + id_ for id_ in batch.ids]
             else:
                 raw = prefix.encode()
-                self._entries += [raw + id_.encode("utf-8", "surrogatepass") for id_ in one.ids]
+                self._entries += [raw + id_.encode("utf-8", "surrogatepass") for id_ in batch.ids]
 
-    def question(self, verb: str, script: str | bytes, run_id: str, *, confirmation: int) -> tuple[Any, ...]:
+    def request(self, verb: str, script: str | bytes, run_id: str, *, confirmation: int) -> tuple[Any, ...]:
         """The call. After its keys come the number of indexes among them, `run_id`, and `confirmation` (see
-        `Confirming.level`); then the settings, each after how many it has; then the runs: which setting, how many
+        `WriteConfirmation.level`); then the settings, each after how many it has; then the runs: which setting, how many
         tokens, and they."""
-        triggers, entries, settings = self._triggers, self._entries, self._settings
-        found: list[Any] = [verb, script, 2 + len(triggers) + len(entries), self.triggers_key, self.mark]
+        triggers, entries, templates = self._triggers, self._entries, self._templates
+        arguments: list[Any] = [verb, script, 2 + len(triggers) + len(entries), self.triggers_key, self.mark]
         for trigger in triggers:
-            found.append(self._keys.index(trigger))  # noqa: PERF401  a comprehension costs more, once a group
-        found += entries
-        found += (len(triggers), run_id, confirmation, len(settings))
-        for setting in settings:
-            found.append(len(setting))
-            found += setting
+            arguments.append(self._keys.index(trigger))  # noqa: PERF401  a comprehension costs more, once a group
+        arguments += entries
+        arguments += (len(triggers), run_id, confirmation, len(templates))
+        for template in templates:
+            arguments.append(len(template))
+            arguments += template
         for number, tokens in self._runs:
-            found += (number, len(tokens))
-            found += tokens
-        return tuple(found)
+            arguments += (number, len(tokens))
+            arguments += tokens
+        return tuple(arguments)

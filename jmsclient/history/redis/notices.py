@@ -42,5 +42,5 @@ class RedisNoticeBoard:
         self._evaluate(_SCRIPT, self._prefix + subject, name, text, int(ttl * 1000))
 
     def read(self, subject: str) -> list[Notice]:
-        found = self._evaluate(_SCRIPT, self._prefix + subject)
-        return [Notice(name.decode(), text.decode(), max(0.0, age / 1000)) for name, text, age in found]
+        rows = self._evaluate(_SCRIPT, self._prefix + subject)
+        return [Notice(name.decode(), text.decode(), max(0.0, age / 1000)) for name, text, age in rows]

@@ -30,11 +30,11 @@ class RedisOutbox(OutboxStore):
         return sorted(namespaces_of(self._scan(self._prefix + "*}")).get(self._namespace, ()))
 
     def destinations(self, trigger: str) -> list[str]:
-        return [one.destination for one in self.backlog(trigger) if one.waiting]
+        return [backlog.destination for backlog in self.backlog(trigger) if backlog.waiting]
 
     def take(self, queue: OutboxQueue, owner: str, lease: float) -> list[Row] | None:
-        found = self._run("take", queue, owner, int(lease * 1e6), BATCH_MESSAGES, BATCH_BYTES)
-        return None if found is None else list(map(_row, found[::2], found[1::2]))
+        rows = self._run("take", queue, owner, int(lease * 1e6), BATCH_MESSAGES, BATCH_BYTES)
+        return None if rows is None else list(map(_row, rows[::2], rows[1::2]))
 
     def settle(self, queue: OutboxQueue, owner: str, sent: Sequence[int], refused: Mapping[int, str]) -> None:
         bounds: list[int] = []  # the first and last position of each gapless range
@@ -52,8 +52,8 @@ class RedisOutbox(OutboxStore):
         ]
 
     def refused(self, queue: OutboxQueue, limit: int) -> list[RefusedMessage]:
-        found = self._run("refused", queue, limit)
-        return [RefusedMessage(queue, *_row(record, position), reason.decode()) for record, position, reason in found]
+        rows = self._run("refused", queue, limit)
+        return [RefusedMessage(queue, *_row(record, position), reason.decode()) for record, position, reason in rows]
 
     def resolve(self, message: RefusedMessage, *, retry: bool) -> None:
         self._run("resolve", message.queue, message.position, int(retry))

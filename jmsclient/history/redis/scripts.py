@@ -10,114 +10,114 @@ from typing import Any
 import redis
 
 from jmsclient.errors import HistoryUnavailableError
-from jmsclient.history.redis.durability import Confirming
+from jmsclient.history.redis.durability import WriteConfirmation
 from jmsclient.history.redis.encoding import ScriptCall
-from jmsclient.history.redis.servers import Connections, Question, is_read_only, receive, send
+from jmsclient.history.redis.servers import ConnectionManager, Request, is_read_only, receive, send
 
 SCRIPT = Path(__file__).with_name("redis.lua").read_bytes()
 SHA = hashlib.sha1(SCRIPT).hexdigest()  # noqa: S324  the name Redis gives a script
-TRIES = 3
+MAX_ATTEMPTS = 3
 """How often a group is asked while its keys keep moving to another server."""
 
 
-class Scripts:
+class ScriptRunner:
     """Sends calls of the history's script to the servers. Thread-safe."""
 
-    def __init__(self, connections: Connections, confirming: Confirming) -> None:
+    def __init__(self, connections: ConnectionManager, confirmation: WriteConfirmation) -> None:
         self.connections = connections
-        self.confirming = confirming
+        self.confirmation = confirmation
 
-    def send(self, parts: Sequence[ScriptCall]) -> ScriptCalls:
+    def send(self, calls: Sequence[ScriptCall]) -> PendingCalls:
         """Parts on one server share a connection. Raises one of FAILURES, or HistoryUnavailableError where a server cannot
         confirm; then nothing is on its way."""
         connections = self.connections
-        calls = ScriptCalls(self, parts)
-        held, used = calls.held, calls.used
+        pending = PendingCalls(self, calls)
+        by_pool, by_call = pending.connections_by_pool, pending.connections_by_call
         try:
-            for part in parts:
-                pool = connections.servers.pool(part.mark)
-                connection = held.get(pool)
+            for call in calls:
+                pool = connections.servers.pool(call.mark)
+                connection = by_pool.get(pool)
                 if connection is None:
-                    connection = held[pool] = connections.borrow(pool)
-                send(connection, self.questions("EVALSHA", SHA, part, connection))
-                used.append(connection)
+                    connection = by_pool[pool] = connections.borrow(pool)
+                send(connection, self.requests("EVALSHA", SHA, call, connection))
+                by_call.append(connection)
         except BaseException:
-            calls.abandon()
+            pending.abandon()
             raise
-        return calls
+        return pending
 
-    def questions(self, verb: str, script: str | bytes, part: ScriptCall, connection: Any) -> list[Question]:
+    def requests(self, verb: str, script: str | bytes, call: ScriptCall, connection: Any) -> list[Request]:
         """The script, and what has to be asked on the same connection after it."""
-        server, confirmed = self.connections.server(connection), self.confirming.questions
-        refusal = self.confirming.refusal(server) if confirmed else None
-        if refusal is not None:
-            raise HistoryUnavailableError(refusal)
-        return [part.question(verb, script, server.get("run_id", ""), confirmation=self.confirming.level), *confirmed]
+        server, wait_requests = self.connections.server_info(connection), self.confirmation.requests
+        unsupported_reason = self.confirmation.unsupported_reason(server) if wait_requests else None
+        if unsupported_reason is not None:
+            raise HistoryUnavailableError(unsupported_reason)
+        return [call.request(verb, script, server.get("run_id", ""), confirmation=self.confirmation.level), *wait_requests]
 
 
-class ScriptCalls:
-    """The calls of one group that are on their way. Either `answers` or `abandon` is called, once; one thread at a time."""
+class PendingCalls:
+    """The calls of one group that are on their way. Either `responses` or `abandon` is called, once; one thread at a time."""
 
-    __slots__ = ("_parts", "_scripts", "held", "used")
+    __slots__ = ("_calls", "_runner", "connections_by_call", "connections_by_pool")
 
-    def __init__(self, scripts: Scripts, parts: Sequence[ScriptCall]) -> None:
-        self._scripts = scripts
-        self._parts = parts
-        self.held: dict[Any, Any] = {}
+    def __init__(self, runner: ScriptRunner, calls: Sequence[ScriptCall]) -> None:
+        self._runner = runner
+        self._calls = calls
+        self.connections_by_pool: dict[Any, Any] = {}
         """The connections on which answers are to come, by pool."""
-        self.used: list[Any] = []
+        self.connections_by_call: list[Any] = []
         """The connection that each part was sent on."""
 
-    def answers(self) -> list[list[Any]]:
+    def responses(self) -> list[list[Any]]:
         """Return each part's confirmed answer. If the keys have moved to another server, the calls are repeated there, which their
-        tokens make safe. Raises as `Scripts.send` does."""
-        scripts = self._scripts
-        connections, servers = scripts.connections, scripts.connections.servers
-        calls = self
-        for attempt in range(TRIES):
+        tokens make safe. Raises as `ScriptRunner.send` does."""
+        runner = self._runner
+        connections, servers = runner.connections, runner.connections.servers
+        pending = self
+        for attempt in range(MAX_ATTEMPTS):
             if attempt:
-                calls = scripts.send(self._parts)
-            pools = tuple(calls.held)
-            answers = calls._received()
-            errors = [one[0] for one in answers if isinstance(one[0], Exception)]
+                pending = runner.send(self._calls)
+            pools = tuple(pending.connections_by_pool)
+            responses = pending._receive()
+            errors = [call_responses[0] for call_responses in responses if isinstance(call_responses[0], Exception)]
             if any(map(servers.is_replaced, pools)):
-                answers = [[redis.exceptions.ConnectionError("the master was replaced during the request")]]
+                responses = [[redis.exceptions.ConnectionError("the master was replaced during the request")]]
             elif any(map(is_read_only, errors)):
-                connections.renew()
-                servers.moved()
-            elif errors and servers.slotted and any(isinstance(error, redis.exceptions.MovedError) for error in errors):
-                servers.moved()
+                connections.reconnect_all()
+                servers.invalidate()
+            elif errors and servers.is_cluster and any(isinstance(error, redis.exceptions.MovedError) for error in errors):
+                servers.invalidate()
             else:
                 break
-        found = []
-        for first, *confirmations in answers:
-            if isinstance(first, Exception):
-                raise first
+        results = []
+        for result, *confirmations in responses:
+            if isinstance(result, Exception):
+                raise result
             if confirmations:
-                scripts.confirming.check(confirmations)
-            found.append(first)
-        return found
+                runner.confirmation.check(confirmations)
+            results.append(result)
+        return results
 
     def abandon(self) -> None:
         """Give the connections back without reading the answers, which are of no use any more."""
-        self._give_back(answered=False)
+        self._release_connections(reusable=False)
 
-    def _received(self) -> list[list[Any]]:
-        scripts, used = self._scripts, self.used
-        number = 1 + len(scripts.confirming.questions)
+    def _receive(self) -> list[list[Any]]:
+        runner, connections = self._runner, self.connections_by_call
+        count = 1 + len(runner.confirmation.requests)
         try:
-            answers = [receive(connection, number) for connection in used]
-            for position, (first, *_) in enumerate(answers):
-                if isinstance(first, redis.exceptions.NoScriptError):
-                    send(used[position], scripts.questions("EVAL", SCRIPT, self._parts[position], used[position]))
-                    answers[position] = receive(used[position], number)
+            responses = [receive(connection, count) for connection in connections]
+            for position, (result, *_) in enumerate(responses):
+                if isinstance(result, redis.exceptions.NoScriptError):
+                    send(connections[position], runner.requests("EVAL", SCRIPT, self._calls[position], connections[position]))
+                    responses[position] = receive(connections[position], count)
         except BaseException:
             self.abandon()
             raise
-        self._give_back(answered=True)
-        return answers
+        self._release_connections(reusable=True)
+        return responses
 
-    def _give_back(self, *, answered: bool) -> None:
+    def _release_connections(self, *, reusable: bool) -> None:
         """A connection whose answer is still to come is given up: the answer must not be taken for that of the next question."""
-        while self.held:
-            self._scripts.connections.give_back(*self.held.popitem(), answered=answered)
+        while self.connections_by_pool:
+            self._runner.connections.release(*self.connections_by_pool.popitem(), reusable=reusable)

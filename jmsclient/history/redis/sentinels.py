@@ -79,15 +79,15 @@ class SentinelWatcher:
 
     def _is_promoting(self) -> bool:
         current = self._current
-        return current is not None and any(one.promoting and one.epoch >= current.epoch for one in self._valid_reports())
+        return current is not None and any(report.promoting and report.epoch >= current.epoch for report in self._valid_reports())
 
     def _valid_reports(self) -> list[_Report]:
-        return [one for one in self._reports.values() if isinstance(one, _Report)]
+        return [report for report in self._reports.values() if isinstance(report, _Report)]
 
     def _record(self, host: Host, report: _Report | Exception) -> None:
         with self._changed:
             self._reports[host] = report
-            newest = max(self._valid_reports(), key=lambda one: one.epoch, default=None)
+            newest = max(self._valid_reports(), key=lambda candidate: candidate.epoch, default=None)
             failing = time.monotonic() - self._failed_at < 2 * POLL_INTERVAL
             if newest is not None and (self._current is None or newest.epoch >= self._current.epoch or failing):
                 self._current = newest

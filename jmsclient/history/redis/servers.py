@@ -23,23 +23,23 @@ from redis.crc import key_slot
 from jmsclient.history.redis.sentinels import SentinelWatcher
 from jmsclient.history.redis.url import Address, Host
 
-pack_command: Callable[[Question], bytes] | None
+pack_command: Callable[[Request], bytes] | None
 try:
     from hiredis import pack_command
 except ImportError:
     pack_command = None
 
-Question = tuple[Any, ...]
-FRESH = 0.1
+Request = tuple[Any, ...]
+RECENT_USE_SECONDS = 0.1
 """Seconds since its last answer in which a connection is used again without a look whether it is alive."""
-FAILURES = (redis.exceptions.RedisError, redis.exceptions.RedisClusterException, OSError)
+REDIS_ERRORS = (redis.exceptions.RedisError, redis.exceptions.RedisClusterException, OSError)
 """What these raise where a server does not answer, or answers with an error. A cluster's own is no RedisError."""
 
 
 class Servers(ABC):
-    """`slotted`: keys are on servers by their hash tag, and one script call reaches one slot."""
+    """`is_cluster`: keys are on servers by their hash tag, and one script call reaches one slot."""
 
-    slotted = False
+    is_cluster = False
 
     @abstractmethod
     def pool(self, key: bytes | str) -> Any:
@@ -49,7 +49,7 @@ class Servers(ABC):
     def pools(self) -> list[Any]:
         """One pool for each server that has keys. Raises one of FAILURES."""
 
-    def moved(self) -> None:  # noqa: B027  where there is one server, there is nothing to look for
+    def invalidate(self) -> None:  # noqa: B027  where there is one server, there is nothing to look for
         """A server said that it has the key no longer, or did not answer: look again before the next question."""
 
     def is_replaced(self, pool: Any) -> bool:
@@ -60,7 +60,7 @@ class Servers(ABC):
     def close(self) -> None: ...
 
 
-class OneServer(Servers):
+class SingleServer(Servers):
     """The server of one redis-py client."""
 
     def __init__(self, client: Any) -> None:
@@ -94,7 +94,7 @@ class SentinelMaster(Servers):
     def pools(self) -> list[Any]:
         return [self.pool("")]
 
-    def moved(self) -> None:
+    def invalidate(self) -> None:
         self._watcher().master_failed()
 
     def is_replaced(self, pool: Any) -> bool:
@@ -115,7 +115,7 @@ class SentinelMaster(Servers):
 class Cluster(Servers):
     """A cluster, whose nodes are asked for when the first question is."""
 
-    slotted = True
+    is_cluster = True
 
     def __init__(self, address: Address) -> None:
         self._address = address
@@ -132,7 +132,7 @@ class Cluster(Servers):
         client = self._current()
         return [client.get_redis_connection(node).connection_pool for node in client.get_primaries()]
 
-    def moved(self) -> None:
+    def invalidate(self) -> None:
         self._stale = True
 
     def close(self) -> None:
@@ -144,13 +144,13 @@ class Cluster(Servers):
     def _current(self) -> Any:
         with self._lock:
             if self._client is None:
-                self._client = self._asked_for()
+                self._client = self._connect()
             elif self._stale:
                 self._client.nodes_manager.initialize()
             self._stale = False
             return self._client
 
-    def _asked_for(self) -> Any:
+    def _connect(self) -> Any:
         node = cast(Any, ClusterNode)  # redis-py leaves it without types
         nodes = [node(host, port) for host, port in self._address.hosts]
         return RedisCluster(startup_nodes=nodes, **self._address.settings)
@@ -162,42 +162,42 @@ def open_servers(address: Address) -> Servers:
         return Cluster(address)
     if address.kind == "sentinel":
         return SentinelMaster(address)
-    return OneServer(redis.Redis(connection_pool=ConnectionPool(**address.settings)))
+    return SingleServer(redis.Redis(connection_pool=ConnectionPool(**address.settings)))
 
 
-class Connections:
+class ConnectionManager:
     """Questions on the connections of `servers`, and what is known about each connection."""
 
     def __init__(self, servers: Servers) -> None:
         self.servers = servers
-        self._known: WeakKeyDictionary[Any, dict[str, str]] = WeakKeyDictionary()
-        self._fresh: deque[tuple[Any, Any, float]] = deque()  # pool, connection, since when; append and pop are atomic
+        self._server_info: WeakKeyDictionary[Any, dict[str, str]] = WeakKeyDictionary()
+        self._recent: deque[tuple[Any, Any, float]] = deque()  # pool, connection, since when; append and pop are atomic
         self._process = os.getpid()
-        self._renewed: WeakSet[Any] | None = None  # the connections that were reopened since the last `renew`
+        self._reopened: WeakSet[Any] | None = None  # the connections that were reopened since the last `renew`
 
-    def renew(self) -> None:
+    def reconnect_all(self) -> None:
         """Reopen each connection before its next use, because after a failover the same address may lead to another server."""
-        self._renewed = WeakSet()
+        self._reopened = WeakSet()
 
     @contextmanager
-    def on(self, pool: Any) -> Iterator[Any]:
+    def connection(self, pool: Any) -> Iterator[Any]:
         """A connected connection of this pool, for a `with`. Given up where the question did not end: an answer that is still to
         come must not be taken for that of the next."""
         connection = self.borrow(pool)
-        answered = False
+        reusable = False
         try:
             yield connection
-            answered = True
+            reusable = True
         finally:
-            self.give_back(pool, connection, answered=answered)
+            self.release(pool, connection, reusable=reusable)
 
     def borrow(self, pool: Any) -> Any:
-        """Take a connection, which the caller passes to `give_back`."""
+        """Take a connection, which the caller passes to `release`."""
         connection = self._take(pool)
-        renewed = self._renewed
-        if renewed is not None and connection not in renewed:
-            renewed.add(connection)
-            self._forget(connection)
+        reopened = self._reopened
+        if reopened is not None and connection not in reopened:
+            reopened.add(connection)
+            self._forget_server_info(connection)
             connection.disconnect()  # the next send connects
         return connection
 
@@ -205,77 +205,77 @@ class Connections:
         """One that was asked a moment ago, if there is one: a pool's look at a connection costs as much as a question."""
         if self._process != os.getpid():
             self._process = os.getpid()
-            self._fresh.clear()  # they are the parent's
-        while self._fresh:
+            self._recent.clear()  # they are the parent's
+        while self._recent:
             try:
-                of, connection, since = self._fresh.pop()
+                owner_pool, connection, last_used = self._recent.pop()
             except IndexError:
                 break
-            if of is pool and time.monotonic() - since < FRESH:
+            if owner_pool is pool and time.monotonic() - last_used < RECENT_USE_SECONDS:
                 return connection
-            of.release(connection)
+            owner_pool.release(connection)
         return pool.get_connection()
 
-    def give_back(self, pool: Any, connection: Any, *, answered: bool) -> None:
-        """`answered`: nothing is to come any more."""
-        if answered:
-            self._fresh.append((pool, connection, time.monotonic()))
+    def release(self, pool: Any, connection: Any, *, reusable: bool) -> None:
+        """`reusable`: nothing is to come any more."""
+        if reusable:
+            self._recent.append((pool, connection, time.monotonic()))
         else:
             connection.disconnect()
             pool.release(connection)
 
-    def ask(self, pool: Any, questions: Sequence[Question]) -> list[Any]:
+    def execute(self, pool: Any, requests: Sequence[Request]) -> list[Any]:
         """All in one write; the answers in order, an error of the server as an exception among them."""
-        with self.on(pool) as connection:
-            send(connection, questions)
-            answers = receive(connection, len(questions))
-        if any(map(is_read_only, answers)):
-            self.renew()
-        return answers
+        with self.connection(pool) as connection:
+            send(connection, requests)
+            responses = receive(connection, len(requests))
+        if any(map(is_read_only, responses)):
+            self.reconnect_all()
+        return responses
 
-    def server(self, connection: Any) -> dict[str, str]:
+    def server_info(self, connection: Any) -> dict[str, str]:
         """What the server at the other end says of itself (`run_id`, `redis_version`, …), asked once a connection; empty where it
         may not be asked."""
-        known = self._known.get(connection)
-        if known is None:
-            known = information(connection, "server")
-            self._known[connection] = known
-            connection.register_connect_callback(self._forget)
-        return known
+        info = self._server_info.get(connection)
+        if info is None:
+            info = read_info(connection, "server")
+            self._server_info[connection] = info
+            connection.register_connect_callback(self._forget_server_info)
+        return info
 
-    def _forget(self, connection: Any) -> None:
+    def _forget_server_info(self, connection: Any) -> None:
         """A connection is made anew, perhaps to another server: forget what was known of the old one."""
-        self._known.pop(connection, None)
+        self._server_info.pop(connection, None)
 
 
-def is_read_only(answer: object) -> bool:
+def is_read_only(response: object) -> bool:
     """Return whether a server refused a write because it is a replica. Some servers wrap the error of a script."""
-    return isinstance(answer, Exception) and (isinstance(answer, redis.exceptions.ReadOnlyError) or "READONLY" in str(answer))
+    return isinstance(response, Exception) and (isinstance(response, redis.exceptions.ReadOnlyError) or "READONLY" in str(response))
 
 
-def send(connection: Any, questions: Sequence[Question]) -> None:
+def send(connection: Any, requests: Sequence[Request]) -> None:
     if pack_command is not None:  # what redis-py ends up with, without its look at every argument
-        connection.send_packed_command([b"".join(map(pack_command, questions))])
+        connection.send_packed_command([b"".join(map(pack_command, requests))])
     else:
-        connection.send_packed_command(connection.pack_commands(questions))
+        connection.send_packed_command(connection.pack_commands(requests))
 
 
-def receive(connection: Any, number: int) -> list[Any]:
-    answers: list[Any] = []
-    for _ in range(number):
+def receive(connection: Any, count: int) -> list[Any]:
+    responses: list[Any] = []
+    for _ in range(count):
         try:
-            answers.append(connection.read_response())
+            responses.append(connection.read_response())
         except redis.exceptions.ResponseError as error:
-            answers.append(error)
-    return answers
+            responses.append(error)
+    return responses
 
 
-def information(connection: Any, section: str) -> dict[str, str]:
+def read_info(connection: Any, section: str) -> dict[str, str]:
     """The lines of one section of INFO by name; empty where the user may not ask."""
     send(connection, [("INFO", section)])
-    (answer,) = receive(connection, 1)
-    if not isinstance(answer, bytes | str):
+    (response,) = receive(connection, 1)
+    if not isinstance(response, bytes | str):
         return {}
-    text = answer.decode("utf-8", "replace") if isinstance(answer, bytes) else answer
+    text = response.decode("utf-8", "replace") if isinstance(response, bytes) else response
     pairs = (line.partition(":") for line in text.splitlines() if not line.startswith("#"))
     return {name: value for name, colon, value in pairs if colon}

@@ -15,31 +15,48 @@ from typing import Any, TypeVar
 
 import redis
 
+from jmsclient.deprecated import forward_deprecated_members
 from jmsclient.errors import ConfigurationError, HistoryDataError, HistoryUnavailableError
 from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory, ParkedMessage, Sent, new_token
-from jmsclient.history.entries import Alike, Command, Entry, Release, Reply
-from jmsclient.history.redis.durability import REDIRECTIONS, Confirming, Eviction, Loss, PersistenceCheck, unavailable
+from jmsclient.history.entries import Command, CommandBatch, Entry, Release, Reply
+from jmsclient.history.redis.durability import (
+    REDIRECTIONS,
+    DataLossReporter,
+    EvictionCheck,
+    PersistenceCheck,
+    WriteConfirmation,
+    translate_error,
+)
 from jmsclient.history.redis.encoding import (
     ALL_ENTRIES,
-    COPY,
-    SHOWN,
-    Keys,
-    KnownSettings,
+    ENTRY_FIELDS,
+    PARKED_FIELDS,
+    KeyLayout,
     ScriptCall,
-    entry_looked_up,
+    TemplateCache,
+    decode_lookup,
+    decode_parked,
+    decode_replies,
+    is_ready_to_apply,
+    is_undecided,
     namespaces_of,
-    parked_of,
-    replies_of,
-    to_carry_out,
-    undecided,
 )
 from jmsclient.history.redis.notices import RedisNoticeBoard
 from jmsclient.history.redis.outbox import RedisOutbox
-from jmsclient.history.redis.scripts import SCRIPT, ScriptCalls, Scripts
-from jmsclient.history.redis.servers import FAILURES, Connections, OneServer, Question, Servers, open_servers, receive, send
-from jmsclient.history.redis.url import Confirm, parse_address
+from jmsclient.history.redis.scripts import SCRIPT, PendingCalls, ScriptRunner
+from jmsclient.history.redis.servers import (
+    REDIS_ERRORS,
+    ConnectionManager,
+    Request,
+    Servers,
+    SingleServer,
+    open_servers,
+    receive,
+    send,
+)
+from jmsclient.history.redis.url import ConfirmPolicy, parse_address
 
-READ_AT_ONCE = 100
+READ_BATCH_SIZE = 100
 MARK_REFRESH_INTERVAL = 4.0
 MIN_VALUE_LIMIT, DEFAULT_VALUE_LIMIT = 1 << 20, 512 << 20
 """The server's `proto-max-bulk-len`, in bytes."""
@@ -47,9 +64,10 @@ MIN_VALUE_LIMIT, DEFAULT_VALUE_LIMIT = 1 << 20, 512 << 20
 T = TypeVar("T")
 
 
+@forward_deprecated_members
 class RedisHistory(DocumentHistory):
     """Thread-safe, as redis-py's pools are. `client` is a redis-py client that decodes nothing and repeats nothing, or a `Servers`;
-    the history closes it. `shown` stands for the server in errors, without secrets; `confirm` says when a write counts as made.
+    the history closes it. `display_name` stands for the server in errors, without secrets; `confirm` says when a write counts.
     The time limit is the client's; `operation_timeout` says what it is."""
 
     durable = True
@@ -60,25 +78,25 @@ class RedisHistory(DocumentHistory):
         client: Any,
         *,
         namespace: str = "default",
-        shown: str = "redis",
-        confirm: Confirm | None = None,
+        display_name: str = "redis",
+        confirm: ConfirmPolicy | None = None,
         operation_timeout: float = OPERATION_TIMEOUT,
     ) -> None:
         self.namespace = namespace
         if isinstance(client, redis.RedisCluster):
             raise ConfigurationError("RedisHistory does not take a RedisCluster client; use a redis+cluster:// URL")
-        self._servers: Servers = client if isinstance(client, Servers) else OneServer(client)
-        self._connections = Connections(self._servers)
-        self._keys = Keys(namespace, slotted=self._servers.slotted)
-        self._shown = shown
-        self._confirming = Confirming(confirm or Confirm(), shown, operation_timeout)
-        self._scripts = Scripts(self._connections, self._confirming)
-        self._eviction = Eviction(self._connections, shown)
-        self._persistence = PersistenceCheck(self._connections, shown)
-        self._loss = Loss(shown)
+        self._servers: Servers = client if isinstance(client, Servers) else SingleServer(client)
+        self._connections = ConnectionManager(self._servers)
+        self._keys = KeyLayout(namespace, is_cluster=self._servers.is_cluster)
+        self._display_name = display_name
+        self._confirmation = WriteConfirmation(confirm or ConfirmPolicy(), display_name, operation_timeout)
+        self._runner = ScriptRunner(self._connections, self._confirmation)
+        self._eviction = EvictionCheck(self._connections, display_name)
+        self._persistence = PersistenceCheck(self._connections, display_name)
+        self._loss = DataLossReporter(display_name)
         self._lost_at: dict[str, object] = {}  # by mark
         self._marked_at: dict[str, float] = {}
-        self._known = KnownSettings()
+        self._templates = TemplateCache()
         self._closed = False
         self.notices = RedisNoticeBoard(namespace, self._evaluate)
         self.outbox = RedisOutbox(namespace, self._evaluate, self._scan)
@@ -91,7 +109,7 @@ class RedisHistory(DocumentHistory):
         return cls(
             open_servers(address),
             namespace=namespace,
-            shown=address.shown,
+            display_name=address.display_name,
             confirm=address.confirm,
             operation_timeout=operation_timeout,
         )
@@ -101,33 +119,33 @@ class RedisHistory(DocumentHistory):
         does not answer is looked at when it does."""
         self._eviction.strict = self._eviction.strict or strict
         try:
-            refusal = self._refusal()
-            policy = self._eviction.look()
+            unsupported_reason = self._unsupported_reason()
+            policy = self._eviction.check()
             self._persistence.check()
-        except FAILURES:
+        except REDIS_ERRORS:
             return
-        if refusal is not None:
-            raise ConfigurationError(refusal)
+        if unsupported_reason is not None:
+            raise ConfigurationError(unsupported_reason)
         if policy is not None and strict:
-            raise ConfigurationError(self._eviction.text(policy))
-        if not self._servers.slotted:  # there each trigger has a mark, and hears of it with its first message
+            raise ConfigurationError(self._eviction.warning_text(policy))
+        if not self._servers.is_cluster:  # there each trigger has a mark, and hears of it with its first message
             with suppress(HistoryUnavailableError):
                 self.exchange([Release(trigger="probe", id="probe", token=new_token())])  # of nothing, for the mark
 
     def exchange(self, commands: Sequence[Command]) -> list[Reply]:
         if not commands:
             return []
-        replies = self._sent([Alike.of(command) for command in commands]).replies()
+        replies = self._send_batches([CommandBatch.of(command) for command in commands]).replies()
         for (reply,), command in zip(replies, commands, strict=True):
             if reply.done and not reply.token:
                 reply.token = command.token
         return [reply for (reply,) in replies]
 
-    def begin(self, asked: Sequence[Alike]) -> Sent:
+    def begin(self, asked: Sequence[CommandBatch]) -> Sent:
         if not asked:
             return super().begin(asked)
         try:
-            return self._sent(asked)
+            return self._send_batches(asked)
         except HistoryUnavailableError as error:
             if isinstance(error.__cause__, redis.exceptions.MaxConnectionsError):  # sent when an earlier group's is free again
                 return super().begin(asked)
@@ -137,33 +155,33 @@ class RedisHistory(DocumentHistory):
         keys = [self._keys.entry(trigger, source, id_) for id_, source in ids]
         if not keys:
             return []
-        questions: list[Question] = [("TIME",)]
+        requests: list[Request] = [("TIME",)]
         for key in keys:
-            questions += (("HMGET", key, *SHOWN), ("PTTL", key))
-        clock, *values = self._ask(self._keys.index(trigger), questions)
-        now = self._microseconds(clock)
-        return [entry_looked_up(fields, left, now) for fields, left in zip(values[::2], values[1::2], strict=True)]
+            requests += (("HMGET", key, *ENTRY_FIELDS), ("PTTL", key))
+        server_time, *values = self._query(self._keys.index(trigger), requests)
+        now = self._microseconds(server_time)
+        return [decode_lookup(fields, ttl, now) for fields, ttl in zip(values[::2], values[1::2], strict=True)]
 
     def in_doubt(self, trigger: str | None = None) -> list[ParkedMessage]:
         parked: list[ParkedMessage] = []
         started: int | None = None
         for index in self._indexes(trigger):
-            clock, keys = self._ask(index, [("TIME",), ("ZRANGE", index, 0, -1)])
+            server_time, keys = self._query(index, [("TIME",), ("ZRANGE", index, 0, -1)])
             # One time for all, or ages of two triggers could not be compared.
-            started = now = self._microseconds(clock) if started is None or self._servers.slotted else started
-            parked += self._copies(index, keys, now, undecided)
-        return sorted(parked, key=lambda one: -one.age)
+            started = now = self._microseconds(server_time) if started is None or self._servers.is_cluster else started
+            parked += self._read_parked(index, keys, now, is_undecided)
+        return sorted(parked, key=lambda message: -message.age)
 
     def decided(self, trigger: str | None = None, *, limit: int = 100) -> list[ParkedMessage]:
         if trigger is not None:  # a trigger polls this even while it is idle
-            self._watch(self._keys.mark(trigger))
+            self._check_durability(self._keys.mark(trigger))
         parked: list[ParkedMessage] = []
         for index in self._indexes(trigger):
-            (clock,) = self._ask(index, [("TIME",)])
-            now = self._microseconds(clock)
-            (keys,) = self._ask(index, [("ZREVRANGEBYSCORE", index, "(0", -now, "LIMIT", 0, limit)])
-            parked += self._copies(index, keys, now, to_carry_out)
-        return sorted(parked, key=lambda one: -one.age)[:limit]
+            (server_time,) = self._query(index, [("TIME",)])
+            now = self._microseconds(server_time)
+            (keys,) = self._query(index, [("ZREVRANGEBYSCORE", index, "(0", -now, "LIMIT", 0, limit)])
+            parked += self._read_parked(index, keys, now, is_ready_to_apply)
+        return sorted(parked, key=lambda message: -message.age)[:limit]
 
     def purge_expired(self) -> int:
         """Always 0: the server removes what is past its history_ttl by itself."""
@@ -175,49 +193,52 @@ class RedisHistory(DocumentHistory):
     def trust(self, triggers: Iterable[str] = ()) -> bool:
         """The mark is the server's: it stands for all namespaces, but on a cluster, where each trigger has one."""
         keys: set[str | bytes] = {self._keys.mark(trigger) for trigger in (*triggers, "")}
-        if self._servers.slotted:
+        if self._servers.is_cluster:
             keys = {self._keys.mark(trigger) for trigger in triggers}
             keys.update(
-                key for pool in self._call(self._servers.pools) for found in self._walk(pool, self._keys.marks) for key in found
+                key
+                for pool in self._call(self._servers.pools)
+                for page in self._scan_server(pool, self._keys.marks)
+                for key in page
             )
         for key in keys:
             self._call(partial(self._trust, key))
         return bool(keys)
 
     def _trust(self, key: str | bytes) -> None:
-        with self._connections.on(self._servers.pool(key)) as connection:
-            run_id = self._connections.server(connection).get("run_id", "")
+        with self._connections.connection(self._servers.pool(key)) as connection:
+            run_id = self._connections.server_info(connection).get("run_id", "")
             send(connection, [("HSET", key, "r", run_id, "l", 0, "n", 0, "u", 0)])
-            (answer,) = receive(connection, 1)
-        if isinstance(answer, Exception):
-            raise answer
-        if self._confirming.replicas:
+            (response,) = receive(connection, 1)
+        if isinstance(response, Exception):
+            raise response
+        if self._confirmation.replicas:
             self._refresh_mark(key if isinstance(key, str) else key.decode())
 
-    def _watch(self, mark: str) -> None:
+    def _check_durability(self, mark: str) -> None:
         """Notice an eviction or a loss without waiting for a message."""
         self._call(self._persistence.check)
-        if self._eviction.due:
-            self._call(self._eviction.look)
+        if self._eviction.is_due:
+            self._call(self._eviction.check)
         if mark not in self._marked_at or time.monotonic() - self._marked_at[mark] < MARK_REFRESH_INTERVAL:
             return
         self._marked_at[mark] = time.monotonic()
         # Without replicas, read first: a needless write would count as unconfirmed for the workers that do confirm.
-        if self._confirming.replicas or self._ask(mark, [("HGET", mark, "l")]) != [self._lost_at[mark]]:
+        if self._confirmation.replicas or self._query(mark, [("HGET", mark, "l")]) != [self._lost_at[mark]]:
             self._call(partial(self._refresh_mark, mark))
 
     def _refresh_mark(self, key: str) -> None:
         """Run the script without commands. A promoted replica is trusted only if the mark was written since it started."""
-        with self._connections.on(self._servers.pool(key)) as connection:
-            run_id = self._connections.server(connection).get("run_id", "")
-            send(connection, [("EVAL", SCRIPT, 2, key, key, 0, run_id, self._confirming.level, 0)])
+        with self._connections.connection(self._servers.pool(key)) as connection:
+            run_id = self._connections.server_info(connection).get("run_id", "")
+            send(connection, [("EVAL", SCRIPT, 2, key, key, 0, run_id, self._confirmation.level, 0)])
             ((_, change, lost_at),) = connection.read_response()
         self._record_mark(key, change, lost_at)
 
     def _record_mark(self, key: str, change: int, lost_at: object) -> None:
         self._lost_at[key] = lost_at
         self._marked_at[key] = time.monotonic()
-        self._loss.noticed(key, change, lost_at)
+        self._loss.observe(key, change, lost_at)
 
     def namespaces(self) -> dict[str, set[str]]:
         return namespaces_of(self._scan(ALL_ENTRIES))
@@ -227,15 +248,15 @@ class RedisHistory(DocumentHistory):
         counts: Counter[str] = Counter()
         for pool in self._call(self._servers.pools):
             seen: set[bytes] = set()
-            for keys in self._walk(pool, self._keys.entries):
-                fresh = [key for key in keys if key not in seen]  # a walk may name a key twice
-                seen.update(fresh)
-                states = self._states(pool, fresh)
+            for keys in self._scan_server(pool, self._keys.entries):
+                new_keys = [key for key in keys if key not in seen]  # a walk may name a key twice
+                seen.update(new_keys)
+                states = self._states(pool, new_keys)
                 counts.update(state.decode() for state in states if isinstance(state, bytes))
         return dict(counts)
 
     def _states(self, pool: Any, keys: Sequence[bytes]) -> list[Any]:
-        return self._call(lambda: self._connections.ask(pool, [("HGET", key, "s") for key in keys]))
+        return self._call(lambda: self._connections.execute(pool, [("HGET", key, "s") for key in keys]))
 
     def close(self) -> None:
         if not self._closed:
@@ -243,148 +264,154 @@ class RedisHistory(DocumentHistory):
             self._servers.close()
 
     def __repr__(self) -> str:
-        return f"RedisHistory({self._shown!r}, namespace={self.namespace!r})"
+        return f"RedisHistory({self._display_name!r}, namespace={self.namespace!r})"
 
     # -- a group --------------------------------------------------------------------------------------------------------
 
-    def _sent(self, asked: Sequence[Alike]) -> Sent:
-        places, parts = self._parts(asked)
-        calls = self._call_scripts(parts, lambda: self._send(parts))
+    def _send_batches(self, batches: Sequence[CommandBatch]) -> Sent:
+        positions_by_call, calls = self._plan_calls(batches)
+        pending = self._call_scripts(calls, lambda: self._send(calls))
 
         def replies() -> list[list[Reply]]:
-            found: list[list[Reply]] = [[]] * len(asked)  # each is replaced: its position is in one part
-            for place, part, (times, *answers) in zip(places, parts, self._call_scripts(parts, calls.answers), strict=True):
-                now, change, lost_at = times
-                self._record_mark(part.mark, change, lost_at)
+            results: list[list[Reply]] = [[]] * len(batches)  # each is replaced: its position is in one part
+            for positions, call, (header, *responses) in zip(
+                positions_by_call, calls, self._call_scripts(calls, pending.responses), strict=True
+            ):
+                now, change, lost_at = header
+                self._record_mark(call.mark, change, lost_at)
                 start = 0
-                for position in place:
-                    end = start + len(asked[position].ids)
-                    found[position] = replies_of(answers[start:end], int(now))
+                for position in positions:
+                    end = start + len(batches[position].ids)
+                    results[position] = decode_replies(responses[start:end], int(now))
                     start = end
-            return found
+            return results
 
-        return Sent(replies, calls.abandon)
+        return Sent(replies, pending.abandon)
 
-    def _call_scripts(self, parts: Sequence[ScriptCall], ask: Callable[[], T]) -> T:
+    def _call_scripts(self, calls: Sequence[ScriptCall], operation: Callable[[], T]) -> T:
         """Like `_call`. The server closes the connection on a value that is too large, which must not pass for an outage."""
         try:
-            return self._call(ask)
+            return self._call(operation)
         except HistoryDataError:  # it has explained itself first
-            self._connections.renew()
+            self._connections.reconnect_all()
             raise
         except HistoryUnavailableError as error:
             if isinstance(error.__cause__, redis.exceptions.ConnectionError):
-                for part in parts:
-                    self._check_size(part)
+                for call in calls:
+                    self._check_size(call)
             raise
 
-    def _check_size(self, part: ScriptCall) -> None:
-        size = max(len(value) for value in part.question("", b"", "", confirmation=0) if isinstance(value, bytes))
+    def _check_size(self, call: ScriptCall) -> None:
+        size = max(len(value) for value in call.request("", b"", "", confirmation=0) if isinstance(value, bytes))
         if size > MIN_VALUE_LIMIT:
-            (setting,) = self._ask(part.mark, [("CONFIG", "GET", "proto-max-bulk-len")])
+            (setting,) = self._query(call.mark, [("CONFIG", "GET", "proto-max-bulk-len")])
             limit = int(setting[1]) if isinstance(setting, list) and setting else DEFAULT_VALUE_LIMIT
             if size > limit:
-                raise HistoryDataError(f"history {self._shown}: a value of {size} bytes exceeds proto-max-bulk-len, {limit}")
+                raise HistoryDataError(f"history {self._display_name}: a value of {size} bytes exceeds proto-max-bulk-len, {limit}")
 
-    def _parts(self, asked: Sequence[Alike]) -> tuple[list[Sequence[int]], list[ScriptCall]]:
+    def _plan_calls(self, batches: Sequence[CommandBatch]) -> tuple[list[Sequence[int]], list[ScriptCall]]:
         """Which commands belong together: all of them; on a cluster those of one trigger, whose keys are in one slot."""
-        if not self._servers.slotted:
-            return [range(len(asked))], [ScriptCall(self._keys, asked, self._known)]
+        if not self._servers.is_cluster:
+            return [range(len(batches))], [ScriptCall(self._keys, batches, self._templates)]
         positions: dict[str, list[int]] = {}
-        for position, one in enumerate(asked):
-            positions.setdefault(one.like.trigger, []).append(position)
-        places: list[Sequence[int]] = list(positions.values())
-        return places, [ScriptCall(self._keys, [asked[one] for one in place], self._known) for place in places]
+        for position, batch in enumerate(batches):
+            positions.setdefault(batch.like.trigger, []).append(position)
+        positions_by_call: list[Sequence[int]] = list(positions.values())
+        return positions_by_call, [
+            ScriptCall(self._keys, [batches[index] for index in indexes], self._templates) for indexes in positions_by_call
+        ]
 
-    def _send(self, parts: Sequence[ScriptCall]) -> ScriptCalls:
-        if self._eviction.due:
-            self._eviction.look()
-        return self._scripts.send(parts)
+    def _send(self, calls: Sequence[ScriptCall]) -> PendingCalls:
+        if self._eviction.is_due:
+            self._eviction.check()
+        return self._runner.send(calls)
 
-    def _refusal(self) -> str | None:
+    def _unsupported_reason(self) -> str | None:
         for pool in self._servers.pools():
-            with self._connections.on(pool) as connection:
-                refusal = self._confirming.refusal(self._connections.server(connection))
-            if refusal is not None:
-                return refusal
+            with self._connections.connection(pool) as connection:
+                unsupported_reason = self._confirmation.unsupported_reason(self._connections.server_info(connection))
+            if unsupported_reason is not None:
+                return unsupported_reason
         return None
 
     # -- other questions ----------------------------------------------------------------------------------------------
 
-    def _call(self, ask: Callable[[], T]) -> T:
+    def _call(self, operation: Callable[[], T]) -> T:
         if self._closed:
-            raise HistoryUnavailableError(f"history {self._shown} is closed")
+            raise HistoryUnavailableError(f"history {self._display_name} is closed")
         try:
-            return ask()
-        except FAILURES as error:
-            self._servers.moved()
+            return operation()
+        except REDIS_ERRORS as error:
+            self._servers.invalidate()
             if isinstance(error, redis.exceptions.TimeoutError | redis.exceptions.ReadOnlyError):
-                self._connections.renew()
-            raise unavailable(self._shown, error) from error
+                self._connections.reconnect_all()
+            raise translate_error(self._display_name, error) from error
 
-    def _ask(self, key: bytes | str, questions: Sequence[Question]) -> list[Any]:
+    def _query(self, key: bytes | str, requests: Sequence[Request]) -> list[Any]:
         """The answers of the server that has the key; errors about single keys are among them. Raises HistoryUnavailableError."""
 
-        def ask() -> list[Any]:
-            answers = self._connections.ask(self._servers.pool(key), questions)
-            moved = next((one for one in answers if isinstance(one, REDIRECTIONS)), None)
-            if moved is not None:
-                raise moved
-            return answers
+        def execute() -> list[Any]:
+            responses = self._connections.execute(self._servers.pool(key), requests)
+            redirection = next((response for response in responses if isinstance(response, REDIRECTIONS)), None)
+            if redirection is not None:
+                raise redirection
+            return responses
 
-        return self._call(ask)
+        return self._call(execute)
 
     def _evaluate(self, script: str, key: str, *arguments: str | int) -> Any:
-        (answer,) = self._ask(key, [("EVAL", script, 1, key, *arguments)])
-        if isinstance(answer, Exception):
-            raise unavailable(self._shown, answer) from answer
-        return answer
+        (response,) = self._query(key, [("EVAL", script, 1, key, *arguments)])
+        if isinstance(response, Exception):
+            raise translate_error(self._display_name, response) from response
+        return response
 
-    def _microseconds(self, clock: Any) -> int:
-        if isinstance(clock, Exception):
-            raise unavailable(self._shown, clock) from clock
-        return int(clock[0]) * 1_000_000 + int(clock[1])
+    def _microseconds(self, server_time: Any) -> int:
+        if isinstance(server_time, Exception):
+            raise translate_error(self._display_name, server_time) from server_time
+        return int(server_time[0]) * 1_000_000 + int(server_time[1])
 
     def _indexes(self, trigger: str | None) -> list[bytes]:
         """The keys of the indexes of parked messages: of one trigger, or of all that have any."""
         if trigger is not None:
             return [self._keys.index(trigger)]
         sets: list[bytes | str] = [self._keys.all_triggers]
-        if self._servers.slotted:
+        if self._servers.is_cluster:
             pools = self._call(self._servers.pools)
-            sets = sorted({key for pool in pools for keys in self._walk(pool, self._keys.all_triggers) for key in keys})
-        found = [self._ask(one, [("SMEMBERS", one)])[0] for one in sets]
-        for members in found:
+            sets = sorted({key for pool in pools for keys in self._scan_server(pool, self._keys.all_triggers) for key in keys})
+        member_lists = [self._query(key_set, [("SMEMBERS", key_set)])[0] for key_set in sets]
+        for members in member_lists:
             if isinstance(members, Exception):
-                raise unavailable(self._shown, members) from members
-        return sorted(index for members in found for index in members)
+                raise translate_error(self._display_name, members) from members
+        return sorted(index for members in member_lists for index in members)
 
     def _scan(self, pattern: str) -> Iterator[bytes]:
-        return (key for pool in self._call(self._servers.pools) for keys in self._walk(pool, pattern) for key in keys)
+        return (key for pool in self._call(self._servers.pools) for keys in self._scan_server(pool, pattern) for key in keys)
 
-    def _walk(self, pool: Any, pattern: str) -> Iterator[list[bytes]]:
+    def _scan_server(self, pool: Any, pattern: str) -> Iterator[list[bytes]]:
         cursor: Any = 0
         while True:
-            question = ("SCAN", cursor, "MATCH", pattern, "COUNT", 1000)
-            (answer,) = self._call(partial(self._connections.ask, pool, [question]))
-            if isinstance(answer, Exception):
-                raise unavailable(self._shown, answer) from answer
-            cursor, keys = int(answer[0]), answer[1]
+            request = ("SCAN", cursor, "MATCH", pattern, "COUNT", 1000)
+            (response,) = self._call(partial(self._connections.execute, pool, [request]))
+            if isinstance(response, Exception):
+                raise translate_error(self._display_name, response) from response
+            cursor, keys = int(response[0]), response[1]
             if keys:
                 yield keys
             if cursor == 0:
                 return
 
-    def _copies(self, index: bytes, keys: Any, now: int, which: Callable[[bytes, bool, bool], bool]) -> Iterator[ParkedMessage]:
+    def _read_parked(
+        self, index: bytes, keys: Any, now: int, predicate: Callable[[bytes, bool, bool], bool]
+    ) -> Iterator[ParkedMessage]:
         if isinstance(keys, Exception):
-            raise unavailable(self._shown, keys) from keys
-        for start in range(0, len(keys), READ_AT_ONCE):
-            chunk = keys[start : start + READ_AT_ONCE]
-            for key, values in zip(chunk, self._ask(index, [("HMGET", key, *COPY) for key in chunk]), strict=True):
+            raise translate_error(self._display_name, keys) from keys
+        for start in range(0, len(keys), READ_BATCH_SIZE):
+            chunk = keys[start : start + READ_BATCH_SIZE]
+            for key, values in zip(chunk, self._query(index, [("HMGET", key, *PARKED_FIELDS) for key in chunk]), strict=True):
                 if isinstance(values, list) and values[0] is not None:  # not settled since it was listed
                     state, lease = values.pop(-2), values.pop()
-                    if which(state, values[7] is not None, int(lease or 0) <= now):
-                        yield parked_of(key, values, now)
+                    if predicate(state, values[7] is not None, int(lease or 0) <= now):
+                        yield decode_parked(key, values, now)
 
 
 def _raise(error: HistoryUnavailableError) -> list[list[Reply]]:

@@ -24,7 +24,7 @@ Host = tuple[str, int]
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class Confirm:
+class ConfirmPolicy:
     """When a write counts as made (TR-51): at once, when `replicas` have it too, or when it is on the server's disk (`fsync`)."""
 
     replicas: int = 0
@@ -40,25 +40,25 @@ class Confirm:
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Address:
     """What a URL says. `kind` is "" (one server), "sentinel" or "cluster"; `settings` are redis-py's, of each connection,
-    `sentinel` those of connections to Sentinels; `shown` stands for it in errors, without secrets."""
+    `sentinel` those of connections to Sentinels; `display_name` stands for it in errors, without secrets."""
 
     kind: str
     hosts: tuple[Host, ...]
     service: str = ""
-    confirm: Confirm = Confirm()
+    confirm: ConfirmPolicy = ConfirmPolicy()
     settings: dict[str, Any] = field(repr=False)
     sentinel: dict[str, Any] = field(default_factory=dict, repr=False)
-    shown: str = "redis"
+    display_name: str = "redis"
 
 
-def parse_confirm(text: str) -> Confirm:
+def parse_confirm(text: str) -> ConfirmPolicy:
     """`none`, `fsync` or `replicas(N)` with N from 1 on. Raises ConfigurationError."""
     if keyword := parse_keyword(text, ("none", "fsync")):
-        return Confirm(fsync=keyword == "fsync")
-    found = re.fullmatch(r"replicas\((\d{1,3})\)", text.strip().lower())
-    if found is None or int(found[1]) < 1:
+        return ConfirmPolicy(fsync=keyword == "fsync")
+    match = re.fullmatch(r"replicas\((\d{1,3})\)", text.strip().lower())
+    if match is None or int(match[1]) < 1:
         raise ConfigurationError(f"confirm={text!r}: expected none, fsync or replicas(N) with N >= 1")
-    return Confirm(replicas=int(found[1]))
+    return ConfirmPolicy(replicas=int(match[1]))
 
 
 def parse_address(url: str, operation_timeout: float = OPERATION_TIMEOUT) -> Address:
@@ -71,10 +71,12 @@ def parse_address(url: str, operation_timeout: float = OPERATION_TIMEOUT) -> Add
         raise
     except (ValueError, TypeError, IndexError):  # their text may hold a piece of the password
         name = url.partition(":")[0]
-        where = {"": "HOST[:PORT][/DB]", "sentinel": "HOST[:PORT][,…]/SERVICE[/DB]", "cluster": "HOST[:PORT][,…]"}.get(kind, "HOST")
+        expected_address = {"": "HOST[:PORT][/DB]", "sentinel": "HOST[:PORT][,…]/SERVICE[/DB]", "cluster": "HOST[:PORT][,…]"}.get(
+            kind, "HOST"
+        )
         raise ConfigurationError(
             f"history {name + '://…'!r}: the URL is invalid; "
-            f"expected {name}://[USER:PASSWORD@]{where}, user and password percent-encoded"
+            f"expected {name}://[USER:PASSWORD@]{expected_address}, user and password percent-encoded"
         ) from None
 
 
@@ -82,49 +84,49 @@ def _parse(url: str, scheme: str, kind: str, operation_timeout: float) -> Addres
     parts = urlsplit(url)
     if "@" in parts.path + parts.fragment or has_misplaced_parameter(parts.path):  # part of a password would be taken for a name
         raise ValueError
-    users, at, places = parts.netloc.rpartition("@")
-    hosts = tuple(_host(place, PORTS[kind]) for place in places.split(","))
+    credentials, at, host_list = parts.netloc.rpartition("@")
+    hosts = tuple(_host(host_text, PORTS[kind]) for host_text in host_list.split(","))
     path = parts.path.strip("/").split("/") if parts.path.strip("/") else []
     service = path.pop(0) if kind == "sentinel" else ""
     database = path.pop(0) if path else ""
     if path or (database and not database.isdigit()) or (kind == "cluster" and database) or (not kind and len(hosts) > 1):
         raise ValueError
-    query, sentinel, confirm = _own_options(parts.query)
-    plain = urlunsplit((scheme, f"{users}{at}{places.partition(',')[0]}", f"/{database}" if database else "", query, ""))
+    query, sentinel, confirm = _split_query(parts.query)
+    plain = urlunsplit((scheme, f"{credentials}{at}{host_list.partition(',')[0]}", f"/{database}" if database else "", query, ""))
     settings: dict[str, Any] = dict(parse_url(plain))  # type: ignore[no-untyped-call,unused-ignore]
-    settings = _limited(settings, operation_timeout)
-    _try(settings)
+    settings = _with_enforced_settings(settings, operation_timeout)
+    _validate_settings(settings)
     if kind:
         settings.pop("host", None)
         settings.pop("port", None)
         if settings.pop("connection_class", None) is not None:
             settings["ssl"] = True
         sentinel = {**{name: value for name, value in settings.items() if name.startswith(("socket_", "ssl"))}, **sentinel}
-    shown = ",".join(f"{host}:{port}" for host, port in hosts)
-    name = "/".join(part for part in (shown, service, "" if kind == "cluster" else database or "0") if part)
+    host_names = ",".join(f"{host}:{port}" for host, port in hosts)
+    name = "/".join(part for part in (host_names, service, "" if kind == "cluster" else database or "0") if part)
     return Address(
         kind=kind,
         hosts=hosts,
         service=service,
         confirm=confirm,
         settings=settings,
-        sentinel=_limited(sentinel, operation_timeout / len(hosts)) if kind == "sentinel" else {},
-        shown=f"redis {name}",
+        sentinel=_with_enforced_settings(sentinel, operation_timeout / len(hosts)) if kind == "sentinel" else {},
+        display_name=f"redis {name}",
     )
 
 
-def _host(place: str, port: int) -> Host:
-    parts = urlsplit(f"//{place}")
+def _host(text: str, port: int) -> Host:
+    parts = urlsplit(f"//{text}")
     if not HOST_NAME.fullmatch(parts.hostname or ""):
         raise ValueError
     return parts.hostname or "localhost", parts.port or port
 
 
-def _own_options(query: str) -> tuple[str, dict[str, Any], Confirm]:
+def _split_query(query: str) -> tuple[str, dict[str, Any], ConfirmPolicy]:
     """What is not redis-py's is taken out of the query."""
     rest: list[tuple[str, str]] = []
     sentinel: dict[str, Any] = {}
-    confirm = Confirm()
+    confirm = ConfirmPolicy()
     for name, value in parse_qsl(query, keep_blank_values=True):
         if "@" in name or (not name.endswith("password") and has_misplaced_parameter(value)):
             raise ValueError
@@ -137,16 +139,16 @@ def _own_options(query: str) -> tuple[str, dict[str, Any], Confirm]:
     return urlencode(rest), sentinel, confirm
 
 
-def _limited(settings: dict[str, Any], operation_timeout: float) -> dict[str, Any]:
+def _with_enforced_settings(settings: dict[str, Any], operation_timeout: float) -> dict[str, Any]:
     for name in ("socket_timeout", "socket_connect_timeout"):
         settings[name] = min(float(settings.get(name, operation_timeout)), operation_timeout)
     settings.pop("retry_on_timeout", None)
     return {**settings, "retry": Retry(NoBackoff(), 0), "decode_responses": False, "protocol": 2}
 
 
-def _try(settings: dict[str, Any]) -> None:
+def _validate_settings(settings: dict[str, Any]) -> None:
     """Make a connection that is not connected, only to see that the options are known."""
-    kinds = settings.get("connection_class", Connection)
-    known = {name: value for name, value in settings.items() if name not in ("connection_class", "max_connections")}
-    assert issubclass(kinds, Connection | SSLConnection) or kinds.__name__ == "UnixDomainSocketConnection"
-    kinds(**known)
+    connection_class = settings.get("connection_class", Connection)
+    options = {name: value for name, value in settings.items() if name not in ("connection_class", "max_connections")}
+    assert issubclass(connection_class, Connection | SSLConnection) or connection_class.__name__ == "UnixDomainSocketConnection"
+    connection_class(**options)

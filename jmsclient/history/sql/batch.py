@@ -8,7 +8,7 @@ from dataclasses import replace
 from itertools import compress, groupby
 from typing import Any, cast
 
-from jmsclient.history.entries import Claim, Command, Complete, Entry, Renew, Reply, State, Stored, apply
+from jmsclient.history.entries import Claim, Command, Complete, Entry, Renew, Reply, State, StoredEntry, apply
 from jmsclient.history.sql import postgresql, shortcuts, tables
 from jmsclient.history.sql.drivers import driver_of, run, run_script
 from jmsclient.history.sql.outbox import SqlOutbox
@@ -24,34 +24,38 @@ class EntryBatch:
     """The reads and writes of one transaction. `in_snapshot` has the key and token of each claim whose row must not be renewed."""
 
     def __init__(
-        self, connection: Any, namespace: str, times: tables.Times, outbox: SqlOutbox, in_snapshot: set[tuple[Key, str]]
+        self, connection: Any, namespace: str, store_clock: tables.StoreClock, outbox: SqlOutbox, in_snapshot: set[tuple[Key, str]]
     ) -> None:
         self._connection = connection
         self._namespace = namespace
-        self._times = times
+        self._store_clock = store_clock
         self._outbox = outbox
         self._in_snapshot = in_snapshot
         self._sqlite = driver_of(connection) == "sqlite3"
         self._writer = _SQLITE_WRITER if self._sqlite else _POSTGRESQL_WRITER
         # SQLite has no round trips to save. For PostgreSQL, rows are read in advance and writes are buffered.
-        self._rows: dict[Key, Stored | None] = {}
+        self._rows: dict[Key, StoredEntry | None] = {}
         self._statements: list[str] = []
         self._values: list[Any] = []
 
-    def exchange(self, commands: Sequence[Command], first: Sequence[str] = (), since_loss: float = math.inf) -> list[Reply]:
-        """Apply commands in order and store their outgoing messages. PostgreSQL runs `first` in the first round trip.
+    def exchange(self, commands: Sequence[Command], preamble: Sequence[str] = (), since_loss: float = math.inf) -> list[Reply]:
+        """Apply commands in order and store their outgoing messages. PostgreSQL runs `preamble` in the first round trip.
         A claim is cautious if the database may have lost entries less than its `history_ttl` ago (TR-53)."""
         replies: list[Reply | None] = [None] * len(commands)
-        cautious = [since_loss < one.history_ttl and isinstance(one, Claim) for one in commands]
-        if not all(cast("Claim", one).undeterred for one in compress(commands, cautious)):
-            postgresql.lock(self._connection, self._namespace, commands, first)  # the shortcuts would claim any id without an entry
+        cautious = [since_loss < command.history_ttl and isinstance(command, Claim) for command in commands]
+        if not all(cast("Claim", command).undeterred for command in compress(commands, cautious)):
+            postgresql.lock(
+                self._connection, self._namespace, commands, preamble
+            )  # the shortcuts would claim any id without an entry
         elif len(commands) == 1 and isinstance(claim := commands[0], Claim) and not claim.decided:
-            if reply := shortcuts.claim_new(self._connection, self._key(claim), claim, self._times, first):
+            if reply := shortcuts.claim_new(self._connection, self._key(claim), claim, self._store_clock, preamble):
                 reply.cautious = cautious[0]
                 return [reply]
         elif not self._sqlite:
-            offset = self._times.ahead()
-            replies = postgresql.lock_and_upsert(self._connection, self._namespace, commands, first=first, clock_offset=offset)
+            offset = self._store_clock.extra_seconds()
+            replies = postgresql.lock_and_upsert(
+                self._connection, self._namespace, commands, preamble=preamble, clock_offset=offset
+            )
         changed = [reply is not None for reply in replies]
         if not all(changed):
             remaining = {index: self._key(commands[index]) for index, done in enumerate(changed) if not done}
@@ -60,32 +64,32 @@ class EntryBatch:
                 replies[index], changed[index] = self._apply(key, commands[index], now, cautious[index])
             if self._statements:
                 run_script(self._connection, self._statements, self._values)
-        sending = [one for one in compress(commands, changed) if isinstance(one, Complete) and one.outgoing]
-        for trigger, completions in groupby(sending, lambda one: one.trigger):
-            self._outbox.add(self._connection, trigger, [message for one in completions for message in one.outgoing])
-        answered = cast("list[Reply]", replies)
-        for reply in compress(answered, cautious):
+        sending = [command for command in compress(commands, changed) if isinstance(command, Complete) and command.outgoing]
+        for trigger, completions in groupby(sending, lambda command: command.trigger):
+            self._outbox.add(self._connection, trigger, [message for command in completions for message in command.outgoing])
+        all_replies = cast("list[Reply]", replies)
+        for reply in compress(all_replies, cautious):
             reply.cautious = True
-        return answered
+        return all_replies
 
-    def complete(self, completion: Complete, first: Sequence[str]) -> bool:
-        """Run the statements `first` and apply a completion. Return False if another owner holds the entry."""
+    def complete(self, completion: Complete, preamble: Sequence[str]) -> bool:
+        """Run the statements `preamble` and apply a completion. Return False if another owner holds the entry."""
         if self._sqlite:
-            for statement in first:
+            for statement in preamble:
                 run(self._connection, statement)
         # At SERIALIZABLE, an UPDATE's predicate locks would make handlers with neighbouring ids fail. The upsert takes none.
         if completion.outcome != "joined" and not self._in_snapshot:
-            if shortcuts.complete_own(self._connection, self._key(completion), completion, self._times, first):
+            if shortcuts.complete_own(self._connection, self._key(completion), completion, self._store_clock, preamble):
                 if completion.outgoing:
                     self._outbox.add(self._connection, completion.trigger, completion.outgoing)
                 return True
-            first = ()
-        return not self.exchange([completion], first)[0].lease_lost
+            preamble = ()
+        return not self.exchange([completion], preamble)[0].lease_lost
 
     def lookup(self, keys: Sequence[Key]) -> list[Entry | None]:
         """Return the unexpired entry of each key."""
         now = self._load(keys)
-        return [stored.seen(now) if (stored := self._read(key, now)) else None for key in keys]
+        return [stored.to_entry(now) if (stored := self._read(key, now)) else None for key in keys]
 
     def _key(self, command: Command) -> Key:
         return (self._namespace, command.trigger, command.source, command.id)
@@ -94,7 +98,7 @@ class EntryBatch:
         """Prepare to read these entries, and return the store's time."""
         if not self._sqlite:
             self._rows.update(postgresql.read(self._connection, [*keys, *map(tables.renewal_key, keys)]))
-        return self._times.now(self._connection)
+        return self._store_clock.now(self._connection)
 
     def _apply(self, key: Key, command: Command, now: float, cautious: bool) -> tuple[Reply, bool]:
         """Return the command's reply, and whether it changed the entry."""
@@ -105,7 +109,7 @@ class EntryBatch:
         if isinstance(command, Renew) and after is not None and (key, command.token) in self._in_snapshot:
             key, after = tables.renewal_key(key), replace(after, expires_at=after.locked_until)
         self._rows[key] = after
-        self._writer.save(self._write, tables.kept_text(self._connection, key), command, before=before, after=after, now=now)
+        self._writer.save(self._write, tables.encode_key(self._connection, key), command, before=before, after=after, now=now)
         return reply, True
 
     def _write(self, statement: str, values: Sequence[Any]) -> Sequence[Any]:
@@ -115,7 +119,7 @@ class EntryBatch:
         self._values += values
         return ()
 
-    def _read(self, key: Key, now: float) -> Stored | None:
+    def _read(self, key: Key, now: float) -> StoredEntry | None:
         stored = self._read_row(key, now)
         if stored is not None and stored.state is State.PROCESSING and stored.locked_until <= now:
             renewal = self._read_row(tables.renewal_key(key), now)
@@ -123,7 +127,7 @@ class EntryBatch:
                 return replace(stored, lease_until=renewal.lease_until)
         return stored
 
-    def _read_row(self, key: Key, now: float) -> Stored | None:
+    def _read_row(self, key: Key, now: float) -> StoredEntry | None:
         if self._sqlite:
             rows = run(self._connection, tables.SELECT, key).rows
             stored = from_row(rows[0]) if rows else None

@@ -13,23 +13,23 @@ from jmsclient.errors import ConfigurationError, HistorySetupError, HistoryUnava
 from jmsclient.history.failures import DatabaseDisconnectedError, causes, driver_error, history_error, is_write_outage, sqlstate
 
 DRIVERS = {"sqlite3": "sqlite", "psycopg": "postgresql", "psycopg2": "postgresql"}
-EXPECTED = "a SQLAlchemy Engine, or a function that returns a sqlite3 or psycopg connection"
+EXPECTED_SOURCE = "a SQLAlchemy Engine, or a function that returns a sqlite3 or psycopg connection"
 
 
-MARK = "jmsclient_handler"
-RELEASE_MARK = f"RELEASE SAVEPOINT {MARK}"
+SAVEPOINT_NAME = "jmsclient_handler"
+RELEASE_SAVEPOINT = f"RELEASE SAVEPOINT {SAVEPOINT_NAME}"
 NO_SAVEPOINT = ("3B001", "25P01")
 """What PostgreSQL says where there is none of that name, or no transaction."""
 ABORTED = "25P02"
 ACTIVE, IN_TRANSACTION, IN_FAILED_TRANSACTION = 1, 2, 3
 """libpq's transaction states."""
 _PSYCOPG2_BROKEN = 2
-ENDED = (
+TRANSACTION_ENDED = (
     "the handler committed or rolled back the history's transaction, so its work and the history "
     "entry could not be committed together; to roll back, raise an exception instead"
 )
 NO_TABLE = "42P01"
-GONE = (
+MISSING_TABLES_ADVICE = (
     "; the history tables do not exist: create them with jmsclient.history.sql_tables.schema, or pass create=True. "
     "If they were dropped, restore a backup, or processed messages may run again when redelivered"
 )
@@ -48,9 +48,11 @@ class Result:
 def driver_of(connection: Any) -> str:
     """`sqlite3`, `psycopg` or `psycopg2`: of a DB-API connection, or of the one below a SQLAlchemy Connection. Raises
     ConfigurationError."""
-    if name := driver_name(below(connection).__class__):
+    if name := driver_name(raw_connection(connection).__class__):
         return name
-    raise ConfigurationError(f"an SQL history on {type(connection).__module__}.{type(connection).__name__}: expected {EXPECTED}")
+    raise ConfigurationError(
+        f"an SQL history on {type(connection).__module__}.{type(connection).__name__}: expected {EXPECTED_SOURCE}"
+    )
 
 
 @lru_cache(maxsize=32)
@@ -60,7 +62,7 @@ def driver_name(connection_class: type) -> str | None:
     return next((name for name in packages if name in DRIVERS), None)
 
 
-def below(connection: Any) -> Any:
+def raw_connection(connection: Any) -> Any:
     """The driver's own connection."""
     if hasattr(connection, "exec_driver_sql"):  # SQLAlchemy's
         return connection.connection.driver_connection
@@ -69,7 +71,7 @@ def below(connection: Any) -> Any:
 
 def run(connection: Any, statement: str, values: Sequence[Any] = ()) -> Result:
     """One statement, its values marked by `?`, on any of these connections, inside whatever transaction it is in."""
-    driver, raw = driver_of(connection), below(connection)
+    driver, raw = driver_of(connection), raw_connection(connection)
     if driver == "sqlite3" and raw.row_factory is None and raw.text_factory is str:
         return _execute(connection, statement, values)
     required = _required_settings(driver)
@@ -86,7 +88,7 @@ def run(connection: Any, statement: str, values: Sequence[Any] = ()) -> Result:
 def run_script(connection: Any, statements: Sequence[str], values: Sequence[Any] = ()) -> Sequence[Any]:
     """Run PostgreSQL statements in one round trip, and return the rows of the last one. The driver quotes `values` into the text,
     because the server binds values only to a single statement."""
-    raw, script = below(connection), "; ".join(statements).replace("?", "%s")
+    raw, script = raw_connection(connection), "; ".join(statements).replace("?", "%s")
     if raw is not connection and not connection.in_transaction():
         connection.begin()  # otherwise SQLAlchemy's commit() would do nothing
     if driver_of(raw) == "psycopg2":
@@ -130,7 +132,7 @@ def errors_of(connection: Any) -> tuple[type[BaseException], ...]:
 @contextmanager
 def atomic(connection: Any) -> Iterator[None]:
     """Run the block in the connection's transaction, or in a new one if the connection would commit each statement."""
-    raw, sqlite = below(connection), driver_of(connection) == "sqlite3"
+    raw, sqlite = raw_connection(connection), driver_of(connection) == "sqlite3"
     autocommit = getattr(raw, "autocommit", None) is True or (sqlite and raw.isolation_level is None)
     if not autocommit or (raw.in_transaction if sqlite else raw.info.transaction_status):
         yield
@@ -145,29 +147,29 @@ def atomic(connection: Any) -> Iterator[None]:
     run(connection, "COMMIT")
 
 
-def mark(connection: Any, label: str, first: Sequence[str]) -> bool:
-    """Set a savepoint, so that `RELEASE_MARK` fails if the transaction has ended and the driver has begun another. PostgreSQL
-    also runs `first`, and appends `label` to its `application_name` for this transaction.
+def set_savepoint(connection: Any, label: str, preamble: Sequence[str]) -> bool:
+    """Set a savepoint, so that `RELEASE_SAVEPOINT` fails if the transaction has ended and the driver has begun another. PostgreSQL
+    also runs `preamble`, and appends `label` to its `application_name` for this transaction.
 
     Return whether the transaction works on a snapshot, and so cannot write a row that changes after its first query."""
     if driver_of(connection) == "sqlite3":
-        run(connection, f"SAVEPOINT {MARK}")
+        run(connection, f"SAVEPOINT {SAVEPOINT_NAME}")
         return False
-    name = (below(connection).info.parameter_status("application_name") or "").encode("ascii", "replace").decode()
-    script = [*first, "SET LOCAL application_name = ?", f"SAVEPOINT {MARK}", "SHOW transaction_isolation"]
+    name = (raw_connection(connection).info.parameter_status("application_name") or "").encode("ascii", "replace").decode()
+    script = [*preamble, "SET LOCAL application_name = ?", f"SAVEPOINT {SAVEPOINT_NAME}", "SHOW transaction_isolation"]
     [(level,)] = run_script(connection, script, (f"{name[: 62 - len(label)]} {label}".lstrip(),))  # a name has at most 63 bytes
     return level in ("repeatable read", "serializable")
 
 
 @contextmanager
-def checking_mark(connection: Any) -> Iterator[None]:
-    """Raise IllegalStateError if `RELEASE_MARK` fails in the block because the handler has ended or aborted the transaction."""
+def checking_savepoint(connection: Any) -> Iterator[None]:
+    """Raise IllegalStateError if `RELEASE_SAVEPOINT` fails because the handler has ended or aborted the transaction."""
     try:
         yield
     except errors_of(connection) as error:
         raw = driver_error(error)
         if sqlstate(raw) in NO_SAVEPOINT or "no such savepoint" in str(raw):
-            raise IllegalStateError(ENDED) from error
+            raise IllegalStateError(TRANSACTION_ENDED) from error
         if sqlstate(raw) == ABORTED:
             raise IllegalStateError(
                 "the handler caught a database error and returned, but the error has aborted its transaction; "
@@ -180,27 +182,27 @@ def checking_mark(connection: Any) -> Iterator[None]:
 def handler_errors(connection: Any) -> Iterator[None]:
     """Raise HistoryUnavailableError if an outage of the history's database has hit the handler in the block, however the handler
     or its ORM has wrapped the error, and even if it has swallowed a lost connection."""
-    raw = below(connection)
+    raw = raw_connection(connection)
     try:
         yield
     except Exception as error:
-        from_driver = [one for one in causes(error) if isinstance(one, errors_of(raw)[0])]
-        shown = from_driver[-1] if from_driver else error
-        text = f"the history's database: {type(shown).__name__}: {in_words(shown)}"
+        driver_errors = [cause for cause in causes(error) if isinstance(cause, errors_of(raw)[0])]
+        reported = driver_errors[-1] if driver_errors else error
+        text = f"the history's database: {type(reported).__name__}: {in_words(reported)}"
         if is_lost(raw, connection):
             raise DatabaseDisconnectedError(text) from error
-        if any(map(is_write_outage, from_driver)):
+        if any(map(is_write_outage, driver_errors)):
             raise HistoryUnavailableError(text) from error
         raise
     if is_lost(raw, connection):
         raise DatabaseDisconnectedError("the history's database: the handler's connection was lost")
     if getattr(raw, "closed", False) or getattr(connection, "closed", False):  # as by psycopg's `with connection:`
-        raise IllegalStateError(ENDED)
+        raise IllegalStateError(TRANSACTION_ENDED)
 
 
 def check_encoding(connection: Any) -> None:
     """Raise HistorySetupError if the driver would return text as bytes."""
-    if driver_of(connection) == "psycopg" and below(connection).info.encoding == "ascii":
+    if driver_of(connection) == "psycopg" and raw_connection(connection).info.encoding == "ascii":
         raise HistorySetupError(
             "the history's database: the connection's encoding is SQL_ASCII, in which psycopg cannot read text; "
             "add client_encoding='UTF8' to the connection's settings"
@@ -219,7 +221,7 @@ class history_errors:  # noqa: N801  a context manager; a generator would cost m
     """Turn the driver's errors in the block into the history's."""
 
     def __init__(self, connection: Any) -> None:
-        self._connection, self._raw = connection, below(connection)
+        self._connection, self._raw = connection, raw_connection(connection)
 
     def __enter__(self) -> None:
         pass
@@ -228,6 +230,6 @@ class history_errors:  # noqa: N801  a context manager; a generator would cost m
         if error is None or not isinstance(error, (*errors_of(self._connection), UnicodeEncodeError)):
             return
         cause = driver_error(error)
-        gone = "jmsclient_" in str(cause) and (sqlstate(cause) == NO_TABLE or "no such table" in str(cause))
-        text = f"the history's database: {type(error).__name__}: {error}{GONE if gone else ''}"
+        tables_missing = "jmsclient_" in str(cause) and (sqlstate(cause) == NO_TABLE or "no such table" in str(cause))
+        text = f"the history's database: {type(error).__name__}: {error}{MISSING_TABLES_ADVICE if tables_missing else ''}"
         raise (DatabaseDisconnectedError(text) if is_lost(self._raw, self._connection) else history_error(text, error)) from error

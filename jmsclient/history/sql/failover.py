@@ -25,7 +25,7 @@ from jmsclient.history.sql.marks import LOCK, ServerMark, ServerState, read_back
 
 CHECK_INTERVAL = 1.0
 UNSUPPORTED_CHECK_INTERVAL = 60.0
-REPORT_FOR = 86400.0
+LOSS_REPORT_PERIOD = 86400.0
 """Seconds after a loss during which a starting process reports it: the default `history_ttl`."""
 _UNSUPPORTED = ("0A", "42", "55000", "XX")
 """SQLSTATE prefixes with which a server refuses a feature, a function or a privilege."""
@@ -38,7 +38,7 @@ class _Witness(NamedTuple):
     valid_until: float
 
 
-class _Finding(NamedTuple):
+class _Observation(NamedTuple):
     """The server's time and state, and the mark that applies. `is_stored` is False if that mark has yet to be written."""
 
     now: float
@@ -50,20 +50,22 @@ class _Finding(NamedTuple):
 class FailoverDetector:
     """Records and reports the losses of one history. Thread-safe.
 
-    `transaction` lends a connection in a transaction of its own, and `shown` returns the history's name for events.
+    `transaction` lends a connection in a transaction of its own, and `display_name` returns the history's name for events.
     """
 
-    def __init__(self, namespace: str, transaction: Callable[[], AbstractContextManager[Any]], shown: Callable[[], str]) -> None:
+    def __init__(
+        self, namespace: str, transaction: Callable[[], AbstractContextManager[Any]], display_name: Callable[[], str]
+    ) -> None:
         self.enabled = False
         """Whether the database is known to be PostgreSQL."""
         self.lost_at: float | None = None
         """Identifies the latest loss. None if a check is pending."""
         self._namespace = namespace
         self._transaction = transaction
-        self._shown = shown
+        self._display_name = display_name
         self._checking = threading.Lock()  # held for a whole check; only checks change the fields below, except the last two
         self._supported = True
-        self._known: _Finding | None = None
+        self._last_observation: _Observation | None = None
         self._cautious_since = -math.inf  # monotonic
         self._witnesses: tuple[_Witness, ...] = ()
         self._latest: tuple[_Witness, ...] = ()
@@ -82,27 +84,29 @@ class FailoverDetector:
         with self._checking:
             return self.enabled and self._check(trust=True)
 
-    def since_loss(self, connection: Any, commands: Sequence[Command], first: Sequence[str]) -> float:
+    def since_loss(self, connection: Any, commands: Sequence[Command], preamble: Sequence[str]) -> float:
         """Return the seconds since the latest loss that was not dismissed, or infinity.
 
-        If a claim depends on the answer, the server is asked in the claim's own transaction, after the statements `first`, so that
+        If a claim depends on the answer, the server is asked in the claim's own transaction, after `preamble`, so that
         no failover can come between the two.
         """
-        decisive = self.enabled and self._supported and any(isinstance(one, Claim) and not one.undeterred for one in commands)
-        if not decisive or (found := self._inspect(connection, first)) is None:
+        decisive = (
+            self.enabled and self._supported and any(isinstance(command, Claim) and not command.undeterred for command in commands)
+        )
+        if not decisive or (observation := self._inspect(connection, preamble)) is None:
             return time.monotonic() - self._cautious_since
-        if found.mark.lost_at != self.lost_at:
+        if observation.mark.lost_at != self.lost_at:
             self.lost_at, self._check_at = None, -math.inf
-        return math.inf if found.mark.trusted else found.now - found.mark.lost_at
+        return math.inf if observation.mark.trusted else observation.now - observation.mark.lost_at
 
-    def committed(self, commands: Sequence[Command], replies: Sequence[Reply]) -> None:
+    def record_batch(self, commands: Sequence[Command], replies: Sequence[Reply]) -> None:
         """Remember the last completion of a committed group."""
         for command, reply in zip(reversed(commands), reversed(replies), strict=True):
             if isinstance(command, Complete) and reply.done:
-                return self.completed(command)
+                return self.record_completion(command)
         return None
 
-    def completed(self, completion: Complete | None) -> None:
+    def record_completion(self, completion: Complete | None) -> None:
         """Remember a committed completion."""
         if completion is not None:
             self._latest = (_Witness(completion, time.monotonic() + 0.9 * completion.history_ttl),)
@@ -111,10 +115,10 @@ class FailoverDetector:
         """Bring the mark up to date and report a new loss. Return whether the history was cautious."""
         # If this check fails, the next one needs these witnesses, although completions on a new server may replace `_latest`.
         latest = self._latest
-        self._witnesses += tuple(one for one in latest if one not in self._witnesses)
+        self._witnesses += tuple(witness for witness in latest if witness not in self._witnesses)
         try:
             with self._transaction() as connection:
-                found, was_cautious = self._update(connection, trust=trust)
+                observation, was_cautious = self._update(connection, trust=trust)
         except HistoryUnavailableError as error:
             if trust or not _is_unsupported(error):
                 raise
@@ -122,82 +126,86 @@ class FailoverDetector:
             self._witnesses, self._check_at = latest, time.monotonic() + UNSUPPORTED_CHECK_INTERVAL
             return False
         self._supported, self._check_at = True, time.monotonic() + CHECK_INTERVAL
-        if found is not None:
+        if observation is not None:
             self._witnesses = latest
-            self._adopt(found)
+            self._adopt(observation)
         return was_cautious
 
-    def _update(self, connection: Any, *, trust: bool) -> tuple[_Finding | None, bool]:
-        found = self._inspect(connection)
-        if found is not None and (trust or not found.is_stored):
+    def _update(self, connection: Any, *, trust: bool) -> tuple[_Observation | None, bool]:
+        observation = self._inspect(connection)
+        if observation is not None and (trust or not observation.is_stored):
             run(connection, LOCK)
-            found = self._inspect(connection)  # another process may have written the mark meanwhile
-        if found is None:
+            observation = self._inspect(connection)  # another process may have written the mark meanwhile
+        if observation is None:
             if trust:
-                raise HistoryUnavailableError(f"history {self._shown()} is a read-only standby; connect to the primary")
+                raise HistoryUnavailableError(f"history {self._display_name()} is a read-only standby; connect to the primary")
             return None, False
-        was_cautious = not found.mark.trusted
+        was_cautious = not observation.mark.trusted
         if trust and was_cautious:
-            found = found._replace(mark=replace(found.mark, number=found.mark.number + 1, trusted=True), is_stored=False)
-        if not found.is_stored:
-            write_mark(connection, found.mark)
-        return found, was_cautious
+            observation = observation._replace(
+                mark=replace(observation.mark, number=observation.mark.number + 1, trusted=True), is_stored=False
+            )
+        if not observation.is_stored:
+            write_mark(connection, observation.mark)
+        return observation, was_cautious
 
-    def _inspect(self, connection: Any, first: Sequence[str] = ()) -> _Finding | None:
+    def _inspect(self, connection: Any, preamble: Sequence[str] = ()) -> _Observation | None:
         """Compare the server with the stored mark and with this process's own writes. Return None on a standby."""
-        known = self._known
-        now, server, mark = read_mark(connection, first)
+        last = self._last_observation
+        now, server, mark = read_mark(connection, preamble)
         if server.timeline is None:
             return None
-        changed = known is None or known.server != server
+        changed = last is None or last.server != server
         # Processes may differ in their durability. The weakest has the last word, so they do not overwrite each other forever.
         outdated = mark is None or (mark.server != server and (changed or server.durability < mark.server.durability))
         backup_at = read_backup_time(connection) if outdated else None
-        previous = mark or (known and known.mark)
-        cause = previous.loss_on(server, backup_at) if previous else None
-        if cause is None and changed and known is not None and (mark is None or mark.lost_at <= known.mark.lost_at):
+        previous = mark or (last and last.mark)
+        cause = previous.loss_cause(server, backup_at) if previous else None
+        if cause is None and changed and last is not None and (mark is None or mark.lost_at <= last.mark.lost_at):
             cause = "was restored or emptied" if self._has_lost_witness(connection) else None
         if mark is not None and cause is None and not outdated:
-            return _Finding(now, server, mark, is_stored=True)
+            return _Observation(now, server, mark, is_stored=True)
         mark = mark or ServerMark(number=0, server=server, written_at=now, backup_at=None)
         mark = replace(mark, number=mark.number + 1, server=server, written_at=now, backup_at=backup_at)
         if cause is not None:
             mark = replace(mark, lost_at=now, cause=cause, trusted=False)
-        return _Finding(now, server, mark, is_stored=False)
+        return _Observation(now, server, mark, is_stored=False)
 
     def _has_lost_witness(self, connection: Any) -> bool:
         now = time.monotonic()
-        completions = [one.completion for one in (*self._witnesses, *self._latest) if now < one.valid_until]
-        tokens = {(self._namespace, one.trigger, one.source, one.id): one.token for one in completions}
+        completions = [witness.completion for witness in (*self._witnesses, *self._latest) if now < witness.valid_until]
+        tokens = {(self._namespace, command.trigger, command.source, command.id): command.token for command in completions}
         stored = postgresql.read(connection, list(tokens))
         return any(
             key not in stored or (stored[key].state, stored[key].token) == (State.PROCESSING, token)
             for key, token in tokens.items()
         )
 
-    def _adopt(self, found: _Finding) -> None:
-        known, mark, age = self._known, found.mark, found.now - found.mark.lost_at
-        is_new = age < REPORT_FOR if known is None else mark.lost_at != known.mark.lost_at
+    def _adopt(self, observation: _Observation) -> None:
+        last, mark, age = self._last_observation, observation.mark, observation.now - observation.mark.lost_at
+        is_new = age < LOSS_REPORT_PERIOD if last is None else mark.lost_at != last.mark.lost_at
         if is_new:  # the loss explains any missing witness
             self._witnesses = self._latest = ()
         self._cautious_since = -math.inf if mark.trusted else time.monotonic() - age
-        self._known, self.lost_at = found, mark.lost_at
+        self._last_observation, self.lost_at = observation, mark.lost_at
         if is_new and not mark.trusted:
             text = (
-                f"history {self._shown()} {mark.cause}, and may have lost entries, parked messages and unsent outbox messages. "
+                f"history {self._display_name()} {mark.cause}, and may have lost entries, "
+                "parked messages and unsent outbox messages. "
                 "Until history_ttl has passed, redelivered messages with no entry are In Doubt or go to the resolver, "
                 "unless their handler takes a HistoryTransaction. If nothing was lost, run: jmsclient history trust URL"
             )
-            emit("history", "history_lost", text, level=logging.WARNING, history=self._shown(), reason="changed")
+            emit("history", "history_lost", text, level=logging.WARNING, history=self._display_name(), reason="changed")
 
     def _report_unsupported(self, error: HistoryUnavailableError) -> None:
         if self._supported:
             self._supported = False
             text = (
-                f"history {self._shown()}: a failover or restore that loses entries cannot be detected ({_first_line(error)}); "
+                f"history {self._display_name()}: a failover or restore that loses entries cannot be detected "
+                f"({_first_line(error)}); "
                 "the role needs SELECT and INSERT on jmsclient_clock, and EXECUTE on PostgreSQL's system information functions"
             )
-            emit("history", "history_loss_undetectable", text, level=logging.WARNING, history=self._shown())
+            emit("history", "history_loss_undetectable", text, level=logging.WARNING, history=self._display_name())
 
 
 def _is_unsupported(error: HistoryUnavailableError) -> bool:

@@ -15,7 +15,7 @@ from typing import Any
 
 from jmsclient.history.sql.drivers import run, run_script
 
-NOWHERE, ON_DISK, ON_STANDBYS = range(3)
+NOT_DURABLE, ON_DISK, ON_STANDBYS = range(3)
 """Where a transaction is stored when its commit returns."""
 NO_LOSS = 0.0
 LOCK = "SELECT pg_advisory_xact_lock(5065)"
@@ -65,7 +65,7 @@ class ServerMark:
     trusted: bool = True
     """False from a loss until `history trust`."""
 
-    def loss_on(self, server: ServerState, backup_at: float | None) -> str | None:
+    def loss_cause(self, server: ServerState, backup_at: float | None) -> str | None:
         """Return how a server that holds this mark may have lost entries, or None if nothing suggests that it has."""
         before = self.server
         if server.database != before.database:
@@ -76,14 +76,14 @@ class ServerMark:
             return None if was_synchronous else "failed over or was recovered to an earlier time"
         if None not in (backup_at, self.backup_at) and backup_at not in (0, self.backup_at):
             return "was restored from a base backup"
-        if before.durability == NOWHERE and server.recovered_to not in (None, before.recovered_to):
+        if before.durability == NOT_DURABLE and server.recovered_to not in (None, before.recovered_to):
             return "crashed with synchronous_commit off"
         return None
 
 
-def read_mark(connection: Any, first: Sequence[str] = ()) -> tuple[float, ServerState, ServerMark | None]:
-    """Run the statements `first`, and return the server's time, its state and the current mark."""
-    [row] = run_script(connection, [*first, _READ])
+def read_mark(connection: Any, preamble: Sequence[str] = ()) -> tuple[float, ServerState, ServerMark | None]:
+    """Run the statements `preamble`, and return the server's time, its state and the current mark."""
+    [row] = run_script(connection, [*preamble, _READ])
     now, number, text, database, timeline, started_at, recovered_to, table_file, commit_mode, names, standbys = row
     durability = _durability(commit_mode, names, len(standbys))
     server = ServerState(
@@ -116,7 +116,7 @@ def read_backup_time(connection: Any) -> float | None:
 def _durability(commit_mode: str, standby_names: str, standbys: int) -> int:
     """Return ON_STANDBYS only if commits wait for every standby, because any of them could be promoted."""
     if commit_mode == "off":
-        return NOWHERE
+        return NOT_DURABLE
     count = re.match(r"(?i)\s*(?:any|first)?\s*(\d+)\s*\(", standby_names)
     awaited = int(count[1]) if count else 1
     return ON_STANDBYS if commit_mode != "local" and standby_names.strip() and standbys <= awaited else ON_DISK

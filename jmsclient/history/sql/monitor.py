@@ -96,7 +96,7 @@ class TransactionMonitor:
         self._wait = raw.wait
         self.idle_timeout = idle_timeout(lease + limit)
         """The statement with which the transaction must begin."""
-        self._silent_since: float | None = None
+        self._waiting_since: float | None = None
         """While the handler waits for the server: when data last moved."""
         self._lock = threading.Lock()  # held while the monitor uses the connection, so that it never does after the handler
         self._watching = True
@@ -123,14 +123,14 @@ class TransactionMonitor:
         try:
             wanted = next(steps)
             while True:
-                self._silent_since = self._silent_since or time.monotonic()
+                self._waiting_since = self._waiting_since or time.monotonic()
                 if ready := (yield wanted):
-                    self._silent_since = None
+                    self._waiting_since = None
                 wanted = steps.send(ready)
         except StopIteration as end:
             return end.value
         finally:
-            self._silent_since = None
+            self._waiting_since = None
 
     def _without_idle_timeout(self, steps: Steps) -> Steps:
         """Lift the timeout until the next ping, and then run `steps`."""
@@ -156,7 +156,7 @@ class TransactionMonitor:
     def _run(self) -> None:
         pinged_at = confirmed_at = time.monotonic()
         while self._watching:
-            now, since = time.monotonic(), self._silent_since
+            now, since = time.monotonic(), self._waiting_since
             if since is None:
                 if now >= pinged_at + self._lease / 4 and self._ping():
                     pinged_at = now
@@ -167,11 +167,11 @@ class TransactionMonitor:
                 except HistoryUnavailableError:
                     alive = now < last_sign + max(self._lease, UNREACHABLE_TIMEOUT)
                 with self._lock:
-                    if not alive and self._watching and self._silent_since == since:
+                    if not alive and self._watching and self._waiting_since == since:
                         disconnect(self._raw)
             time.sleep(TICK)
 
-    def _is_alive(self, silent_since: float) -> bool:
+    def _is_alive(self, waiting_since: float) -> bool:
         """Return whether the server is running the handler's statement, or its response has arrived by now."""
         if self._raw.closed or not self._raw.info.parameter_status("application_name").endswith(self._label):
             return True  # the handler has replaced the label
@@ -183,7 +183,7 @@ class TransactionMonitor:
             if waits:
                 return True
             time.sleep(TICK)
-        return self._silent_since != silent_since
+        return self._waiting_since != waiting_since
 
     def _ping(self) -> bool:
         """Restart the server's idle timer. Return False if the handler is using the connection."""

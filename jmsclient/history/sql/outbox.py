@@ -152,11 +152,13 @@ class SqlOutbox(OutboxStore):
             if not head:
                 return []
             limit = 1 + bisect_left(list(accumulate(size for _, size in head)), BATCH_BYTES)
-            batch = _among([position for position, _ in head[:limit]])  # a second scan of the head would reread its deleted rows
+            batch = _id_condition(
+                [position for position, _ in head[:limit]]
+            )  # a second scan of the head would reread its deleted rows
             rows = _seek(connection, f"SELECT id, order_key, envelope {waiting} AND {batch} ORDER BY id", key).rows
             blocked = self._blocked(connection, key, list({row[1] for row in rows if row[1]}))
             if held := [row[0] for row in rows if row[1] in blocked]:
-                _seek(connection, f"UPDATE jmsclient_outbox SET state = 'held' WHERE {_WAITING} AND {_among(held)}", key)
+                _seek(connection, f"UPDATE jmsclient_outbox SET state = 'held' WHERE {_WAITING} AND {_id_condition(held)}", key)
         return [(position, order_key, bytes(envelope)) for position, order_key, envelope in rows if order_key not in blocked]
 
     def settle(self, queue: OutboxQueue, owner: str, sent: Sequence[int], refused: Mapping[int, str]) -> None:
@@ -167,20 +169,21 @@ class SqlOutbox(OutboxStore):
         with self._writing() as connection:
             _lock(connection, key)
             if sent:
-                _seek(connection, f"DELETE FROM jmsclient_outbox WHERE {_WAITING} AND {_among(sent)}", key)
+                _seek(connection, f"DELETE FROM jmsclient_outbox WHERE {_WAITING} AND {_id_condition(sent)}", key)
             for reason, positions in by_reason.items():
-                update = f"UPDATE jmsclient_outbox SET state = 'refused', reason = ? WHERE {_WAITING} AND {_among(positions)}"
+                condition = f"{_WAITING} AND {_id_condition(positions)}"
+                update = f"UPDATE jmsclient_outbox SET state = 'refused', reason = ? WHERE {condition}"
                 _seek(connection, update, (reason, *key))
             run(connection, f"DELETE FROM jmsclient_outbox_leases WHERE {_QUEUE} AND owner = ?", (*key, owner))
 
     def backlog(self, trigger: str) -> list[OutboxBacklog]:
-        found = []
+        backlogs = []
         for destination in sorted({*self.destinations(trigger), *self._destinations(trigger, "refused")}):
             key = self._key(trigger, destination)
             (waiting, age), (refused, _) = self._size_and_age(key, "waiting"), self._size_and_age(key, "refused")
             held = self._size_and_age(key, "held")[0] if refused else 0
-            found.append(OutboxBacklog(trigger, destination, waiting, refused, held, age))
-        return found
+            backlogs.append(OutboxBacklog(trigger, destination, waiting, refused, held, age))
+        return backlogs
 
     def refused(self, queue: OutboxQueue, limit: int) -> list[RefusedMessage]:
         select = f"SELECT id, order_key, envelope, reason FROM jmsclient_outbox WHERE {_REFUSED} ORDER BY id LIMIT ?"
@@ -285,7 +288,7 @@ def _lock(connection: Any, key: Iterable[str]) -> None:
         run(connection, f"{_FOLLOW_INDEX}, pg_advisory_xact_lock(hashtextextended(?, 5065))", (" ".join(key),))
 
 
-def _among(positions: Sequence[int]) -> str:
+def _id_condition(positions: Sequence[int]) -> str:
     """Return a condition for these positions. The range keeps the index scan short in any plan."""
     low, high = min(positions), max(positions)
     gapless = high - low + 1 == len(positions)

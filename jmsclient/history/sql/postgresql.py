@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
-from jmsclient.history.entries import VERSION, Claim, Command, Complete, Reply, Stored
+from jmsclient.history.entries import VERSION, Claim, Command, Complete, Reply, StoredEntry
 from jmsclient.history.sql.drivers import run_script
 from jmsclient.history.sql.rows import COLUMNS, Key, from_row
 from jmsclient.history.sql.tables import escape
@@ -42,9 +42,9 @@ _to_json = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
 
 def lock_and_upsert(
-    connection: Any, namespace: str, commands: Sequence[Command], *, first: Sequence[str], clock_offset: float
+    connection: Any, namespace: str, commands: Sequence[Command], *, preamble: Sequence[str], clock_offset: float
 ) -> list[Reply | None]:
-    """Run the statements `first`, lock all entries, and perform the common transitions, in one round trip.
+    """Run the statements `preamble`, lock all entries, and perform the common transitions, in one round trip.
 
     Returns:
         For each command its reply, or None if the caller still has to apply it.
@@ -55,7 +55,7 @@ def lock_and_upsert(
         if counts[command.id] == 1 and (shared := _shared_values(command)):  # commands for one id must run in order
             batches.setdefault(shared, []).append(command)
     records = [_record(namespace, shared, batch) for shared, batch in batches.items()]
-    rows = run_script(connection, [*first, _LOCK, _UPSERT], (_lock_names(namespace, commands), clock_offset, _to_json(records)))
+    rows = run_script(connection, [*preamble, _LOCK, _UPSERT], (_lock_names(namespace, commands), clock_offset, _to_json(records)))
     written = {row[0]: row for row in rows}
     return [
         Reply(True, None, command.token, row[1], row[2]) if (row := written.get(escape(command.id))) else None
@@ -63,12 +63,12 @@ def lock_and_upsert(
     ]
 
 
-def lock(connection: Any, namespace: str, commands: Sequence[Command], first: Sequence[str]) -> None:
-    """Run the statements `first` and lock all entries, in one round trip."""
-    run_script(connection, [*first, _LOCK], (_lock_names(namespace, commands),))
+def lock(connection: Any, namespace: str, commands: Sequence[Command], preamble: Sequence[str]) -> None:
+    """Run the statements `preamble` and lock all entries, in one round trip."""
+    run_script(connection, [*preamble, _LOCK], (_lock_names(namespace, commands),))
 
 
-def read(connection: Any, keys: Sequence[Key]) -> dict[Key, Stored]:
+def read(connection: Any, keys: Sequence[Key]) -> dict[Key, StoredEntry]:
     """Return the stored entries of these keys, including expired ones."""
     rows = run_script(connection, [_READ], (_to_json([list(map(escape, key)) for key in keys]),))
     return {keys[row[0] - 1]: from_row(row[1:]) for row in rows}

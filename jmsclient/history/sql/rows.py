@@ -8,7 +8,7 @@ from dataclasses import dataclass, fields
 from typing import Any
 
 from jmsclient.history.contract import ParkedMessage
-from jmsclient.history.entries import Command, Join, Park, State, Stored, copy_change
+from jmsclient.history.entries import Command, Join, Park, State, StoredEntry, copy_change
 
 COLUMNS = (
     "state, token, fencing_token, lease_until, attempt, started_at, updated_at, expires_at, made_over, left_by, "
@@ -18,7 +18,7 @@ Key = tuple[str, str, str, str]
 """Namespace, trigger, source, id."""
 
 
-def to_row(stored: Stored) -> tuple[Any, ...]:
+def to_row(stored: StoredEntry) -> tuple[Any, ...]:
     """The values of an entry's row, in the order of `COLUMNS`."""
     return (
         stored.state.value,
@@ -43,10 +43,10 @@ def to_row(stored: Stored) -> tuple[Any, ...]:
     )
 
 
-FIELDS = tuple(field.name for field in fields(Stored))  # in the order of COLUMNS
+FIELDS = tuple(field.name for field in fields(StoredEntry))  # in the order of COLUMNS
 
 
-def from_row(row: Sequence[Any]) -> Stored:
+def from_row(row: Sequence[Any]) -> StoredEntry:
     """An entry of a state that this version does not know is UNKNOWN."""
     values = dict(zip(FIELDS, row, strict=False))  # one of format 1 that an entry was made over ends with its version
     try:
@@ -55,22 +55,22 @@ def from_row(row: Sequence[Any]) -> Stored:
         values["state"] = State.UNKNOWN
     if values["before"] is not None:
         values["before"] = _from_json(values["before"])
-    return Stored(**values)
+    return StoredEntry(**values)
 
 
-def _to_json(before: Stored) -> str:
+def _to_json(before: StoredEntry) -> str:
     row = list(to_row(before))
     row[13] = None if before.body_hash is None else before.body_hash.hex()
     return json.dumps(row)
 
 
-def _from_json(text: str) -> Stored:
+def _from_json(text: str) -> StoredEntry:
     row = json.loads(text)
     row[13] = None if row[13] is None else bytes.fromhex(row[13])
     return from_row(row)
 
 
-def parked_of(row: Sequence[Any], now: float) -> ParkedMessage:
+def parked_from_row(row: Sequence[Any], now: float) -> ParkedMessage:
     """A parked message from its row: trigger, id, source, reason, delivery count, parked at, copies, owner, attempt, envelope,
     decision, by, decided at."""
     trigger, id_, source, reason, delivery_count, parked_at, copies, owner, attempt, envelope, decision, by, decided_at = row
@@ -94,14 +94,14 @@ def parked_of(row: Sequence[Any], now: float) -> ParkedMessage:
 def list_namespaces(table: str, now: float, query: Callable[[str, Sequence[Any]], Sequence[Any]]) -> dict[str, set[str]]:
     """Return the triggers with unexpired entries, by namespace. Seeks once per trigger, because DISTINCT would read every row."""
     select = f"SELECT namespace, trigger_id FROM {table} WHERE expires_at > ? AND {{}} ORDER BY namespace, trigger_id LIMIT 1"  # noqa: S608
-    found: dict[str, set[str]] = {}
+    triggers: dict[str, set[str]] = {}
     namespace = ""
     while rows := query(select.format("namespace > ?"), (now, namespace)):
         while rows:
             namespace, trigger = rows[0]
-            found.setdefault(namespace, set()).add(trigger)
+            triggers.setdefault(namespace, set()).add(trigger)
             rows = query(select.format("namespace = ? AND trigger_id > ?"), (now, namespace, trigger))
-    return found
+    return triggers
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -122,8 +122,8 @@ class RowWriter:
         key: Sequence[str],
         command: Command,
         *,
-        before: Stored | None,
-        after: Stored | None,
+        before: StoredEntry | None,
+        after: StoredEntry | None,
         now: float,
     ) -> None:
         """Store the change that `command` made to an entry and its parked message. `execute` returns a statement's rows."""

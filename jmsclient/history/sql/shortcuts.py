@@ -13,7 +13,7 @@ from typing import Any
 from jmsclient.history.entries import VERSION, Claim, Complete, Reply
 from jmsclient.history.sql.drivers import driver_of, run, run_script
 from jmsclient.history.sql.rows import Key
-from jmsclient.history.sql.tables import Times, escape
+from jmsclient.history.sql.tables import StoreClock, escape
 
 _LOCK = "SELECT pg_advisory_xact_lock(hashtextextended(?, 5064))"
 _NOW = "date_part('epoch', clock_timestamp())"
@@ -31,30 +31,30 @@ _SQLITE_COMPLETE = _COMPLETE.format(time="?", version=VERSION)
 _POSTGRESQL_COMPLETE = _COMPLETE.format(time=f"{_NOW} + ?", version=VERSION) + " RETURNING 1"
 
 
-def claim_new(connection: Any, key: Key, claim: Claim, times: Times, first: Sequence[str]) -> Reply | None:
-    """Insert a claim, or return None if the id has a row. PostgreSQL runs `first` in the same round trip."""
+def claim_new(connection: Any, key: Key, claim: Claim, store_clock: StoreClock, preamble: Sequence[str]) -> Reply | None:
+    """Insert a claim, or return None if the id has a row. PostgreSQL runs `preamble` in the same round trip."""
     owner = (claim.token, claim.owner, claim.body_hash)
     if driver_of(connection) == "sqlite3":
-        now = times.now(connection)
+        now = store_clock.now(connection)
         fence, lease_until = int(now * 1_000_000), None if claim.lease is None else now + claim.lease
         inserted = run(connection, _SQLITE_CLAIM, (*key, *owner, fence, lease_until, now, now, now + claim.history_ttl)).count
         return Reply(done=True, token=claim.token, fencing_token=fence) if inserted else None
     parts = list(map(escape, key))
-    values = ("\x1f".join(parts), *parts, *owner, *_untyped(claim.lease, claim.history_ttl, times.ahead()))
-    rows = run_script(connection, [*first, _LOCK, _POSTGRESQL_CLAIM], values)
+    values = ("\x1f".join(parts), *parts, *owner, *_untyped(claim.lease, claim.history_ttl, store_clock.extra_seconds()))
+    rows = run_script(connection, [*preamble, _LOCK, _POSTGRESQL_CLAIM], values)
     return Reply(done=True, token=claim.token, fencing_token=rows[0][0]) if rows else None
 
 
-def complete_own(connection: Any, key: Key, completion: Complete, times: Times, first: Sequence[str]) -> bool:
-    """Complete a claim, or return False unless it is this token's and has no parked copy. PostgreSQL runs `first` before."""
+def complete_own(connection: Any, key: Key, completion: Complete, store_clock: StoreClock, preamble: Sequence[str]) -> bool:
+    """Complete a claim, or return False unless it is this token's and has no parked copy. PostgreSQL runs `preamble` before."""
     outcome, token, ttl = completion.outcome, completion.token, completion.history_ttl
     if driver_of(connection) == "sqlite3":
-        now = times.now(connection)
+        now = store_clock.now(connection)
         return run(connection, _SQLITE_COMPLETE, (outcome, now, now, now + ttl, *key, token, now, math.inf)).count == 1
     parts = list(map(escape, key))
-    offset, expiry = _untyped(times.ahead(), times.ahead() + ttl)
+    offset, expiry = _untyped(store_clock.extra_seconds(), store_clock.extra_seconds() + ttl)
     values = ("\x1f".join(parts), outcome, offset, offset, expiry, *parts, token, offset, "Infinity")
-    return bool(run_script(connection, [*first, _LOCK, _POSTGRESQL_COMPLETE], values))
+    return bool(run_script(connection, [*preamble, _LOCK, _POSTGRESQL_COMPLETE], values))
 
 
 def _untyped(*seconds: float | None) -> list[str | None]:

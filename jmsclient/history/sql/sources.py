@@ -27,7 +27,16 @@ from jmsclient.history.failures import (
     is_exhausted,
     is_write_outage,
 )
-from jmsclient.history.sql.drivers import ACTIVE, EXPECTED, below, driver_name, driver_of, errors_of, history_errors, run
+from jmsclient.history.sql.drivers import (
+    ACTIVE,
+    EXPECTED_SOURCE,
+    driver_name,
+    driver_of,
+    errors_of,
+    history_errors,
+    raw_connection,
+    run,
+)
 from jmsclient.history.sql.sqlite_pool import SqlitePool
 from jmsclient.history.sql.watchdog import TICK, Watchdog
 
@@ -60,7 +69,7 @@ class SqlSource(ABC):
         self._limit = limit
         self._process = os.getpid()
         self._connectors = _connector_pool()
-        self._handlers: set[Any] = set()
+        self._handler_connections: set[Any] = set()
         """The connections that handlers are using."""
 
     @contextmanager
@@ -74,7 +83,7 @@ class SqlSource(ABC):
         seconds (None: as the connection has it). Without `flush`, SQLite may commit without waiting for the disk.
         """
         connection = self._connect(for_handler=limit is None)
-        raw = below(connection)
+        raw = raw_connection(connection)
         try:
             with self._watchdog.limit(raw, limit or self._limit), history_errors(connection):
                 self._begin(connection)
@@ -84,7 +93,7 @@ class SqlSource(ABC):
                     yield connection
                     self._commit(connection)
             if limit is None:
-                self._handlers.add(connection)
+                self._handler_connections.add(connection)
                 yield connection
                 with self._watchdog.limit(raw, self._limit), history_errors(connection):
                     self._commit(connection)
@@ -92,7 +101,7 @@ class SqlSource(ABC):
             self._roll_back(connection, raw, error)
             raise
         finally:
-            self._handlers.discard(connection)
+            self._handler_connections.discard(connection)
         self._release(connection)
 
     def close(self) -> None:
@@ -105,9 +114,9 @@ class SqlSource(ABC):
         Handlers leave an idle connection to the history, which could otherwise not renew their leases on a full server.
         """
         if self._process != os.getpid():
-            self._forked()
+            self._reset_after_fork()
         waited = 0.0
-        while (connection := self._take(leave_one=for_handler and bool(self._handlers or not waited))) is None:
+        while (connection := self._take(keep_spare=for_handler and bool(self._handler_connections or not waited))) is None:
             try:
                 if (connection := self._open_in_time()) is not None:
                     break
@@ -118,7 +127,7 @@ class SqlSource(ABC):
                 waited += pause
         return connection
 
-    def _forked(self) -> None:
+    def _reset_after_fork(self) -> None:
         self._process, self._connectors = os.getpid(), _connector_pool()
 
     def _open_in_time(self) -> Any | None:
@@ -154,9 +163,9 @@ class SqlSource(ABC):
         try:
             if not streaming:
                 with self._watchdog.limit(raw, self._limit):
-                    for one in dict.fromkeys((connection, raw)):  # an AUTOCOMMIT engine may skip its own rollback
+                    for target in dict.fromkeys((connection, raw)):  # an AUTOCOMMIT engine may skip its own rollback
                         with contextlib.suppress(*errors_of(connection)):
-                            one.rollback()
+                            target.rollback()
         finally:
             # After a write outage, a new connection may reach the new primary.
             self._discard(connection, raw, reusable=not streaming and not any(map(is_write_outage, causes(error))))
@@ -173,7 +182,7 @@ class SqlSource(ABC):
             raw.execute(f"PRAGMA busy_timeout = {int(wait * 1000)}")
 
     @abstractmethod
-    def _take(self, *, leave_one: bool) -> Any | None:
+    def _take(self, *, keep_spare: bool) -> Any | None:
         """Return a connection for which no server has to respond, or None."""
 
     @abstractmethod
@@ -204,7 +213,7 @@ class DriverSource(SqlSource):
 
     def __init__(self, connect: Callable[[], Any], watchdog: Watchdog, limit: float) -> None:
         super().__init__(watchdog, limit)
-        self._make = connect
+        self._connect_function = connect
         self._idle: dict[Any, int] = {}
         """Each idle connection and the timer that closes it. The newest is reused first, so that spare ones expire."""
         self._sqlite = SqlitePool()
@@ -217,18 +226,18 @@ class DriverSource(SqlSource):
         self._close_idle()
         super().close()
 
-    def _forked(self) -> None:
-        super()._forked()
+    def _reset_after_fork(self) -> None:
+        super()._reset_after_fork()
         self._idle = {}  # they are the parent's
 
     def _configure_sqlite(self, raw: Any, wait: float | None, flush: bool) -> None:
         if not self._sqlite.configure(raw, wait, flush):
             super()._configure_sqlite(raw, wait, flush)
 
-    def _take(self, *, leave_one: bool) -> Any | None:
+    def _take(self, *, keep_spare: bool) -> Any | None:
         if self._is_sqlite:
-            return self._sqlite.take() or self._call()
-        return None if leave_one and len(self._idle) < 2 else self._take_idle()
+            return self._sqlite.take() or self._create_connection()
+        return None if keep_spare and len(self._idle) < 2 else self._take_idle()
 
     def _take_idle(self) -> Any | None:
         try:
@@ -239,15 +248,15 @@ class DriverSource(SqlSource):
         return connection
 
     def _open(self) -> Any | None:
-        connection = self._call()
+        connection = self._create_connection()
         if self._is_sqlite:  # only the thread that has opened it may use it
             self._close(connection)
             return None
         return connection
 
-    def _call(self) -> Any:
+    def _create_connection(self) -> Any:
         try:
-            connection = self._make()
+            connection = self._connect_function()
         except Exception as error:  # noqa: BLE001  the application's own call, which knows no error of ours
             raise _connect_error(error)  # noqa: B904  it sets the cause
         self._is_sqlite = driver_of(connection) == "sqlite3"
@@ -280,7 +289,7 @@ class DriverSource(SqlSource):
     def _expire(self, connection: Any) -> None:
         if self._idle.pop(connection, None) is None:
             return
-        if self._handlers and not self._idle:  # a waiting handler would take its place on a full server
+        if self._handler_connections and not self._idle:  # a waiting handler would take its place on a full server
             self._keep(connection)
         else:
             self._close(connection)
@@ -318,7 +327,7 @@ class EngineSource(SqlSource):
         """Shortly after the last transaction, unless that has failed."""
         self._attempts: set[object] = set()
 
-    def _take(self, *, leave_one: bool) -> Any | None:
+    def _take(self, *, keep_spare: bool) -> Any | None:
         """A busy pool that has an idle connection and does not ping it needs no server, which saves two thread switches."""
         pool = self._engine.pool
         idle = time.monotonic() < self._busy_until and hasattr(pool, "checkedin") and pool.checkedin()
@@ -356,7 +365,7 @@ class EngineSource(SqlSource):
         return connection
 
     def _begin(self, connection: Any) -> None:
-        raw = below(connection)
+        raw = raw_connection(connection)
         if getattr(raw, "autocommit", None) is True:  # SQLAlchemy would begin no transaction, and locks would end at once
             connection.info[_WAS_AUTOCOMMIT] = True
             raw.autocommit = False
@@ -369,7 +378,7 @@ class EngineSource(SqlSource):
     def _release(self, connection: Any) -> None:
         with contextlib.suppress(*errors_of(connection)), contextlib.closing(connection):
             if not connection.invalidated and connection.info.pop(_WAS_AUTOCOMMIT, False):
-                below(connection).autocommit = True
+                raw_connection(connection).autocommit = True
 
     def _discard(self, connection: Any, raw: Any, *, reusable: bool) -> None:
         """If the connection was lost, the rollback has made SQLAlchemy replace all connections of its pool."""
@@ -387,4 +396,4 @@ def open_source(source: Any, watchdog: Watchdog, limit: float) -> SqlSource:
         return EngineSource(source, watchdog, limit)
     if callable(source):
         return DriverSource(source, watchdog, limit)
-    raise ConfigurationError(f"SqlHistory(<{type(source).__name__}>): expected {EXPECTED}; pass a URL to open_history")
+    raise ConfigurationError(f"SqlHistory(<{type(source).__name__}>): expected {EXPECTED_SOURCE}; pass a URL to open_history")

@@ -12,15 +12,15 @@ from pathlib import Path
 
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory, ParkedMessage
-from jmsclient.history.entries import Claim, Command, Complete, Entry, Reply, Stored, apply
+from jmsclient.history.entries import Claim, Command, Complete, Entry, Reply, StoredEntry, apply
 from jmsclient.history.sql.notices import SqlNoticeBoard
 from jmsclient.history.sql.outbox import SqlOutbox
-from jmsclient.history.sql.rows import COLUMNS, Key, RowWriter, from_row, list_namespaces, parked_of
+from jmsclient.history.sql.rows import COLUMNS, Key, RowWriter, from_row, list_namespaces, parked_from_row
 from jmsclient.history.sql.sqlite_connection import SqliteConnection
 from jmsclient.history.sweeper import Sweeper
 from jmsclient.system.boot_clock import BootClock
 
-SWEPT_AT_ONCE = 500
+SWEEP_BATCH_SIZE = 500
 """Rows that a sweep deletes before it lets others write."""
 
 _KEY = "namespace = ? AND trigger_id = ? AND source = ? AND id = ?"
@@ -81,23 +81,23 @@ class SqliteHistory(DocumentHistory):
         keys = [(self.namespace, trigger, source, id_) for id_, source in ids]
         with self._file.locked() as connection:
             now = self._file.now()
-            found = _read_all(connection, keys, now)
-        return [None if stored is None else stored.seen(now) for stored in found]
+            entries = _read_all(connection, keys, now)
+        return [None if stored is None else stored.to_entry(now) for stored in entries]
 
     def in_doubt(self, trigger: str | None = None) -> list[ParkedMessage]:
-        return self._copies(_UNDECIDED, trigger, -1)
+        return self._read_parked(_UNDECIDED, trigger, -1)
 
     def decided(self, trigger: str | None = None, *, limit: int = 100) -> list[ParkedMessage]:
-        return self._copies(_DECIDED, trigger, limit)
+        return self._read_parked(_DECIDED, trigger, limit)
 
     def purge_expired(self) -> int:
         with self._file.reading() as connection:
             now = self._file.now()
             keys: list[Key] = connection.execute(_EXPIRED, (now,)).fetchall()
         removed = 0
-        for start in range(0, len(keys), SWEPT_AT_ONCE):
+        for start in range(0, len(keys), SWEEP_BATCH_SIZE):
             with self._file.transaction() as connection:
-                removed += _delete_all(connection, keys[start : start + SWEPT_AT_ONCE], now)
+                removed += _delete_all(connection, keys[start : start + SWEEP_BATCH_SIZE], now)
         return removed
 
     def trust(self, triggers: Iterable[str] = ()) -> bool:
@@ -134,7 +134,7 @@ class SqliteHistory(DocumentHistory):
     def _apply(self, connection: sqlite3.Connection, command: Command, now: float) -> Reply:
         key = (self.namespace, command.trigger, command.source, command.id)
         before = _read(connection, key, now)
-        cautious = before is None and isinstance(command, Claim) and self._file.cautious(connection, command, now)
+        cautious = before is None and isinstance(command, Claim) and self._file.is_cautious(connection, command, now)
         after, reply = apply(before, command, now, cautious=cautious)
         if after is before:
             return reply
@@ -143,12 +143,12 @@ class SqliteHistory(DocumentHistory):
             self.outbox.add(connection, command.trigger, command.outgoing)
         return reply
 
-    def _copies(self, query: str, trigger: str | None, limit: int) -> list[ParkedMessage]:
+    def _read_parked(self, query: str, trigger: str | None, limit: int) -> list[ParkedMessage]:
         now = self._file.now()
-        asked = {"namespace": self.namespace, "trigger": trigger, "now": now, "limit": limit}
+        parameters = {"namespace": self.namespace, "trigger": trigger, "now": now, "limit": limit}
         with self._file.reading() as connection:
-            rows = connection.execute(query, asked).fetchall()
-        return [parked_of(row, now) for row in rows]
+            rows = connection.execute(query, parameters).fetchall()
+        return [parked_from_row(row, now) for row in rows]
 
 
 def _delete_all(connection: sqlite3.Connection, keys: Iterable[Key], now: float) -> int:
@@ -156,11 +156,11 @@ def _delete_all(connection: sqlite3.Connection, keys: Iterable[Key], now: float)
     return sum(connection.execute(f"{_DELETE} AND expires_at <= ?", (*key, now)).rowcount for key in keys)
 
 
-def _read_all(connection: sqlite3.Connection, keys: Iterable[Key], now: float) -> list[Stored | None]:
+def _read_all(connection: sqlite3.Connection, keys: Iterable[Key], now: float) -> list[StoredEntry | None]:
     return [_read(connection, key, now) for key in keys]
 
 
-def _read(connection: sqlite3.Connection, key: Key, now: float) -> Stored | None:
+def _read(connection: sqlite3.Connection, key: Key, now: float) -> StoredEntry | None:
     row = connection.execute(_SELECT, key).fetchone()
     if row is None:
         return None

@@ -20,7 +20,7 @@ from jmsclient.errors import HistoryUnavailableError, StoreError
 from jmsclient.events import emit
 from jmsclient.history.entries import Claim
 from jmsclient.history.failures import history_error
-from jmsclient.history.sql.sqlite_file import KIND, connect, emulate_current_format, held_through_forks, prepare, shared_memory_of
+from jmsclient.history.sql.sqlite_file import KIND, connect, emulate_current_format, fork_locks, prepare, shared_memory_of
 from jmsclient.system.boot_clock import BootClock
 from jmsclient.system.files import make_privately, warn_of_readers
 from jmsclient.system.migration import may_migrate
@@ -47,7 +47,7 @@ class SqliteConnection:
             self._open()
         except (sqlite3.Error, OSError) as error:
             raise KIND.open_error(path, error) from error
-        held_through_forks.add(path)
+        fork_locks.add(path)
 
     def _open(self) -> None:
         warn_of_readers(self.path, "history", "history")
@@ -72,7 +72,7 @@ class SqliteConnection:
         """The file's time (TR-43)."""
         return self._clock.now() + self._offset
 
-    def cautious(self, connection: sqlite3.Connection, claim: Claim, now: float) -> bool:
+    def is_cautious(self, connection: sqlite3.Connection, claim: Claim, now: float) -> bool:
         """Whether the file may have lost the entry that this claim does not find (TR-53). Only where that decides about the claim
         is it worth a look at what other processes have written down."""
         if not claim.undeterred:
@@ -101,18 +101,18 @@ class SqliteConnection:
     @contextmanager
     def locked(self, deadline: float | None = None) -> Iterator[sqlite3.Connection]:
         """The connection, for one thread, which waits for it until `deadline` (None: for the time limit)."""
-        held: list[bool] = []
-        left = self._timeout if deadline is None else max(0.0, deadline - time.monotonic())
+        acquired: list[bool] = []
+        timeout = self._timeout if deadline is None else max(0.0, deadline - time.monotonic())
         try:
             # One call acquires and notes it: an exception of a signal handler comes before both or after both.
-            held.extend(map(self._lock.acquire, (True,), (left,)))
-            if not held[0]:
+            acquired.extend(map(self._lock.acquire, (True,), (timeout,)))
+            if not acquired[0]:
                 raise self._unavailable(f"busy for {self._timeout:g} s")
-            yield self._in_current_format(self._own_connection())
+            yield self._in_current_format(self._current_connection())
         except sqlite3.Error as error:
             raise history_error(f"history {str(self.path)!r}: {error}", error) from error
         finally:
-            if held == [True]:
+            if acquired == [True]:
                 self._lock.release()
 
     @contextmanager
@@ -132,37 +132,37 @@ class SqliteConnection:
             if self._closed:
                 return
             self._closed = True
-            held_through_forks.remove(self.path)
+            fork_locks.remove(self.path)
             if self._process == os.getpid() and self._connection is not None:
                 self._connection.close()
 
     # -- under the lock -----------------------------------------------------------------------------------------------------
 
-    def _own_connection(self) -> sqlite3.Connection:
+    def _current_connection(self) -> sqlite3.Connection:
         if self._closed:
             raise self._unavailable("it is closed")
         if self._process != os.getpid():  # SQLite's connections must not cross a fork; the parent's is let go, not closed
-            _OF_PARENTS.append(self._connection)
+            _INHERITED_CONNECTIONS.append(self._connection)
             self._connection = connect(self.path, self._timeout)
             self._process = os.getpid()
         missing = self._in_place.missing()
         if missing is None and self._connection is not None:
             return self._connection
         if not self.path.exists():  # it is not made here: what was moved away may come back, and would be written over ours
-            self._let_go()
+            self._disconnect()
             raise self._unavailable("it was removed while in use; restore it together with its -wal file")
         if self._connection is not None:
             # Not opened anew at once: other processes may be writing to what they have open, until they look as well.
-            self._let_go()
+            self._disconnect()
             raise self._unavailable(f"{str(missing)!r} was removed or replaced while it was in use")
-        return self._open_again(lost=missing is not None)
+        return self._reopen(lost=missing is not None)
 
-    def _let_go(self) -> None:
+    def _disconnect(self) -> None:
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.close()
 
-    def _open_again(self, *, lost: bool) -> sqlite3.Connection:
+    def _reopen(self, *, lost: bool) -> sqlite3.Connection:
         """What has its place now."""
         try:
             KIND.check_file(self.path)
@@ -184,9 +184,9 @@ class SqliteConnection:
         (at,) = connection.execute(_LOSS).fetchone()
         return -math.inf if at is None else float(at)
 
-    def _unavailable(self, why: object) -> HistoryUnavailableError:
-        return HistoryUnavailableError(f"history {str(self.path)!r}: {why}")
+    def _unavailable(self, reason: object) -> HistoryUnavailableError:
+        return HistoryUnavailableError(f"history {str(self.path)!r}: {reason}")
 
 
-_OF_PARENTS: list[sqlite3.Connection | None] = []
+_INHERITED_CONNECTIONS: list[sqlite3.Connection | None] = []
 """Connections that a fork brought along: closing or collecting them would drop the parent's locks on the file."""

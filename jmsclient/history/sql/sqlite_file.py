@@ -22,9 +22,9 @@ from jmsclient.system.sqlite_files import DatabaseKind, make_durable, note_name
 APPLICATION_ID = 0x4A4D5348  # "JMSH"
 FORMAT = 2
 KIND = DatabaseKind(name="history", application_id=APPLICATION_ID, format=FORMAT)
-SHARED_BYTES = 0x40000002, 510
+SHARED_LOCK_RANGE = 0x40000002, 510
 """Where in its file an SQLite that has it open holds a shared lock, and how long that is; the same of a log's shared memory."""
-SHARED_MEMORY_BYTES = 128, 1
+SHARED_MEMORY_LOCK_RANGE = 128, 1
 
 _SCHEMA = (
     """CREATE TABLE entries (
@@ -40,7 +40,9 @@ _SCHEMA = (
         PRIMARY KEY (namespace, trigger_id, source, id))""",
     "CREATE TABLE boot (boot_id TEXT NOT NULL, clock_offset REAL NOT NULL)",
 )
-_FROM_FORMAT_1 = tuple(f"ALTER TABLE entries ADD COLUMN {one}" for one in ("decision TEXT", "decided_by TEXT", "decided_at REAL"))
+_FROM_FORMAT_1 = tuple(
+    f"ALTER TABLE entries ADD COLUMN {column}" for column in ("decision TEXT", "decided_by TEXT", "decided_at REAL")
+)
 _FORMAT_1_VIEW = """CREATE TEMP VIEW IF NOT EXISTS entries AS
     SELECT *, NULL AS decision, NULL AS decided_by, NULL AS decided_at FROM main.entries"""
 _ADDED_TABLES = {"losses": "CREATE TABLE IF NOT EXISTS losses (at REAL NOT NULL)", notices.TABLE: notices.CREATE}
@@ -64,7 +66,7 @@ def connect(path: Path, wait: float = OPERATION_TIMEOUT) -> sqlite3.Connection:
     return connection
 
 
-class HeldThroughForks:
+class ForkLockKeeper:
     """Files that this process has connections to. A forked child takes the locks on them that SQLite takes itself to have there:
     it remembers its parent's, which the system does not give to a child.
 
@@ -73,8 +75,8 @@ class HeldThroughForks:
 
     def __init__(self) -> None:
         self._paths: list[Path] = []  # one for each; append and remove are atomic: no lock
-        self._held: list[int] = []
-        after_fork(self._hold)
+        self._descriptors: list[int] = []
+        after_fork(self._lock_in_child)
 
     def add(self, path: Path) -> None:
         """A connection was opened."""
@@ -84,19 +86,19 @@ class HeldThroughForks:
         """A connection to the file was closed: a forked child need not take its locks any more."""
         self._paths.remove(path)
 
-    def _hold(self) -> None:
+    def _lock_in_child(self) -> None:
         for path in set(self._paths):
-            self._lock(path, *SHARED_BYTES)
-            self._lock(shared_memory_of(path), *SHARED_MEMORY_BYTES)
+            self._lock(path, *SHARED_LOCK_RANGE)
+            self._lock(shared_memory_of(path), *SHARED_MEMORY_LOCK_RANGE)
 
     def _lock(self, path: Path, start: int, length: int) -> None:
         with contextlib.suppress(OSError):  # the file is gone: there is nothing to hold
             file = os.open(path, os.O_RDONLY)
-            self._held.append(file)  # never closed: that would drop every lock on it
+            self._descriptors.append(file)  # never closed: that would drop every lock on it
             lock_range_shared(file, start, length)
 
 
-held_through_forks = HeldThroughForks()
+fork_locks = ForkLockKeeper()
 
 
 def prepare(connection: sqlite3.Connection, path: Path, clock: BootClock, *, migrate: bool) -> float:
@@ -131,7 +133,7 @@ def prepare(connection: sqlite3.Connection, path: Path, clock: BootClock, *, mig
             connection.execute("ROLLBACK")
     if migrate:
         note_name(connection, path)
-    _log_ahead(connection)
+    _enable_wal(connection)
     return offset
 
 
@@ -161,14 +163,14 @@ def _offset(connection: sqlite3.Connection, clock: BootClock) -> float:
     return offset
 
 
-def _log_ahead(connection: sqlite3.Connection) -> None:
+def _enable_wal(connection: sqlite3.Connection) -> None:
     """The switch needs the file for itself for a moment, and SQLite does not always wait for that."""
-    end = time.monotonic() + OPERATION_TIMEOUT
+    deadline = time.monotonic() + OPERATION_TIMEOUT
     while True:
         try:
             connection.execute("PRAGMA journal_mode = WAL")
             return
         except sqlite3.OperationalError:
-            if time.monotonic() >= end:
+            if time.monotonic() >= deadline:
                 raise
             time.sleep(0.01)

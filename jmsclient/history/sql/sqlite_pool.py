@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from jmsclient.history.sql.drivers import run
-from jmsclient.history.sql.sqlite_file import held_through_forks
+from jmsclient.history.sql.sqlite_file import fork_locks
 from jmsclient.system.sqlite_files import InPlace, never_close
 
 _SYNCHRONOUS_NORMAL = 1
@@ -30,7 +30,7 @@ class _PooledConnection:
         [(journal,)] = run(connection, "PRAGMA journal_mode").rows
         self._wal = journal == "wal"
         if self._wal:  # only in this mode does an idle connection hold locks
-            held_through_forks.add(path)
+            fork_locks.add(path)
         self.close = weakref.finalize(self, _close, connection, self._process, path if self._wal else None)
         self.close.atexit = False
 
@@ -51,7 +51,7 @@ def _close(connection: sqlite3.Connection, process: int, locked_path: Path | Non
         never_close(connection)
         return
     if locked_path is not None:
-        held_through_forks.remove(locked_path)
+        fork_locks.remove(locked_path)
     with suppress(sqlite3.Error):
         connection.close()
 

@@ -22,35 +22,35 @@ from jmsclient.concurrency.standstill import Standstill
 from jmsclient.errors import ConfigurationError, HistorySetupError, HistoryUnavailableError, IllegalStateError, LeaseLostError
 from jmsclient.events import emit
 from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory, HistoryTransaction, ParkedMessage, Sent, stored_id
-from jmsclient.history.entries import Alike, Claim, Command, Complete, Entry, Reply
+from jmsclient.history.entries import Claim, Command, CommandBatch, Complete, Entry, Reply
 from jmsclient.history.failures import ConnectionsExhaustedError, DatabaseDisconnectedError
 from jmsclient.history.sql import notices, tables
 from jmsclient.history.sql.batch import EntryBatch
 from jmsclient.history.sql.drivers import (
-    RELEASE_MARK,
+    RELEASE_SAVEPOINT,
     atomic,
-    below,
     check_encoding,
-    checking_mark,
+    checking_savepoint,
     driver_of,
     handler_errors,
     history_errors,
-    mark,
+    raw_connection,
     run,
+    set_savepoint,
 )
 from jmsclient.history.sql.failover import FailoverDetector
 from jmsclient.history.sql.monitor import TransactionMonitor, blockers, check_standby, label_of, terminate
 from jmsclient.history.sql.outbox import SqlOutbox
 from jmsclient.history.sql.postgresql import NO_FLUSH
-from jmsclient.history.sql.rows import Key, list_namespaces, parked_of
+from jmsclient.history.sql.rows import Key, list_namespaces, parked_from_row
 from jmsclient.history.sql.sources import open_source
 from jmsclient.history.sql.watchdog import TICK, Watchdog
 from jmsclient.history.sweeper import Sweeper
 from jmsclient.system.boot_clock import BootClock
 
-SWEPT_AT_ONCE = 500
+SWEEP_BATCH_SIZE = 500
 """Rows that a sweep deletes before it lets others write."""
-ALL = 2**31 - 1
+NO_ROW_LIMIT = 2**31 - 1
 MAX_OWN_CONNECTIONS = 8
 """The history's own calls at one time. Without a limit, a stall of the database would open a connection per trigger."""
 DEFAULT_LEASE = 30.0
@@ -59,11 +59,11 @@ QUIET_TIME = 60.0
 # A call gets its time limit once more for each of these amounts of outgoing messages.
 MESSAGES_PER_LIMIT = 2000
 BYTES_PER_LIMIT = 4 << 20
-APART = (
+SEPARATE_DATABASES = (
     "SqlHistory: each connection opens a separate database, as with sqlite:///:memory:, so entries would not be shared; "
     "connect to a file, or use history='memory:', which lasts only as long as the process"
 )
-HIDDEN = (
+ENTRIES_NOT_WRITABLE = (
     "the handler's transaction cannot write jmsclient_entries, although the history can; "
     "if the handler sets a role or search_path, reset it before returning"
 )
@@ -101,18 +101,18 @@ class SqlHistory(DocumentHistory):
     ) -> None:
         self.namespace = namespace
         self._watchdog = Watchdog()
-        self._limit = operation_timeout + tables.MARGIN
+        self._limit = operation_timeout + tables.TIMEOUT_MARGIN
         self._source = open_source(source, self._watchdog, self._limit)
         self._own_connections = threading.Semaphore(MAX_OWN_CONNECTIONS)
         self._shortage_over_at = 0.0
-        self._given_up_at: float | None = None
+        self._disconnected_at: float | None = None
         """When a transaction last lost its connection, until the server is known not to be stuck in its commit."""
-        self._times = tables.Times(clock or BootClock())
+        self._store_clock = tables.StoreClock(clock or BootClock())
         self._create = create
         self._timeout = operation_timeout
         self._closed = False
         self._prepared = False
-        self._to_be_seen = False
+        self._may_be_unshared = False
         """Nobody has looked yet whether the tables are there on another connection, which is not a matter of course."""
         self._may_lack_notices = create
         self._in_snapshot: set[tuple[Key, str]] = set()
@@ -121,10 +121,12 @@ class SqlHistory(DocumentHistory):
         self._leases: dict[str, float | None] = {}
         """The lease of each trigger's latest claim."""
         self._is_postgresql = False
-        writing, reading = partial(self._with_notices, writes=True), partial(self._with_notices, writes=False)
-        self.notices = notices.SqlNoticeBoard(namespace, writing=writing, reading=reading, now=self._times.now)
-        self.outbox: SqlOutbox = SqlOutbox(namespace, writing=self._own, reading=self._reading, now=self._times.now, create=create)
-        self._failover = FailoverDetector(namespace, self._own, lambda: self.display_url or type(self).__name__)
+        writing, reading = partial(self._notice_transaction, writes=True), partial(self._notice_transaction, writes=False)
+        self.notices = notices.SqlNoticeBoard(namespace, writing=writing, reading=reading, now=self._store_clock.now)
+        self.outbox: SqlOutbox = SqlOutbox(
+            namespace, writing=self._writing, reading=self._reading, now=self._store_clock.now, create=create
+        )
+        self._failover = FailoverDetector(namespace, self._writing, lambda: self.display_url or type(self).__name__)
         self._sweeper = Sweeper(SYSTEM_CLOCK, self.purge_expired)
 
     # -- the contract -------------------------------------------------------------------------------------------------
@@ -135,18 +137,20 @@ class SqlHistory(DocumentHistory):
         self.prepare()
         self._failover.watch()
         flush = not all(map(self._is_expendable, commands))
-        first = [tables.setup(self._timeout)] if flush else [tables.setup(self._timeout), NO_FLUSH]
+        preamble = [tables.timeout_statements(self._timeout)] if flush else [tables.timeout_statements(self._timeout), NO_FLUSH]
         with self._connection(self._limit_for(commands), flush=flush) as connection:
-            replies = self._batch(connection).exchange(commands, first, self._failover.since_loss(connection, commands, first))
+            replies = self._batch(connection).exchange(
+                commands, preamble, self._failover.since_loss(connection, commands, preamble)
+            )
         if self._is_postgresql:
-            self._failover.committed(commands, replies)
-            self._claimed(commands, replies)
+            self._failover.record_batch(commands, replies)
+            self._record_claims(commands, replies)
         self._sweeper.watch(min(command.history_ttl for command in commands))
         return replies
 
-    def begin(self, asked: Sequence[Alike]) -> Sent:
+    def begin(self, asked: Sequence[CommandBatch]) -> Sent:
         sent = super().begin(asked)
-        return Sent(lambda: [_shared_if_new(replies) for replies in sent.replies()])
+        return Sent(lambda: [_share_equal_replies(replies) for replies in sent.replies()])
 
     def lookup_many(self, trigger: str, ids: Iterable[tuple[str, str]]) -> list[Entry | None]:
         keys = [(self.namespace, trigger, source, id_) for id_, source in ids]
@@ -154,37 +158,37 @@ class SqlHistory(DocumentHistory):
             return self._batch(connection).lookup(keys)
 
     def in_doubt(self, trigger: str | None = None) -> list[ParkedMessage]:
-        return self._copies(tables.UNDECIDED, trigger, ALL)
+        return self._read_parked(tables.UNDECIDED, trigger, NO_ROW_LIMIT)
 
     def decided(self, trigger: str | None = None, *, limit: int = 100) -> list[ParkedMessage]:
         if trigger is not None:  # a trigger polls this even while it is idle
             self.prepare()
             self._failover.watch()
-        return self._copies(tables.DECIDED, trigger, limit)
+        return self._read_parked(tables.DECIDED, trigger, limit)
 
     def purge_expired(self) -> int:
         removed = 0
         while True:
-            with self._own() as connection:
-                now = self._times.now(connection)
-                swept = run(connection, tables.PURGE, (now, SWEPT_AT_ONCE, now)).count
+            with self._writing() as connection:
+                now = self._store_clock.now(connection)
+                swept = run(connection, tables.PURGE, (now, SWEEP_BATCH_SIZE, now)).count
             removed += swept
-            if swept < SWEPT_AT_ONCE:
+            if swept < SWEEP_BATCH_SIZE:
                 return removed
 
     def namespaces(self) -> dict[str, set[str]]:
         with self._reading() as connection:
-            now = self._times.now(connection)
-            found = list_namespaces("jmsclient_entries", now, lambda sql, values: run(connection, sql, values).rows)
+            now = self._store_clock.now(connection)
+            encoded = list_namespaces("jmsclient_entries", now, lambda sql, values: run(connection, sql, values).rows)
             return {
-                tables.given_text(connection, namespace): {tables.given_text(connection, trigger) for trigger in triggers}
-                for namespace, triggers in found.items()
+                tables.decode_key_part(connection, namespace): {tables.decode_key_part(connection, trigger) for trigger in triggers}
+                for namespace, triggers in encoded.items()
             }
 
     def statistics(self) -> dict[str, int]:
         with self._reading() as connection:
-            (namespace, *_) = tables.kept_text(connection, (self.namespace, "", "", ""))
-            return dict(map(tuple, run(connection, tables.STATES, (namespace, self._times.now(connection))).rows))
+            (namespace, *_) = tables.encode_key(connection, (self.namespace, "", "", ""))
+            return dict(map(tuple, run(connection, tables.STATES, (namespace, self._store_clock.now(connection))).rows))
 
     def trust(self, triggers: Iterable[str] = ()) -> bool:
         self.prepare()
@@ -194,7 +198,7 @@ class SqlHistory(DocumentHistory):
         return self._failover.lost_at
 
     def has_single_writer(self) -> bool:
-        with self._within(writes=False) as connection:
+        with self._limited_transaction(writes=False) as connection:
             return driver_of(connection) == "sqlite3"
 
     def close(self) -> None:
@@ -219,13 +223,13 @@ class SqlHistory(DocumentHistory):
             with block, handling:
                 yield HistoryTransaction(connection)
         except DatabaseDisconnectedError:
-            self._given_up_at = time.monotonic()
+            self._disconnected_at = time.monotonic()
             raise
         except HistorySetupError as error:
             if self._is_postgresql and "jmsclient_entries" in str(error) and self._may_update_entries():
-                raise IllegalStateError(HIDDEN) from error
+                raise IllegalStateError(ENTRIES_NOT_WRITABLE) from error
             raise
-        self._failover.completed(completion)
+        self._failover.record_completion(completion)
 
     @contextmanager
     def transaction_on(self, connection: Any, completion: Complete | None) -> Iterator[HistoryTransaction]:
@@ -244,33 +248,35 @@ class SqlHistory(DocumentHistory):
             HistoryUnavailableError: The database failed, or the history is closed.
         """
         self._check_open()
-        with self._mark(connection, completion, commit_within=self._lease_of(completion)):
+        with self._prepare_for_handler(connection, completion, commit_within=self._lease_of(completion)):
             yield HistoryTransaction(connection)
 
     def _begin(self, lend: Lender, completion: Complete | None) -> tuple[ExitStack, Any, AbstractContextManager[None]]:
         """Begin a handler's transaction. Wait while the server has no free connection, and replace dead ones for up to a lease.
 
-        Returns the context manager that ends the transaction, its connection, and the result of `_mark`.
+        Returns the context manager that ends the transaction, its connection, and the result of `_prepare_for_handler`.
         """
-        give_up = time.monotonic() + self._lease_of(completion)
+        deadline = time.monotonic() + self._lease_of(completion)
         while True:
             self._check_open()
             try:
                 with ExitStack() as block:
                     connection = block.enter_context(lend(self._watchdog, self._limit))
-                    handling = self._mark(connection, completion, commit_within=self._limit)
+                    handling = self._prepare_for_handler(connection, completion, commit_within=self._limit)
                     self.transaction_standstill = None
                     return block.pop_all(), connection, handling
             except ConnectionsExhaustedError as error:
                 self._report_shortage(error)
             except DatabaseDisconnectedError:
-                if time.monotonic() >= give_up:
+                if time.monotonic() >= deadline:
                     raise
             time.sleep(TICK)
 
-    def _mark(self, connection: Any, completion: Complete | None, *, commit_within: float) -> AbstractContextManager[None]:
+    def _prepare_for_handler(
+        self, connection: Any, completion: Complete | None, *, commit_within: float
+    ) -> AbstractContextManager[None]:
         """Prepare an open transaction for a handler, and return the context manager to run the handler in."""
-        raw, monitor = below(connection), None
+        raw, monitor = raw_connection(connection), None
         driver = driver_of(raw)
         label = "" if driver == "sqlite3" else label_of(self._key(completion) if completion else [uuid4().hex])
         if driver == "psycopg":
@@ -285,7 +291,7 @@ class SqlHistory(DocumentHistory):
                 unblock=self._end_dead_blockers,
             )
         with self._watchdog.limit(raw, self._limit), history_errors(connection):
-            snapshot = mark(connection, label, [monitor.idle_timeout] if monitor else [])
+            snapshot = set_savepoint(connection, label, [monitor.idle_timeout] if monitor else [])
         return self._handling(connection, completion, snapshot, monitor, commit_within)
 
     @contextmanager
@@ -293,8 +299,8 @@ class SqlHistory(DocumentHistory):
         self, connection: Any, completion: Complete | None, snapshot: bool, monitor: TransactionMonitor | None, commit_within: float
     ) -> Iterator[None]:
         """Run the handler in the block, and then write its completion. That locks the entry until the commit."""
-        raw = below(connection)
-        first = [RELEASE_MARK] if driver_of(raw) == "sqlite3" else [RELEASE_MARK, tables.idle_timeout(commit_within)]
+        raw = raw_connection(connection)
+        preamble = [RELEASE_SAVEPOINT] if driver_of(raw) == "sqlite3" else [RELEASE_SAVEPOINT, tables.idle_timeout(commit_within)]
         # On a snapshot, renewals go to a separate row. If they changed the entry's row, a handler that outlasts one renewal could
         # never commit. A takeover does change that row, so it still rolls the handler back.
         claims = {(self._key(completion), completion.token)} if completion and snapshot else set()
@@ -302,11 +308,15 @@ class SqlHistory(DocumentHistory):
         try:
             with handler_errors(connection), monitor.watching() if monitor else nullcontext():
                 yield
-            with self._watchdog.limit(raw, self._limit_for([completion])), history_errors(connection), checking_mark(connection):
+            with (
+                self._watchdog.limit(raw, self._limit_for([completion])),
+                history_errors(connection),
+                checking_savepoint(connection),
+            ):
                 if completion is None:
-                    run(connection, RELEASE_MARK)
+                    run(connection, RELEASE_SAVEPOINT)
                 else:
-                    self._complete(connection, completion, *first)
+                    self._complete(connection, completion, *preamble)
                     self._transactional_triggers.add(completion.trigger)
         finally:
             self._in_snapshot.difference_update(claims)
@@ -342,10 +352,10 @@ class SqlHistory(DocumentHistory):
         with atomic(connection):
             self._complete(connection, completion)
 
-    def _complete(self, connection: Any, completion: Complete, *first: str) -> None:
+    def _complete(self, connection: Any, completion: Complete, *preamble: str) -> None:
         if self._create and not self._prepared and tables.missing(connection):  # nothing was asked of this history yet
             tables.create(connection)
-        if not self._batch(connection).complete(completion, first):
+        if not self._batch(connection).complete(completion, preamble):
             raise LeaseLostError(
                 f"trigger {completion.trigger!r}, id {completion.id!r}: another owner holds the entry; roll this transaction back"
             )
@@ -356,9 +366,9 @@ class SqlHistory(DocumentHistory):
         return (self.namespace, command.trigger, command.source, command.id)
 
     def _batch(self, connection: Any) -> EntryBatch:
-        return EntryBatch(connection, self.namespace, self._times, self.outbox, self._in_snapshot)
+        return EntryBatch(connection, self.namespace, self._store_clock, self.outbox, self._in_snapshot)
 
-    def _claimed(self, commands: Sequence[Command], replies: Sequence[Reply]) -> None:
+    def _record_claims(self, commands: Sequence[Command], replies: Sequence[Reply]) -> None:
         """Note the claims' leases, and end the transactions of earlier runs, whose locks the next run would wait for."""
         labels = []
         for command, reply in zip(commands, replies, strict=True):
@@ -375,8 +385,8 @@ class SqlHistory(DocumentHistory):
         with suppress(HistoryUnavailableError), self._reading() as connection:
             if not (labels := blockers(connection)):  # which spares the scan
                 return
-            rows = run(connection, tables.LAPSED, (self._times.now(connection),)).rows
-            lapsed: list[Any] = [tuple(tables.given_text(connection, text) for text in row) for row in rows]
+            rows = run(connection, tables.EXPIRED_LEASES, (self._store_clock.now(connection),)).rows
+            lapsed: list[Any] = [tuple(tables.decode_key_part(connection, text) for text in row) for row in rows]
             keys = [key for key in lapsed if label_of(key) in labels]
             entries = self._batch(connection).lookup(keys)  # it knows the renewals that are kept in separate rows
             terminate(
@@ -384,7 +394,7 @@ class SqlHistory(DocumentHistory):
             )
 
     def _may_update_entries(self) -> bool:
-        with suppress(HistoryUnavailableError), self._own() as connection:
+        with suppress(HistoryUnavailableError), self._writing() as connection:
             run(connection, "UPDATE jmsclient_entries SET state = state WHERE false")
             return True
         return False
@@ -394,7 +404,7 @@ class SqlHistory(DocumentHistory):
 
     def _limit_for(self, commands: Iterable[Command | None]) -> float:
         """Return the seconds that these commands may take."""
-        sizes = [len(message.envelope) for one in commands if isinstance(one, Complete) for message in one.outgoing]
+        sizes = [len(message.envelope) for command in commands if isinstance(command, Complete) for message in command.outgoing]
         return self._limit * (1 + len(sizes) // MESSAGES_PER_LIMIT + sum(sizes) // BYTES_PER_LIMIT)
 
     def _report_shortage(self, error: Exception) -> None:
@@ -409,38 +419,38 @@ class SqlHistory(DocumentHistory):
         the handler's commit flushes the claim too, and until then the message is New with or without it."""
         return isinstance(command, Claim) and command.take_over and command.trigger in self._transactional_triggers
 
-    def _copies(self, query: str, trigger: str | None, limit: int) -> list[ParkedMessage]:
+    def _read_parked(self, query: str, trigger: str | None, limit: int) -> list[ParkedMessage]:
         with self._reading() as connection:
-            now = self._times.now(connection)
-            namespace, name, *_ = tables.kept_text(connection, (self.namespace, trigger or "", "", ""))
+            now = self._store_clock.now(connection)
+            namespace, name, *_ = tables.encode_key(connection, (self.namespace, trigger or "", "", ""))
             rows = run(connection, query, (namespace, name, name, now, limit)).rows
-            given = [[tables.given_text(connection, text) for text in row[:3]] + list(row[3:]) for row in rows]
-        return [parked_of(row, now) for row in given]
+            decoded = [[tables.decode_key_part(connection, text) for text in row[:3]] + list(row[3:]) for row in rows]
+        return [parked_from_row(row, now) for row in decoded]
 
     @contextmanager
-    def _own(self) -> Iterator[Any]:
+    def _writing(self) -> Iterator[Any]:
         """A transaction of the history's own, within the time limit."""
         self.prepare()
-        with self._within(writes=True) as connection:
+        with self._limited_transaction(writes=True) as connection:
             yield connection
 
     @contextmanager
     def _reading(self) -> Iterator[Any]:
         """A connection in a transaction that only reads: on SQLite it waits for no writer."""
         self.prepare()
-        with self._within(writes=False) as connection:
+        with self._limited_transaction(writes=False) as connection:
             yield connection
 
-    def _with_notices(self, *, writes: bool) -> AbstractContextManager[Any]:
+    def _notice_transaction(self, *, writes: bool) -> AbstractContextManager[Any]:
         """A transaction for the notices. A database of an earlier version gets their table only here, so that a user who may make
         no tables loses the heartbeat and not the history."""
         self.prepare()
         if self._may_lack_notices:
-            with self._within(writes=True) as connection:
+            with self._limited_transaction(writes=True) as connection:
                 if tables.missing(connection, [notices.TABLE]):
                     tables.create(connection, [notices.CREATE])
             self._may_lack_notices = False
-        return self._within(writes=writes)
+        return self._limited_transaction(writes=writes)
 
     def prepare(self) -> None:
         """Create missing tables and read SQLite's clock offset, once. This takes a transaction of its own, because it holds a lock
@@ -452,34 +462,34 @@ class SqlHistory(DocumentHistory):
         """
         if self._prepared:
             return
-        with self._within(writes=True) as connection:
+        with self._limited_transaction(writes=True) as connection:
             check_encoding(connection)
             if self._create and tables.missing(connection):
                 tables.create(connection)
             self._is_postgresql = self._failover.enabled = driver_of(connection) != "sqlite3"
-            self._to_be_seen = tables.may_be_of_one_connection(connection)
-            self._times.now(connection)
-        if self._to_be_seen and not self._seen_elsewhere():
-            raise ConfigurationError(APART)
-        self._to_be_seen = False
+            self._may_be_unshared = tables.is_in_memory(connection)
+            self._store_clock.now(connection)
+        if self._may_be_unshared and not self._is_shared_between_threads():
+            raise ConfigurationError(SEPARATE_DATABASES)
+        self._may_be_unshared = False
         self._prepared = True
 
-    def _seen_elsewhere(self) -> bool:
+    def _is_shared_between_threads(self) -> bool:
         """Another thread sees the tables: SQLAlchemy gives each thread one connection to a database in memory. Raises
         HistoryUnavailableError."""
-        found: SignalSafeFuture[bool] = SignalSafeFuture(SYSTEM_CLOCK)
+        future: SignalSafeFuture[bool] = SignalSafeFuture(SYSTEM_CLOCK)
 
-        def look() -> bool:
-            with self._within(writes=False) as connection:
+        def sees_tables() -> bool:
+            with self._limited_transaction(writes=False) as connection:
                 return not tables.missing(connection)
 
-        call_on_daemon("jmsclient-history-look", look, found.set_result, found.fail).join()
-        return found.wait(None)
+        call_on_daemon("jmsclient-history-look", sees_tables, future.set_result, future.fail).join()
+        return future.wait(None)
 
     @contextmanager
-    def _within(self, *, writes: bool) -> Iterator[Any]:
+    def _limited_transaction(self, *, writes: bool) -> Iterator[Any]:
         with self._connection(self._limit, writes=writes) as connection:
-            tables.limit(connection, self._timeout)
+            tables.set_timeouts(connection, self._timeout)
             yield connection
 
     @contextmanager
@@ -491,14 +501,14 @@ class SqlHistory(DocumentHistory):
             raise HistoryUnavailableError(f"the history's database: all connections were busy for {self._limit:g} s")
         try:
             with self._source.transaction(limit, wait=self._timeout, writes=writes, flush=flush) as connection:
-                if writes and counted and (given_up_at := self._given_up_at) is not None:
-                    tables.limit(connection, self._timeout)
-                    check_standby(connection, time.monotonic() - given_up_at)
-                    if self._given_up_at == given_up_at:
-                        self._given_up_at = None
+                if writes and counted and (disconnected_at := self._disconnected_at) is not None:
+                    tables.set_timeouts(connection, self._timeout)
+                    check_standby(connection, time.monotonic() - disconnected_at)
+                    if self._disconnected_at == disconnected_at:
+                        self._disconnected_at = None
                 yield connection
         except DatabaseDisconnectedError:
-            self._given_up_at = time.monotonic()
+            self._disconnected_at = time.monotonic()
             raise
         finally:
             if counted:
@@ -509,9 +519,11 @@ class SqlHistory(DocumentHistory):
             raise HistoryUnavailableError("the SQL history is closed")
 
 
-def _shared_if_new(replies: list[Reply]) -> list[Reply]:
+def _share_equal_replies(replies: list[Reply]) -> list[Reply]:
     """Replace equal replies about new ids with one object, so that the trigger handles their messages together."""
-    fence = replies[0].fencing_token
-    if len(replies) > 1 and all(one.done and not one.entry and one.fencing_token == fence and one.attempt == 1 for one in replies):
-        return [Reply(done=True, fencing_token=fence, cautious=replies[0].cautious)] * len(replies)
+    fencing_token = replies[0].fencing_token
+    if len(replies) > 1 and all(
+        reply.done and not reply.entry and reply.fencing_token == fencing_token and reply.attempt == 1 for reply in replies
+    ):
+        return [Reply(done=True, fencing_token=fencing_token, cautious=replies[0].cautious)] * len(replies)
     return replies

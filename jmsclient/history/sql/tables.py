@@ -16,7 +16,7 @@ from jmsclient.history.sql.rows import COLUMNS, Key
 from jmsclient.system.boot_clock import BootClock
 
 NAMES = ("jmsclient_entries", "jmsclient_entries_expire", "jmsclient_parked", "jmsclient_clock")
-MARGIN = 1.0
+TIMEOUT_MARGIN = 1.0
 """Seconds that client and server wait beyond a statement's time limit before each takes the other for dead."""
 _KEY = "namespace = ? AND trigger_id = ? AND source = ? AND id = ?"
 _NAMES = f"namespace, trigger_id, source, id, {COLUMNS}"
@@ -46,7 +46,7 @@ UNDECIDED = _COPIES.format("(e.state = 'in_doubt' AND e.decision IS NULL OR e.st
 DECIDED = _COPIES.format("e.decision IS NOT NULL AND e.lease_until <= ?")
 PURGE = """DELETE FROM jmsclient_entries WHERE (namespace, trigger_id, source, id) IN
     (SELECT namespace, trigger_id, source, id FROM jmsclient_entries WHERE expires_at <= ? LIMIT ?) AND expires_at <= ?"""
-LAPSED = "SELECT namespace, trigger_id, source, id FROM jmsclient_entries WHERE state = 'processing' AND lease_until <= ?"
+EXPIRED_LEASES = "SELECT namespace, trigger_id, source, id FROM jmsclient_entries WHERE state = 'processing' AND lease_until <= ?"
 STATES = (
     "SELECT state, count(*) FROM jmsclient_entries WHERE namespace = ? AND expires_at > ? AND source <> 'renewal' GROUP BY state"
 )
@@ -85,10 +85,10 @@ def schema(dialect: str) -> list[str]:
 def missing(connection: Any, names: Sequence[str] = NAMES) -> bool:
     """Whether tables have to be made. Locks nothing."""
     if driver_of(connection) != "sqlite3":
-        asked = " OR ".join(f"to_regclass('{name}') IS NULL" for name in names)
-        return bool(run(connection, f"SELECT {asked}").rows[0][0])
-    there = {name for (name,) in run(connection, "SELECT name FROM sqlite_master").rows}
-    return not there.issuperset(names)
+        condition = " OR ".join(f"to_regclass('{name}') IS NULL" for name in names)
+        return bool(run(connection, f"SELECT {condition}").rows[0][0])
+    existing = {name for (name,) in run(connection, "SELECT name FROM sqlite_master").rows}
+    return not existing.issuperset(names)
 
 
 def create(connection: Any, statements: Sequence[str] = ()) -> None:
@@ -100,19 +100,19 @@ def create(connection: Any, statements: Sequence[str] = ()) -> None:
         run(connection, statement)
 
 
-def may_be_of_one_connection(connection: Any) -> bool:
+def is_in_memory(connection: Any) -> bool:
     """The database is no file, and ends with its connection, unless it is one that several share."""
     return driver_of(connection) == "sqlite3" and not run(connection, "PRAGMA database_list").rows[0][2]
 
 
-class Times:
+class StoreClock:
     """The store's time on a connection in a transaction: seconds."""
 
     def __init__(self, clock: BootClock) -> None:
         self._clock = clock
         self._offset: float | None = None
 
-    def ahead(self) -> float:
+    def extra_seconds(self) -> float:
         """Return the seconds that a subclass adds in `now`, for statements that read the server's clock themselves."""
         return 0.0
 
@@ -120,10 +120,10 @@ class Times:
         if driver_of(connection) != "sqlite3":
             return float(run(connection, "SELECT extract(epoch FROM clock_timestamp())").rows[0][0])
         if self._offset is None:
-            self._offset = self._known_offset(connection)
+            self._offset = self._load_offset(connection)
         return self._clock.now() + self._offset
 
-    def _known_offset(self, connection: Any) -> float:
+    def _load_offset(self, connection: Any) -> float:
         rows = run(connection, "SELECT boot_id, clock_offset FROM jmsclient_clock").rows
         if rows and rows[0][0] == self._clock.boot_id:
             return float(rows[0][1])
@@ -149,16 +149,16 @@ def renewal_key(key: Key) -> Key:
     return (namespace, trigger, "renewal", f"{source}:{id_}")
 
 
-def limit(connection: Any, seconds: float) -> None:
+def set_timeouts(connection: Any, seconds: float) -> None:
     """Limit the time of each statement of a new transaction (TR-49). The same round trip sets READ COMMITTED, so that the
     transaction sees the writes of the lock holders that it waits for."""
     if driver_of(connection) != "sqlite3":
-        run(connection, setup(seconds))
+        run(connection, timeout_statements(seconds))
 
 
-def setup(seconds: float) -> str:
-    """Return the PostgreSQL statements that `limit` runs."""
-    return f"{_SETUP.format(max(1, int(seconds * 1000)))}; {idle_timeout(seconds + MARGIN)}"
+def timeout_statements(seconds: float) -> str:
+    """Return the PostgreSQL statements that `set_timeouts` runs."""
+    return f"{_SETUP.format(max(1, int(seconds * 1000)))}; {idle_timeout(seconds + TIMEOUT_MARGIN)}"
 
 
 def idle_timeout(seconds: float) -> str:
@@ -166,13 +166,13 @@ def idle_timeout(seconds: float) -> str:
     return f"SET LOCAL idle_in_transaction_session_timeout = {int(min(seconds * 1000, 2**31 - 1))}"
 
 
-def take_turns(connection: Any, keys: Iterable[Key]) -> None:
+def lock_entries(connection: Any, keys: Iterable[Key]) -> None:
     """Wait until nobody else writes these entries, until the end of the transaction."""
     if driver_of(connection) != "sqlite3":
-        run(connection, _LOCK, (["\x1f".join(kept_text(connection, key)) for key in keys],))
+        run(connection, _LOCK, (["\x1f".join(encode_key(connection, key)) for key in keys],))
 
 
-def kept_text(connection: Any, key: Sequence[str]) -> Key:
+def encode_key(connection: Any, key: Sequence[str]) -> Key:
     """A key as this database can keep it: PostgreSQL has no text with a NUL in it."""
     return tuple(key if driver_of(connection) == "sqlite3" else map(escape, key))  # type: ignore[return-value]
 
@@ -182,8 +182,8 @@ def escape(text: str) -> str:
     return text.replace("\\", "\\\\").replace("\0", "\\0")
 
 
-def given_text(connection: Any, text: str) -> str:
-    """What `kept_text` was made of."""
+def decode_key_part(connection: Any, text: str) -> str:
+    """What `encode_key` was made of."""
     if driver_of(connection) == "sqlite3" or "\\" not in text:
         return text
-    return re.sub(r"\\(.)", lambda found: "\0" if found[1] == "0" else found[1], text)
+    return re.sub(r"\\(.)", lambda match: "\0" if match[1] == "0" else match[1], text)

@@ -18,7 +18,7 @@ from functools import partial
 from jmsclient.destination import parse_destination
 from jmsclient.errors import ConfigurationError, IllegalStateError, JmsClientError
 from jmsclient.events import emit, emit_messages
-from jmsclient.history.contract import MANY
+from jmsclient.history.contract import NO_LIMIT
 from jmsclient.message import Message
 from jmsclient.operations.console.dead_letter_index import DeadLetterIndex, identify
 from jmsclient.operations.console.deployment import Deployment
@@ -169,7 +169,7 @@ class Acts:
 
     def _send_again(self, key: MessageKey, by: str) -> None:
         for history in self._deployment.histories().values():
-            for parked in (*history.in_doubt(key.trigger), *history.decided(key.trigger, limit=MANY)):
+            for parked in (*history.in_doubt(key.trigger), *history.decided(key.trigger, limit=NO_LIMIT)):
                 if (parked.id, parked.source) == (key.id, key.part):
                     send_again(history, parked, by)
                     return

@@ -13,7 +13,7 @@ from typing import TypeVar
 
 from jmsclient.destination import parse_destination
 from jmsclient.errors import JmsClientError
-from jmsclient.history.contract import MANY, ParkedMessage
+from jmsclient.history.contract import NO_LIMIT, ParkedMessage
 from jmsclient.message import Message
 from jmsclient.message.copies import ORIGINAL_ID
 from jmsclient.operations.browse import parked_message, properties_of
@@ -154,7 +154,7 @@ class MessageViews:
         found: dict[MessageKey, ParkedMessage] = {}
         for history in self._deployment.histories().values():
             undecided = [replace(one, decision=None) for one in history.in_doubt(trigger)]  # an abandoned run has an old decision
-            found |= {_key_of(one): one for one in (*(history.decided(trigger, limit=MANY) if decided else ()), *undecided)}
+            found |= {_key_of(one): one for one in (*(history.decided(trigger, limit=NO_LIMIT) if decided else ()), *undecided)}
         return sorted(found.values(), key=lambda one: -one.age)
 
     def _parked_row(self, one: ParkedMessage) -> Json:

@@ -15,7 +15,7 @@ from urllib.parse import unquote
 
 from jmsclient.destination import Destination, Topic
 from jmsclient.errors import ConfigurationError
-from jmsclient.history.entries import Entry, frames
+from jmsclient.history.entries import Entry, split_frames
 from jmsclient.message import Body, Content, Message, MessageKind, PropertyValue
 from jmsclient.message.envelope import EnvelopeContent, decode, encode
 from jmsclient.options import choice, seconds
@@ -71,7 +71,7 @@ class SetContent(Content):
         self.activation = activation
         self.message_id = activation
         self.kind = MessageKind.STREAM
-        self.members: list[EnvelopeContent] = [decode(one) for one in frames(copy)]
+        self.members: list[EnvelopeContent] = [decode(one) for one in split_frames(copy)]
 
     def header(self, name: str) -> Any:
         return None if name == "content_type" else self.members[0].header(name)  # which is of a body

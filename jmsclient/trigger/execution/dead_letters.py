@@ -18,7 +18,7 @@ from jmsclient.clock import Clock
 from jmsclient.destination import Destination
 from jmsclient.errors import JmsClientError, MessageFormatError, in_words, printable
 from jmsclient.events import frames_of
-from jmsclient.history.contract import as_listed
+from jmsclient.history.contract import stored_id_from_listing
 from jmsclient.message import Message, PropertyValue
 from jmsclient.transport import origin
 from jmsclient.trigger.state.work_item import history_id
@@ -124,7 +124,7 @@ def _sent_to(message: Message) -> str | None:
 def dead_letter_id(message: Message) -> tuple[str, str] | None:
     """Return the history id of a dead letter and its source. Raises MessageFormatError if the properties cannot be decoded."""
     key = message.content.properties().get(KEY)
-    return (as_listed(key), "key") if key and isinstance(key, str) else history_id(message.content)
+    return (stored_id_from_listing(key), "key") if key and isinstance(key, str) else history_id(message.content)
 
 
 def failed_run(properties: Mapping[str, PropertyValue]) -> str | None:

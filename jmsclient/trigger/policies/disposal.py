@@ -22,7 +22,7 @@ from jmsclient.errors import (
     in_words,
 )
 from jmsclient.events import emit
-from jmsclient.history.commands import DEAD_LETTERED, FAILED_ONCE
+from jmsclient.history.commands import DEAD_LETTERED, LEGACY_FAILED
 from jmsclient.history.contract import new_token, stored_id
 from jmsclient.history.entries import Reply, State
 from jmsclient.jms.receiving.failure_tracker import delay_after_failures
@@ -110,7 +110,7 @@ class Disposal:
             refused = yield from self._copy(work, destinations, reason, error)
             if refused is not None:
                 return refused
-            return MarkCompleted(FAILED_ONCE if _stays_without_token(work) else DEAD_LETTERED)
+            return MarkCompleted(LEGACY_FAILED if _stays_without_token(work) else DEAD_LETTERED)
         return (yield from self._without_copy(work, reason, error))
 
     def resume_dead_letter(self, work: WorkItem) -> PolicySteps:

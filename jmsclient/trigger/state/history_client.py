@@ -18,7 +18,20 @@ from typing import Any
 from jmsclient.clock import Clock
 from jmsclient.errors import HistoryDataError, HistorySetupError, HistoryUnavailableError
 from jmsclient.history.contract import DocumentHistory, Sent, new_token, stored_id
-from jmsclient.history.entries import Abandon, Alike, Claim, Command, Complete, Entry, Join, Park, Release, Renew, Reply, State
+from jmsclient.history.entries import (
+    Abandon,
+    Claim,
+    Command,
+    CommandBatch,
+    Complete,
+    Entry,
+    Join,
+    Park,
+    Release,
+    Renew,
+    Reply,
+    State,
+)
 from jmsclient.trigger.declaration.joins import SOURCE, JoinSpec
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.state.work_item import WorkItem
@@ -27,7 +40,7 @@ Answer = Callable[[WorkItem, Reply], None]
 Answers = Callable[[Sequence[WorkItem], Sequence[Reply]], None]
 Unanswered = Callable[[WorkItem], None]
 Refused = Callable[[WorkItem, Command, HistoryDataError], None]
-Item = tuple[Alike, Sequence[WorkItem], Answers, Unanswered | None]
+Item = tuple[CommandBatch, Sequence[WorkItem], Answers, Unanswered | None]
 """What is asked, about whom, and who is to be told."""
 
 LAST_WORD = 5.0
@@ -59,9 +72,11 @@ class HistoryClient:
     def add(self, command: Command, work: WorkItem, answer: Answer, unanswered: Unanswered | None = None) -> None:
         """Send a command about a message with the next group. `answer` is called with both and may add further commands;
         `unanswered` (of a claim) is called instead when the store did not answer."""
-        self.add_all(Alike.of(command), [work], lambda works, replies: answer(works[0], replies[0]), unanswered)
+        self.add_all(CommandBatch.of(command), [work], lambda works, replies: answer(works[0], replies[0]), unanswered)
 
-    def add_all(self, asked: Alike, works: Sequence[WorkItem], answers: Answers, unanswered: Unanswered | None = None) -> None:
+    def add_all(
+        self, asked: CommandBatch, works: Sequence[WorkItem], answers: Answers, unanswered: Unanswered | None = None
+    ) -> None:
         """Send commands about many messages. `answers` is called with as many as one call to the store is about, `unanswered`
         with each."""
         start, number = 0, len(works)
@@ -95,7 +110,7 @@ class HistoryClient:
         waits for the same token."""
         self.forget(command.token)
         if self._number < MOST_NOTES:
-            self._wait(Alike.of(command), [work], _nothing_to_do, None)
+            self._wait(CommandBatch.of(command), [work], _nothing_to_do, None)
 
     def forget(self, token: str) -> bool:
         """Drop the command that waits for this token, for it was given up (TR-50). True if there was one."""
@@ -202,7 +217,7 @@ def _again(item: Item) -> Item:
         return item
     like = asked.like
     release = Release(trigger=like.trigger, id=like.id, source=like.source, token=like.token, history_ttl=like.history_ttl)
-    return Alike(release, asked.ids, asked.tokens), works, _nothing_to_do, None
+    return CommandBatch(release, asked.ids, asked.tokens), works, _nothing_to_do, None
 
 
 def _nothing_to_do(_: Sequence[WorkItem], __: Sequence[Reply]) -> None:
@@ -221,7 +236,7 @@ class HistoryCommands:
         self._same_transaction = declaration.same_transaction
         self._said: dict[tuple[object, ...], Command] = {}
 
-    def claims(self, works: Sequence[WorkItem], *, take_over: bool, despite_loss: bool) -> Alike:
+    def claims(self, works: Sequence[WorkItem], *, take_over: bool, despite_loss: bool) -> CommandBatch:
         """Claims of messages whose ids have one source, whose delivery counts are equal, and whose bodies are not checked."""
         first = works[0]
         what = (first.source, first.arrival.delivery_count, take_over, despite_loss)
@@ -236,7 +251,7 @@ class HistoryCommands:
         command.decided = decided
         return command
 
-    def completions(self, works: Sequence[WorkItem], outcome: str) -> Alike:
+    def completions(self, works: Sequence[WorkItem], outcome: str) -> CommandBatch:
         """Completions of messages whose ids have one source."""
         what = (works[0].source, outcome)
         like = self._said.get(what)
@@ -311,6 +326,6 @@ def unclaimed_completion(declaration: Declaration, work: WorkItem) -> Complete:
     return Complete(trigger=declaration.name, id=token, source="outbox", token=token, history_ttl=ttl, outgoing=work.outgoing)
 
 
-def _alike(like: Command, works: Sequence[WorkItem]) -> Alike:
+def _alike(like: Command, works: Sequence[WorkItem]) -> CommandBatch:
     ids: Any = [work.id for work in works]  # each has one
-    return Alike(like, ids, [work.token for work in works], lasting=True)
+    return CommandBatch(like, ids, [work.token for work in works], lasting=True)

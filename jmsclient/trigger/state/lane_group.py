@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from jmsclient.concurrency.standstill import Standstill
-from jmsclient.history.contract import token_maker
+from jmsclient.history.contract import token_factory
 from jmsclient.trigger.state.rate_limiter import RateLimiter
 from jmsclient.trigger.state.stuck_calls import StuckCalls
 from jmsclient.trigger.state.work_item import WorkItem
@@ -27,7 +27,7 @@ class Awaited:
         self._lock = threading.Lock()  # guards changes to `told` and `_lanes`; held for that only
         self.told: dict[Key, list[Callable[[Key], None]]] = {}
         """Who is to be told, by id; looked at once a message, so without a call."""
-        self._beginning, self.new_token = token_maker()
+        self._beginning, self.new_token = token_factory()
         self._lanes: list[tuple[dict[int, WorkItem], dict[str, WorkItem]]] = []
 
     def join(self, running: dict[int, WorkItem], claiming: dict[str, WorkItem]) -> None:

@@ -15,7 +15,7 @@ from typing import Any
 
 from jmsclient.errors import MessageFormatError
 from jmsclient.history.commands import Outgoing
-from jmsclient.history.contract import LONGEST_ID, ParkedMessage, stored_id
+from jmsclient.history.contract import MAX_ID_BYTES, ParkedMessage, stored_id
 from jmsclient.history.entries import Entry
 from jmsclient.message import Content, Message
 from jmsclient.message.copies import ORIGINAL_ID
@@ -45,7 +45,7 @@ def history_id(content: Content) -> tuple[str, str] | None:
     """Return the id that a history knows a message by, and its source (TR-32): the `uuid` property if it is usable, else
     JMSMessageID if that is, else None. Raises MessageFormatError if the properties cannot be decoded."""
     uuid = content.properties().get("uuid")
-    if type(uuid) is str and uuid.isascii() and len(uuid) <= LONGEST_ID and uuid >= "!" and uuid[0] not in "s0I":
+    if type(uuid) is str and uuid.isascii() and len(uuid) <= MAX_ID_BYTES and uuid >= "!" and uuid[0] not in "s0I":
         return uuid, "uuid"  # the common case: neither a hash nor a placeholder begins like this
     scalar = math.isfinite(uuid) if isinstance(uuid, float) else isinstance(uuid, str | int) and not isinstance(uuid, bool)
     if scalar and is_usable_id(str(uuid)):

@@ -10,8 +10,8 @@ import pytest
 
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError
 from jmsclient.history import State, open_history
-from jmsclient.history.redis.durability import Confirming
-from jmsclient.history.redis.url import Confirm
+from jmsclient.history.redis.durability import WriteConfirmation
+from jmsclient.history.redis.url import ConfirmPolicy
 from tests.support.servers.redis import RedisProgram, until
 
 pytestmark = pytest.mark.real
@@ -98,8 +98,8 @@ def test_fsync_needs_redis_7_2_and_the_error_names_the_version(start_redis: Star
 )
 def test_which_servers_can_wait_for_their_disk(product: str, version: str, can: bool) -> None:
     server = {"server_name": product, "redis_version": version}
-    assert (Confirming(Confirm(fsync=True), "redis").refusal(server) is None) is can
-    assert Confirming(Confirm(replicas=1), "redis").refusal(server) is None
+    assert (WriteConfirmation(ConfirmPolicy(fsync=True), "redis").unsupported_reason(server) is None) is can
+    assert WriteConfirmation(ConfirmPolicy(replicas=1), "redis").unsupported_reason(server) is None
 
 
 @pytest.mark.rule("TR-51")

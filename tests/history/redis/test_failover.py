@@ -57,7 +57,7 @@ def test_a_connection_to_a_demoted_master_is_replaced(start_redis):
     old, new = start_redis(), start_redis()
     with open_history(old.url) as history:
         history.claim(T, "1")
-        with history._connections.on(history._servers.pool("")) as connection:
+        with history._connections.connection(history._servers.pool("")) as connection:
             connection.port = new.port  # as if the host name now resolved to the new master
         old.ask("REPLICAOF", "127.0.0.1", new.port)
         assert history.claim(T, "2").claimed

@@ -14,7 +14,7 @@ import pytest
 from jmsclient import Worker
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError
 from jmsclient.history import Claim, Complete, Park, Release, State, open_history
-from jmsclient.history.entries import Alike
+from jmsclient.history.entries import CommandBatch
 from jmsclient.history.redis import scripts
 from jmsclient.history.redis.store import RedisHistory
 from jmsclient.options import TriggerOptions
@@ -239,22 +239,22 @@ def test_redis_py_repeats_nothing_by_itself() -> None:
 def test_groups_that_are_on_their_way_together_are_answered_each_for_itself(history: RedisHistory) -> None:
     like = Claim(trigger=T, id="", token="")
     names = [[f"{group}-{one}" for one in range(40)] for group in range(3)]
-    waiting = [history.begin([Alike(like, of_group, of_group)]) for of_group in names]
+    waiting = [history.begin([CommandBatch(like, of_group, of_group)]) for of_group in names]
     assert history.claim(T, "between").claimed
     for sent in reversed(waiting):
         (replies,) = sent.replies()
         assert [reply.done for reply in replies] == [True] * 40
     assert all(entry is not None and entry.token == name for name in names[2] for entry in [history.lookup(T, name)])
     asked = [Claim(trigger=T, id="0-0", token="another"), Complete(trigger=T, id="0-1", token="0-1")]
-    assert [reply.done for (reply,) in history.begin([Alike.of(one) for one in asked]).replies()] == [False, True]
+    assert [reply.done for (reply,) in history.begin([CommandBatch.of(one) for one in asked]).replies()] == [False, True]
 
 
 @pytest.mark.rule("TR-39")
 def test_an_answer_that_was_abandoned_is_not_taken_for_another(history: RedisHistory) -> None:
-    history.begin([Alike.of(Claim(trigger=T, id="1", token="1"))]).abandon()
+    history.begin([CommandBatch.of(Claim(trigger=T, id="1", token="1"))]).abandon()
     claimed = history.claim(T, "2", token="2")
     assert (claimed.claimed, claimed.token) == (True, "2")
-    assert history.begin([Alike.of(Complete(trigger=T, id="1", token="1"))]).replies()[0][0].done, (
+    assert history.begin([CommandBatch.of(Complete(trigger=T, id="1", token="1"))]).replies()[0][0].done, (
         "it took effect, or is written anew"
     )
 
@@ -263,7 +263,7 @@ def test_an_answer_that_was_abandoned_is_not_taken_for_another(history: RedisHis
 def test_a_script_that_the_server_forgot_is_sent_with_each_group(history: RedisHistory) -> None:
     history.claim(T, "first")
     history._servers._client.script_flush()
-    waiting = [history.begin([Alike.of(Claim(trigger=T, id=str(one), token=str(one)))]) for one in range(3)]
+    waiting = [history.begin([CommandBatch.of(Claim(trigger=T, id=str(one), token=str(one)))]) for one in range(3)]
     assert [sent.replies()[0][0].done for sent in waiting] == [True] * 3
 
 
@@ -271,7 +271,7 @@ def test_a_script_that_the_server_forgot_is_sent_with_each_group(history: RedisH
 @pytest.mark.real
 def test_no_more_connections_are_taken_than_the_url_allows(redis_url: str) -> None:
     with open_history(f"{redis_url}?max_connections=2", namespace=uuid4().hex) as history:
-        waiting = [history.begin([Alike.of(Claim(trigger=T, id=str(one), token=str(one)))]) for one in range(5)]
+        waiting = [history.begin([CommandBatch.of(Claim(trigger=T, id=str(one), token=str(one)))]) for one in range(5)]
         assert [sent.replies()[0][0].done for sent in waiting] == [True] * 5
 
 
@@ -282,6 +282,6 @@ def test_a_group_sent_to_a_server_that_is_gone_says_so_where_its_replies_are_ask
         open_history(f"redis://127.0.0.1:{listening.getsockname()[1]}/0") as gone,
     ):
         listening.close()
-        sent = gone.begin([Alike.of(Claim(trigger=T, id="1", token="1"))])
+        sent = gone.begin([CommandBatch.of(Claim(trigger=T, id="1", token="1"))])
         with pytest.raises(HistoryUnavailableError):
             sent.replies()

@@ -14,7 +14,7 @@ import redis
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError
 from jmsclient.events import Event
 from jmsclient.history import Claim, Complete, Park, Reply, State, open_history
-from jmsclient.history.entries import Alike
+from jmsclient.history.entries import CommandBatch
 from jmsclient.history.redis import scripts
 from jmsclient.history.redis.store import RedisHistory
 from tests.support.history import trust
@@ -263,9 +263,9 @@ def test_a_cluster_has_groups_on_their_way_and_a_slot_may_move_meanwhile(cluster
     with open_history(cluster_url(cluster), namespace="ahead") as history:
         assert isinstance(history, RedisHistory)
         assert history.sends_ahead
-        first = history.begin([Alike.of(Claim(trigger=trigger, id="1", token="a")) for trigger in TRIGGERS])
-        second = history.begin([Alike.of(Claim(trigger=trigger, id="2", token="b")) for trigger in TRIGGERS])
-        unread = history.begin([Alike(Claim(trigger=TRIGGERS[0], id="", token=""), ["3", "4"], ["a", "b"])])
+        first = history.begin([CommandBatch.of(Claim(trigger=trigger, id="1", token="a")) for trigger in TRIGGERS])
+        second = history.begin([CommandBatch.of(Claim(trigger=trigger, id="2", token="b")) for trigger in TRIGGERS])
+        unread = history.begin([CommandBatch(Claim(trigger=TRIGGERS[0], id="", token=""), ["3", "4"], ["a", "b"])])
         unread.abandon()
         assert [reply.done for (reply,) in first.replies()] == [True] * len(TRIGGERS)
         assert [reply.done for (reply,) in second.replies()] == [True] * len(TRIGGERS)
@@ -273,7 +273,7 @@ def test_a_cluster_has_groups_on_their_way_and_a_slot_may_move_meanwhile(cluster
         nodes = [manager.nodes_cache[name] for name in manager.nodes_cache]
         for slot, holders in manager.slots_cache.items():  # as if every slot had moved to its neighbour
             manager.slots_cache[slot] = [nodes[(nodes.index(holders[0]) + 1) % len(nodes)]]
-        third = history.begin([Alike.of(Complete(trigger=trigger, id="1", token="a")) for trigger in TRIGGERS])
+        third = history.begin([CommandBatch.of(Complete(trigger=trigger, id="1", token="a")) for trigger in TRIGGERS])
         assert [reply.done for (reply,) in third.replies()] == [True] * len(TRIGGERS)
 
 

@@ -59,7 +59,7 @@ def test_the_stored_rows_are_those_of_the_state_machine(connect, history, size, 
     for commands in (group(Claim, size, **fields), group(Complete, size, outcome=ODD, history_ttl=600)):
         submit(history, commands)
         with closing(connect()) as connection:
-            [row] = run(connection, tables.SELECT, tables.kept_text(connection, key_of(history, commands[-1]))).rows
+            [row] = run(connection, tables.SELECT, tables.encode_key(connection, key_of(history, commands[-1]))).rows
         stored = from_row(row)
         assert row == pytest.approx(to_row(apply(before, commands[-1], stored.updated_at)[0]), abs=0.9)
         before = stored
@@ -94,7 +94,7 @@ def test_every_write_waits_for_the_lock_of_a_released_worker(connect, history, k
     history.exchange(group(Claim if kind is Complete else Release, size))
     impatient = SqlHistory(partial(connect, options="-c lock_timeout=200"), namespace=history.namespace, operation_timeout=0.2)
     with impatient, connect() as released:
-        tables.take_turns(released, [key_of(history, commands[-1])])
+        tables.lock_entries(released, [key_of(history, commands[-1])])
         with pytest.raises(HistoryUnavailableError):
             submit(impatient, commands)
 

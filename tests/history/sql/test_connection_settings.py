@@ -14,7 +14,7 @@ from psycopg.rows import dict_row, scalar_row
 
 from jmsclient.errors import HistoryUnavailableError, LeaseLostError
 from jmsclient.history import Complete, SqlHistory, State, open_history
-from jmsclient.history.sql.drivers import below, run
+from jmsclient.history.sql.drivers import raw_connection, run
 from tests.support.environment import unavailable
 from tests.support.servers.redis import until
 
@@ -111,9 +111,9 @@ def test_an_autocommit_engine_survives_a_disconnect_and_stays_in_autocommit(post
     with SqlHistory(engine, namespace=uuid4().hex, operation_timeout=30) as history:
         claim = history.claim("orders", "1")
         with engine.connect() as connection:
-            assert below(connection).autocommit
+            assert raw_connection(connection).autocommit
             history.complete_in(connection, "orders", "1", token=claim.token)
-            backend = below(connection).info.backend_pid
+            backend = raw_connection(connection).info.backend_pid
         with psycopg.connect(postgresql_url) as other:
             other.execute("SELECT pg_terminate_backend(%s, 10000)", (backend,))
         with pytest.raises(HistoryUnavailableError):

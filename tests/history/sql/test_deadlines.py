@@ -16,7 +16,7 @@ import sqlalchemy
 
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import Complete, SqlHistory, State, open_history
-from jmsclient.history.sql.drivers import below, run
+from jmsclient.history.sql.drivers import raw_connection, run
 from tests.support.environment import unavailable
 from tests.support.servers.firewall import Firewall
 from tests.support.servers.postgresql import PostgresqlProgram, postgresql_programs
@@ -70,7 +70,7 @@ class Route:
         """Run the block as a handler that holds a lock, with the driver's connection."""
         with self.history.transaction(self.claim(lease)) as transaction:
             assert run(transaction.connection, self.lock).rows[0][0]
-            yield below(transaction.connection)
+            yield raw_connection(transaction.connection)
 
     def responds(self):
         return succeeds(self.history.statistics)

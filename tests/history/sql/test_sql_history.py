@@ -18,7 +18,7 @@ from jmsclient import Delivery, Retry, TransientError, Worker
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError, LeaseLostError, UnsupportedFeatureError
 from jmsclient.events import Event
 from jmsclient.history import Complete, HistoryTransaction, SqlHistory, State, open_history
-from jmsclient.history.sql.drivers import below, run
+from jmsclient.history.sql.drivers import raw_connection, run
 from jmsclient.history.sql.tables import schema
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
@@ -428,7 +428,7 @@ class Overtaken(SqlHistory):
     @contextmanager
     def transaction(self, completion: Complete | None) -> Iterator[HistoryTransaction]:
         assert completion is not None
-        with self._own() as one:
+        with self._writing() as one:
             run(one, "UPDATE jmsclient_entries SET token = 'theirs' WHERE id = ?", (completion.id,))
         with super().transaction(completion) as transaction:
             yield transaction
@@ -444,7 +444,7 @@ class Unreachable(SqlHistory):
             self.broken += 1
             raise (
                 sqlite3.OperationalError("broken")
-                if "sqlite" in str(type(below(connection)))
+                if "sqlite" in str(type(raw_connection(connection)))
                 else psycopg.OperationalError("broken")
             )
         super()._complete(connection, completion, *first)

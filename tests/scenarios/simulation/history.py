@@ -51,14 +51,14 @@ class HistoryServer:
     def decided(self) -> list[str]:
         """The stored copies that a worker has yet to finish. An incomplete set is not among them."""
         undecided = {(one.source, one.id) for one in self.store.in_doubt()}
-        copies = [one for one in self.store._copies(None) if one.stored.decision != "join"]
+        copies = [one for one in self.store._parked_records(None) if one.stored.decision != "join"]
         return [one.copy.id for one in copies if (one.copy.source, one.copy.id) not in undecided]
 
     def forget(self) -> None:
         """Lose all entries, and be cautious from now on."""
         records = [record for queue in self.store.outbox._queues.values() for record in queue.waiting.values()]
         self.forgotten |= {order_in(decode(record.envelope).body()) for record in records}
-        self.forgotten |= {order_in(one.copy.id) for one in self.store._copies(None)}
+        self.forgotten |= {order_in(one.copy.id) for one in self.store._parked_records(None)}
         positions = self.store.outbox._positions  # on Redis they follow the clock
         self.store = MemoryHistory()
         self.store.outbox._positions = positions

@@ -13,7 +13,7 @@ from jmsclient import Message, TriggerOptions, Worker
 from jmsclient.events import Event
 from jmsclient.history import State
 from jmsclient.history.contract import Sent
-from jmsclient.history.entries import Alike, Claim, Command, Complete, Reply
+from jmsclient.history.entries import Claim, Command, CommandBatch, Complete, Reply
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.transport.contract import Verb
@@ -34,7 +34,7 @@ class Gated(MemoryHistory):
         self.groups: list[Counter[type[Command]]] = []
         self._kind = kind
 
-    def begin(self, asked: Sequence[Alike]) -> Sent:
+    def begin(self, asked: Sequence[CommandBatch]) -> Sent:
         self.groups += [Counter({type(one.like): len(one)}) for one in asked]
         return super().begin(asked)
 

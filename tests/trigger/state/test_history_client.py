@@ -10,7 +10,7 @@ import pytest
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import Claim, Complete, Release
 from jmsclient.history.contract import DocumentHistory, Sent
-from jmsclient.history.entries import Alike, Command, Reply
+from jmsclient.history.entries import Command, CommandBatch, Reply
 from jmsclient.testing import ManualClock
 from jmsclient.trigger.state.history_client import FEW, MANY, MOST_AHEAD, HistoryClient
 from jmsclient.trigger.state.work_item import WorkItem
@@ -29,7 +29,7 @@ class Store(DocumentHistory):
         self.abandoned: list[int] = []
         self.silent: set[int] = set()
 
-    def begin(self, asked: Sequence[Alike]) -> Sent:
+    def begin(self, asked: Sequence[CommandBatch]) -> Sent:
         number = len(self.sent)
         self.sent.append([command for one in asked for command in one.commands()])
         self.sizes += [len(one) for one in asked]
@@ -160,7 +160,7 @@ def test_behind_more_notes_than_a_call_is_sent_for_nobody_is_told_of_nothing(sto
         told.extend(work.token for work in some)
 
     tokens = [work.token for work in works]
-    client.add_all(Alike(Claim(trigger="t", id="0", token="0"), list(tokens), list(tokens)), works, answered)
+    client.add_all(CommandBatch(Claim(trigger="t", id="0", token="0"), list(tokens), list(tokens)), works, answered)
     client.exchange()
     assert told == tokens
     assert [command.token for group in store.sent for command in group] == [f"n{one}" for one in range(FEW + 36)] + tokens
@@ -177,7 +177,7 @@ def test_of_a_group_in_parts_the_answered_ones_are_told_and_the_rest_released(st
     told: list[str] = []
     untold: list[str] = []
     client.add_all(
-        Alike(Claim(trigger="t", id="0", token="0"), list(tokens), list(tokens), lasting=True),
+        CommandBatch(Claim(trigger="t", id="0", token="0"), list(tokens), list(tokens), lasting=True),
         works,
         lambda some, replies: told.extend(work.token for work in some),
         lambda work: untold.append(work.token),
@@ -199,7 +199,7 @@ def test_of_completions_in_parts_each_is_told_once_or_forgotten(store: Store) ->
     works = [work_of(str(one)) for one in range(FEW + 20)]
     tokens = [work.token for work in works]
     told: list[str] = []
-    asked = Alike(Complete(trigger="t", id="0", token="0"), list(tokens), list(tokens), lasting=True)
+    asked = CommandBatch(Complete(trigger="t", id="0", token="0"), list(tokens), list(tokens), lasting=True)
     client.add_all(asked, works, lambda some, replies: told.extend(work.token for work in some))
     with pytest.raises(HistoryUnavailableError):
         client.exchange()
