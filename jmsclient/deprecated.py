@@ -179,6 +179,7 @@ FORWARDERS: dict[str, dict[str, str]] = {
     },
     "jmsclient.history.sqlite": {"SWEPT_AT_ONCE": "jmsclient.history.sql.sqlite:SWEEP_BATCH_SIZE"},
     # worker
+    "jmsclient.worker.shutdown.Signals": {"tell": "dispatch_requests"},
     "jmsclient.worker.worker.Worker": {
         "connect_beside": "_config.connect",
         "declared": "_config.declared",

@@ -5,12 +5,12 @@ from __future__ import annotations
 import click
 
 from jmsclient.cli.connection import open_connection, url_option
-from jmsclient.cli.message_format import format_option, line_of, nobody_reads, write_line
-from jmsclient.cli.output import say
+from jmsclient.cli.message_format import discard_stdout, format_message, format_option, write_line
+from jmsclient.cli.output import echo
 from jmsclient.destination import parse_destination
 from jmsclient.errors import MessageFormatError
 from jmsclient.jms.connection import core_of
-from jmsclient.operations.browse import is_unknown
+from jmsclient.operations.browse import is_missing_queue
 
 _FAILED = 1
 
@@ -26,22 +26,22 @@ def browse(queue: str, *, url: str | None, selector: str | None, count: int | No
 
     Delayed and uncommitted messages, and those held by a consumer, are not shown.
     """
-    where = parse_destination(queue)
+    destination = parse_destination(queue)
     with open_connection(url, "browse") as connection:
-        where = core_of(connection).destination_settings.resolve(where)
-        if is_unknown(connection, where):
-            say(f"{where.address} was not found; see: jmsclient destinations list", err=True)
+        destination = core_of(connection).destination_settings.resolve(destination)
+        if is_missing_queue(connection, destination):
+            echo(f"{destination.address} was not found; see: jmsclient destinations list", err=True)
             return 0
         browser = connection.create_session().create_browser(queue, selector)
         try:
             for number, message in enumerate(browser, 1):
                 try:
-                    write_line(line_of(message, form))
+                    write_line(format_message(message, form))
                 except MessageFormatError as error:
                     raise click.ClickException(f"message {message.message_id}: {error}") from error
                 if number == count:
                     break
         except BrokenPipeError:
-            nobody_reads()
+            discard_stdout()
             return _FAILED
     return 0

@@ -13,8 +13,8 @@ import click
 
 from jmsclient.cli.config_tables import table_rows
 from jmsclient.cli.loader import load_worker
-from jmsclient.cli.output import print_json_lines, print_table, say, table_option
-from jmsclient.cli.setting_options import given_flags, run_flags
+from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
+from jmsclient.cli.setting_options import flags_source, run_flags
 from jmsclient.settings import CONFIG_VARIABLE, PREFIX, SETTINGS, TABLE_PREFIXES, VARIABLES, LayeredSettings, read_settings
 from jmsclient.transport.redaction import HIDDEN, redact
 from jmsclient.worker.trigger_tables import TriggerTables
@@ -30,35 +30,35 @@ def config(address: str | None, form: str, **flags: object) -> None:
 
     Precedence: flags, the module, the environment, then jmsclient.toml or [tool.jmsclient].
     """
-    settings = read_settings().below(given_flags(flags))
-    of_triggers, worker = [], None
+    settings = read_settings().below(flags_source(flags))
+    trigger_rows, worker = [], None
     if address is not None:
         worker = load_worker(address, settings["app_dir"])
-        configured = config_of(worker)
-        configured.flags = given_flags(flags)
-        settings = configured.settings()
-        of_triggers = [
-            _row(configured.settings(trigger), name, trigger)
-            for trigger in configured.declared()
+        worker_config = config_of(worker)
+        worker_config.flags = flags_source(flags)
+        settings = worker_config.settings()
+        trigger_rows = [
+            _row(worker_config.settings(trigger), name, trigger)
+            for trigger in worker_config.declared()
             for name in ("history", "concurrency")
-            if configured.settings(trigger).origin(name) != settings.origin(name)
-            or configured.settings(trigger).overridden(name) != settings.overridden(name)
+            if worker_config.settings(trigger).origin(name) != settings.origin(name)
+            or worker_config.settings(trigger).overridden(name) != settings.overridden(name)
         ]
     tables = TriggerTables()
-    rows = [*(_row(settings, name) for name in SETTINGS), *of_triggers, *table_rows(tables, worker)]
+    rows = [*(_row(settings, name) for name in SETTINGS), *trigger_rows, *table_rows(tables, worker)]
     if form == "json":
         print_json_lines(rows)
     else:
         print_table(("setting", "value", "from"), map(_cells, rows))
     for warning in () if worker is None else tables.unmatched(config_of(worker).definitions.values()):
-        say(f"jmsclient: {warning}", err=True)
-    _tell_of_unknown_variables()
+        echo(f"jmsclient: {warning}", err=True)
+    _warn_of_unknown_variables()
 
 
 def _row(settings: LayeredSettings, name: str, trigger: str | None = None) -> dict[str, object]:
-    row = {"setting": name, "trigger": trigger, "value": _shown(name, settings[name]), "from": settings.origin(name)}
+    row = {"setting": name, "trigger": trigger, "value": _display_value(name, settings[name]), "from": settings.origin(name)}
     if overridden := settings.overridden(name):
-        row["overrides"] = [{"value": _shown(name, value), "from": origin} for value, origin in overridden]
+        row["overrides"] = [{"value": _display_value(name, value), "from": origin} for value, origin in overridden]
     return row
 
 
@@ -66,12 +66,12 @@ def _cells(row: dict[str, Any]) -> list[str]:
     origin = row["from"]
     if row["trigger"] is not None and not origin.startswith("trigger "):
         origin += f", for trigger {row['trigger']!r}"
-    for other in row.get("overrides", ()):
-        origin += f"; overrides {other['from']}" + ("" if other["value"] is None else f" ({other['value']})")
+    for override in row.get("overrides", ()):
+        origin += f"; overrides {override['from']}" + ("" if override["value"] is None else f" ({override['value']})")
     return [row["setting"], "-" if row["value"] is None else str(row["value"]), origin]
 
 
-def _shown(name: str, value: object) -> object:
+def _display_value(name: str, value: object) -> object:
     if value is None or not SETTINGS[name].secret:
         return os.fspath(value) if isinstance(value, os.PathLike) else value
     if name not in ("url", "history"):
@@ -84,9 +84,9 @@ def masked_url(url: str) -> str:
     return redact(url)
 
 
-def _tell_of_unknown_variables() -> None:
+def _warn_of_unknown_variables() -> None:
     known = [*VARIABLES.values(), CONFIG_VARIABLE, "JMSCLIENT_JVM_OPTIONS"]
     for variable in sorted(os.environ):
         if variable.startswith(PREFIX) and variable not in known and not variable.startswith(TABLE_PREFIXES):
-            meant = get_close_matches(variable, known, 1, cutoff=0.85)
-            say(f"jmsclient: {variable} is not a setting" + (f"; did you mean {meant[0]}?" if meant else ""), err=True)
+            suggestions = get_close_matches(variable, known, 1, cutoff=0.85)
+            echo(f"jmsclient: {variable} is not a setting" + (f"; did you mean {suggestions[0]}?" if suggestions else ""), err=True)

@@ -18,35 +18,43 @@ ConfigRow = dict[str, object]
 
 def table_rows(tables: TriggerTables, worker: Worker | None) -> Iterator[ConfigRow]:
     """Yield the tables' values. With a worker, yield the values that apply to each of its triggers."""
-    for one in tables.destinations.values:
-        yield _row(one, None, one.value) | {"destination": one.pattern}
+    for table_value in tables.destinations.values:
+        yield _row(table_value, None, table_value.value) | {"destination": table_value.pattern}
     if worker is None:
-        yield from (_row(one, one.pattern, one.value) for one in tables.values)
+        yield from (_row(table_value, table_value.pattern, table_value.value) for table_value in tables.values)
         return
     for name, declared in config_of(worker).declared().items():
         definition = config_of(worker).definitions[name]
         values = tables.of(definition)
-        for key, one in values.items():
+        for key, table_value in values.items():
             if key.startswith("retry."):
-                yield _row(one, name, getattr(declared["retry"], key.removeprefix("retry."), None))
+                yield _row(table_value, name, getattr(declared["retry"], key.removeprefix("retry."), None))
             elif key not in ("history", "concurrency"):  # these two are shown with the worker's settings
-                yield _row(one, name, declared[key] if key in declared else getattr(declared["options"], key))
+                yield _row(table_value, name, declared[key] if key in declared else getattr(declared["options"], key))
         for destination in definition.destinations:
-            for key, one in tables.destinations.of(destination).items():
+            for key, table_value in tables.destinations.of(destination).items():
                 if key in FLAGS:
-                    yield _row(one, name, getattr(tables.destinations.resolve(destination), FLAGS[key]))
+                    yield _row(table_value, name, getattr(tables.destinations.resolve(destination), FLAGS[key]))
                 elif key not in values:
-                    yield _row(one, name, declared["prefetch"] if key == "prefetch" else one.value)
+                    yield _row(table_value, name, declared["prefetch"] if key == "prefetch" else table_value.value)
 
 
-def _row(one: TableValue, trigger: str | None, used: object) -> ConfigRow:
-    row: ConfigRow = {"setting": one.key, "trigger": trigger, "value": _shown(one.key, used), "from": one.origin}
-    if used != one.value:
-        row |= {"from": f"trigger {trigger!r}", "overrides": [{"value": _shown(one.key, one.value), "from": one.origin}]}
+def _row(table_value: TableValue, trigger: str | None, effective_value: object) -> ConfigRow:
+    row: ConfigRow = {
+        "setting": table_value.key,
+        "trigger": trigger,
+        "value": _display_value(table_value.key, effective_value),
+        "from": table_value.origin,
+    }
+    if effective_value != table_value.value:
+        row |= {
+            "from": f"trigger {trigger!r}",
+            "overrides": [{"value": _display_value(table_value.key, table_value.value), "from": table_value.origin}],
+        }
     return row
 
 
-def _shown(key: str, value: object) -> object:
+def _display_value(key: str, value: object) -> object:
     if isinstance(value, Enum):
         return value.name
     if isinstance(value, int | float | None) and value != math.inf:

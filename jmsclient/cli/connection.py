@@ -21,9 +21,9 @@ url_option = click.option(
 )
 
 
-def reachable_url(url: str | None, command: str, *, make: bool = False) -> str:
+def checked_url(url: str | None, command: str, *, create: bool = False) -> str:
     """The URL to connect to. Raises ConfigurationError where what it names lives in this process only, and, unless the command may
-    `make` one, where there is no such store."""
+    `create` one, where there is no such store."""
     from jmsclient.transport.failover import is_failover
     from jmsclient.transport.registry import parse_places, parse_url
 
@@ -41,7 +41,7 @@ def reachable_url(url: str | None, command: str, *, make: bool = False) -> str:
             f"{redact(url)!r} is an in-memory broker, whose messages are lost when this command exits; give it a store: "
             "embedded:?store=FILE"
         )
-    if not make and not os.path.exists(store):
+    if not create and not os.path.exists(store):
         raise ConfigurationError(f"there is no store {store!r}; give the file that the worker uses")
     return url if "attach" in endpoint.parameters else f"{url.strip()}&attach=yes"
 
@@ -50,9 +50,9 @@ def open_connection(url: str | None, command: str, **options: Any) -> Connection
     """Connect for a command that looks or takes, not one that makes a store."""
     from jmsclient import connect
 
-    return connect(reachable_url(url, command), **options)
+    return connect(checked_url(url, command), **options)
 
 
-def nobody_holds_it(connection: Connection) -> bool:
+def is_store_owner(connection: Connection) -> bool:
     """Whether this very command holds the store, so that what is not stored ends with it."""
     return core_of(connection).transport.in_process

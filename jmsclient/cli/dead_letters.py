@@ -17,23 +17,23 @@ import click
 
 from jmsclient.cli.connection import open_connection, url_option
 from jmsclient.cli.history_scope import HistoryScope
-from jmsclient.cli.message_format import line_of, local_time, say_fields, write_line
-from jmsclient.cli.output import print_json_lines, print_table, say, table_option
+from jmsclient.cli.message_format import format_message, local_time, print_fields, write_line
+from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
 from jmsclient.cli.send import read_seconds
 from jmsclient.cli.setting_options import SettingOption, namespace_option
 from jmsclient.destination import parse_destination
 from jmsclient.errors import ConfigurationError, MessageFormatError
 from jmsclient.jms.connection import Connection, core_of
 from jmsclient.jms.settings.destinations import DestinationSettings
-from jmsclient.operations.browse import fields_of, is_unknown, properties_of, unparsed_body
+from jmsclient.operations.browse import fields_of, is_missing_queue, properties_of, unparsed_body
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue
 from jmsclient.operations.dead_letters import (
-    LOOKS_AT,
+    SEARCH_LIMIT,
     DeadLetterFilter,
     DeadLetterRetry,
-    give_to_its_trigger,
-    look_at,
-    shown_origin,
+    displayed_origin,
+    park_for_trigger,
+    peek_messages,
 )
 from jmsclient.trigger.execution.dead_letters import LONGEST_TEXT, TRIGGER
 
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from jmsclient.message import Message
 
 _FAILED = 1
-_AGO = {"s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
+_SECONDS_PER_UNIT = {"s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
 
 
 @click.group("dead-letters")
@@ -54,30 +54,30 @@ def dead_letters() -> None:
 # -- which are meant ------------------------------------------------------------------------------------------------------
 
 
-def read_time(context: click.Context, parameter: click.Parameter, given: str | None) -> float | None:
+def read_time(context: click.Context, parameter: click.Parameter, text: str | None) -> float | None:
     """A time of the day or a date, or how long ago; in seconds since 1970."""
-    if given is None:
+    if text is None:
         return None
-    if ago := re.fullmatch(r"(\d+(?:\.\d+)?)([smhd])", given):
-        return time.time() - float(ago[1]) * _AGO[ago[2]]
+    if ago := re.fullmatch(r"(\d+(?:\.\d+)?)([smhd])", text):
+        return time.time() - float(ago[1]) * _SECONDS_PER_UNIT[ago[2]]
     try:
-        return datetime.fromisoformat(given).timestamp()
+        return datetime.fromisoformat(text).timestamp()
     except (ValueError, OverflowError, OSError):
         raise click.BadParameter(
-            f"{given!r}: expected a time such as 2030-01-31T02:30, or how long ago, such as 90m, 2h or 3d"
+            f"{text!r}: expected a time such as 2030-01-31T02:30, or how long ago, such as 90m, 2h or 3d"
         ) from None
 
 
-def _physical(name: str) -> Destination:
+def _physical_destination(name: str) -> Destination:
     """Apply the settings file's physical name, which is the one that dead letters record."""
     return DestinationSettings.read().resolve(parse_destination(name))
 
 
-def read_address(context: click.Context, parameter: click.Parameter, given: str | None) -> str | None:
-    return None if given is None else _physical(given).address
+def read_address(context: click.Context, parameter: click.Parameter, text: str | None) -> str | None:
+    return None if text is None else _physical_destination(text).address
 
 
-def which(command: Any) -> Any:
+def filter_options(command: Any) -> Any:
     """The options by which messages are chosen: where they are, and the `criteria` of a DeadLetterFilter."""
     for option in (
         click.option("--before", metavar="TIME", callback=read_time, help="Only messages that failed before TIME."),
@@ -100,26 +100,26 @@ def which(command: Any) -> Any:
 
 @dead_letters.command("list")
 @click.option(
-    "--limit", type=click.IntRange(min=1), metavar="N", default=LOOKS_AT, show_default=True, help="List at most N messages."
+    "--limit", type=click.IntRange(min=1), metavar="N", default=SEARCH_LIMIT, show_default=True, help="List at most N messages."
 )
-@which
+@filter_options
 @table_option
 def list_dead_letters(url: str | None, queue: str | None, limit: int, form: str, **criteria: Any) -> None:
     """List dead letters with the reason and time of each failure."""
     with open_connection(url, "dead-letters list") as connection:
-        where = _queue(connection, queue)
-        found = _look(connection, where, DeadLetterFilter(**criteria), limit)
-        rows = [_summary(one) for one in found]
+        destination = _dead_letter_queue(connection, queue)
+        messages = _search(connection, destination, DeadLetterFilter(**criteria), limit)
+        rows = [_summary(message) for message in messages]
         if not rows and queue is None:
-            say(f"only {where.address} was searched; if a trigger sets error_destination, name it with --queue", err=True)
-        elif not rows and is_unknown(connection, where):
-            say(f"{where.address} was not found; see: jmsclient destinations list", err=True)
+            echo(f"only {destination.address} was searched; if a trigger sets error_destination, name it with --queue", err=True)
+        elif not rows and is_missing_queue(connection, destination):
+            echo(f"{destination.address} was not found; see: jmsclient destinations list", err=True)
     if form == "json":
         print_json_lines(rows)
     elif rows:
         print_table(list(rows[0]), [[_cell(value) for value in row.values()] for row in rows])
     else:
-        say(f"there is no such message on {where.address}", err=True)
+        echo(f"there is no such message on {destination.address}", err=True)
 
 
 @dead_letters.command("show")
@@ -130,40 +130,40 @@ def list_dead_letters(url: str | None, queue: str | None, limit: int, form: str,
 def show_dead_letter(id: str, url: str | None, queue: str | None, form: str) -> None:  # noqa: A002  the argument's name
     """Show a dead letter's failure, headers, properties and body."""
     with open_connection(url, "dead-letters show") as connection:
-        where = _queue(connection, queue)
-        found = _look(connection, where, DeadLetterFilter(ids=(id,)), LOOKS_AT)
-        if not found:
-            raise click.ClickException(f"there is no message {id!r} on {where.address}; see: jmsclient dead-letters list")
+        destination = _dead_letter_queue(connection, queue)
+        messages = _search(connection, destination, DeadLetterFilter(ids=(id,)), SEARCH_LIMIT)
+        if not messages:
+            raise click.ClickException(f"there is no message {id!r} on {destination.address}; see: jmsclient dead-letters list")
         if form == "json":
-            write_line(line_of(found[0], form))
+            write_line(format_message(messages[0], form))
         else:
-            say_fields(fields_of(found[0]))
+            print_fields(fields_of(messages[0]))
 
 
-def _look(connection: Connection, where: Destination, wanted: DeadLetterFilter, limit: int) -> list[Message]:
+def _search(connection: Connection, destination: Destination, letter_filter: DeadLetterFilter, limit: int) -> list[Message]:
     """The first ones that are wanted. Where the broker cannot browse, they are taken for a moment and given back."""
-    found: list[Message] = []
+    messages: list[Message] = []
     searched = 0
-    for message in look_at(connection, where, limit):
+    for message in peek_messages(connection, destination, limit):
         searched += 1
-        if wanted(message):
-            found.append(message)
-        if len(found) == limit:
+        if letter_filter(message):
+            messages.append(message)
+        if len(messages) == limit:
             break
-    if len(found) == limit or (searched >= limit and not connection.capabilities.browse):
-        say(
-            f"the search stopped at message {searched} of {where.address}; to see more, raise --limit of dead-letters list",
+    if len(messages) == limit or (searched >= limit and not connection.capabilities.browse):
+        echo(
+            f"the search stopped at message {searched} of {destination.address}; to see more, raise --limit of dead-letters list",
             err=True,
         )
     if not connection.capabilities.browse and not connection.capabilities.release_without_count:
-        say("this broker cannot browse: the messages were received and requeued, which counts as a delivery", err=True)
-    return found
+        echo("this broker cannot browse: the messages were received and requeued, which counts as a delivery", err=True)
+    return messages
 
 
 # -- acting ---------------------------------------------------------------------------------------------------------------
 
 
-def acting(command: Any) -> Any:
+def selection_options(command: Any) -> Any:
     """What `retry` and `drop` have in common."""
     for option in (
         click.option("--limit", type=click.IntRange(min=1), metavar="N", help="Only the first N matching messages."),
@@ -171,11 +171,11 @@ def acting(command: Any) -> Any:
         click.argument("ids", metavar="[ID]...", nargs=-1),
     ):
         command = option(command)
-    return which(command)
+    return filter_options(command)
 
 
 @dead_letters.command("retry")
-@acting
+@selection_options
 @click.option("--to", metavar="DESTINATION", help="Send to this destination instead of the original one.")
 @click.option("--delay", metavar="SECONDS", default="0", callback=read_seconds, help="Delivery delay.")
 @click.option("--edit", is_flag=True, help="Edit each body in $EDITOR first.")
@@ -208,23 +208,25 @@ def retry(
     Stop workers on older jmsclient versions first: they discard retried messages as duplicates. Exits with 1 if a message could
     not be requeued.
     """
-    wanted = _checked(DeadLetterFilter(ids=ids, **criteria), everything)
-    target = None if to is None else _physical(to)
+    letter_filter = _check_selection(DeadLetterFilter(ids=ids, **criteria), everything)
+    target = None if to is None else _physical_destination(to)
     with (
         open_connection(url, "dead-letters retry") as connection,
-        _chosen(connection, queue, wanted, limit) as (letters, found),
+        _select_messages(connection, queue, letter_filter, limit) as (letters, messages),
         _TriggerHistory(history, namespace) as triggers,
     ):
-        ready = [one for one in found if not edit or _mend(one)]
-        stay = len(found) - len(ready)
-        for result in DeadLetterRetry(letters=letters, to_trigger=triggers.give, target=target, delay=delay).run(ready):
+        to_retry = [message for message in messages if not edit or _edit_body(message)]
+        remaining = len(messages) - len(to_retry)
+        for result in DeadLetterRetry(letters=letters, to_trigger=triggers.park_for_trigger, target=target, delay=delay).run(
+            to_retry
+        ):
             id_ = result.message.message_id
             if result.problem is not None:
-                stay += 1
-                say(f"{id_} remains a dead letter: {result.problem}", err=True)
+                remaining += 1
+                echo(f"{id_} remains a dead letter: {result.problem}", err=True)
             else:
-                say(f"{id_} was requeued {'for its trigger' if result.target is None else f'on {result.target.address}'}")
-    return _FAILED if stay else 0
+                echo(f"{id_} was requeued {'for its trigger' if result.target is None else f'on {result.target.address}'}")
+    return _FAILED if remaining else 0
 
 
 class _TriggerHistory(ExitStack):
@@ -236,9 +238,9 @@ class _TriggerHistory(ExitStack):
         self._namespace = namespace
         self._opened: tuple[DocumentHistory, HistoryScope] | None = None
 
-    def give(self, message: Message) -> str | None:
+    def park_for_trigger(self, message: Message) -> str | None:
         """Return None, or why the message stays."""
-        from jmsclient.cli.in_doubt import open_store, this_user
+        from jmsclient.cli.in_doubt import current_user, open_store
 
         if self._url is None:
             return "all subscribers of its topic would get it; give --history, so that only its trigger does, or --to"
@@ -251,14 +253,14 @@ class _TriggerHistory(ExitStack):
         if not scope.triggers:
             return f"namespace {self._namespace!r} has no entries; is --namespace the worker's name?"
         trigger = str(message.content.properties().get(TRIGGER))
-        elsewhere = sorted(name for name, triggers in scope.other_namespaces.items() if trigger in triggers)
-        if elsewhere and trigger not in scope.triggers:  # no worker would run a copy that is parked here
-            return f"its trigger {trigger!r} has entries only in {', '.join(elsewhere)}; give --namespace"
-        return give_to_its_trigger(store, message, this_user())
+        other_namespaces = sorted(name for name, triggers in scope.other_namespaces.items() if trigger in triggers)
+        if other_namespaces and trigger not in scope.triggers:  # no worker would run a copy that is parked here
+            return f"its trigger {trigger!r} has entries only in {', '.join(other_namespaces)}; give --namespace"
+        return park_for_trigger(store, message, current_user())
 
 
 @dead_letters.command("drop")
-@acting
+@selection_options
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def drop(
     ids: tuple[str, ...],
@@ -271,71 +273,74 @@ def drop(
     **criteria: Any,
 ) -> None:
     """Delete dead letters. Shows the count and asks for confirmation first."""
-    wanted = _checked(DeadLetterFilter(ids=ids, **criteria), everything)
-    with open_connection(url, "dead-letters drop") as connection, _chosen(connection, queue, wanted, limit) as (letters, found):
-        if found and not yes:
-            click.confirm(f"Delete {len(found)} message{'' if len(found) == 1 else 's'} permanently?", abort=True, err=True)
-        letters.drop(found)
-        say(*(f"{one.message_id} was deleted" for one in found))
+    letter_filter = _check_selection(DeadLetterFilter(ids=ids, **criteria), everything)
+    with (
+        open_connection(url, "dead-letters drop") as connection,
+        _select_messages(connection, queue, letter_filter, limit) as (letters, messages),
+    ):
+        if messages and not yes:
+            click.confirm(f"Delete {len(messages)} message{'' if len(messages) == 1 else 's'} permanently?", abort=True, err=True)
+        letters.drop(messages)
+        echo(*(f"{message.message_id} was deleted" for message in messages))
 
 
-def _checked(wanted: DeadLetterFilter, everything: bool) -> DeadLetterFilter:
+def _check_selection(letter_filter: DeadLetterFilter, everything: bool) -> DeadLetterFilter:
     """Raises ConfigurationError where nobody said which are meant."""
-    if everything == (wanted != DeadLetterFilter()):
+    if everything == (letter_filter != DeadLetterFilter()):
         raise ConfigurationError("select messages by ID, --from, --reason, --since or --before, or give --all")
-    return wanted
+    return letter_filter
 
 
 @contextmanager
-def _chosen(
-    connection: Connection, queue: str | None, wanted: DeadLetterFilter, limit: int | None
+def _select_messages(
+    connection: Connection, queue: str | None, letter_filter: DeadLetterFilter, limit: int | None
 ) -> Iterator[tuple[DeadLetterQueue, list[Message]]]:
     """The messages that are meant, which nobody else gets meanwhile. Raises where an id is not there."""
-    where = _queue(connection, queue)
-    if is_unknown(connection, where):
-        raise click.ClickException(f"there is no {where.address}")
-    with DeadLetterQueue(connection, where) as letters:
-        found = letters.find(wanted, limit)
-        if missing := wanted.missing(found) if limit is None else []:
-            raise click.ClickException(f"not on {where.address}, so nothing was done: {', '.join(missing)}")
-        if not found:
-            say(f"there is no such message on {where.address}", err=True)
-        yield letters, found
+    destination = _dead_letter_queue(connection, queue)
+    if is_missing_queue(connection, destination):
+        raise click.ClickException(f"there is no {destination.address}")
+    with DeadLetterQueue(connection, destination) as letters:
+        messages = letters.find(letter_filter, limit)
+        if missing := letter_filter.missing(messages) if limit is None else []:
+            raise click.ClickException(f"not on {destination.address}, so nothing was done: {', '.join(missing)}")
+        if not messages:
+            echo(f"there is no such message on {destination.address}", err=True)
+        yield letters, messages
 
 
-def _queue(connection: Connection, name: str | None) -> Destination:
+def _dead_letter_queue(connection: Connection, name: str | None) -> Destination:
     if name is not None:
-        return _physical(name)
-    where = core_of(connection).transport.error_destination
-    if where is None:
+        return _physical_destination(name)
+    destination = core_of(connection).transport.error_destination
+    if destination is None:
         raise ConfigurationError("this broker has a separate dead letter queue for each queue: name it with --queue")
-    return where
+    return destination
 
 
-def _mend(message: Message) -> bool:
+def _edit_body(message: Message) -> bool:
     """Have somebody mend the text. False: it was not saved, or cannot be read any more, so the message stays."""
     from jmsclient.message.json_text import JSON, from_json
 
     text = unparsed_body(message)
     if not isinstance(text, str):
         kind = "undecodable" if text and message.kind.name == "TEXT" else message.kind.name
-        say(f"{message.message_id} was not requeued: only text bodies can be edited, and this is {kind}", err=True)
+        echo(f"{message.message_id} was not requeued: only text bodies can be edited, and this is {kind}", err=True)
         return False
     is_json = message.content.header("content_type") is not None
-    mended = click.edit(text, extension=".json" if is_json else ".txt")
-    if mended is None:
-        say(f"{message.message_id} was not requeued: nothing was saved", err=True)
+    edited = click.edit(text, extension=".json" if is_json else ".txt")
+    if edited is None:
+        echo(f"{message.message_id} was not requeued: nothing was saved", err=True)
         return False
     if not text.endswith("\n"):  # which editors add
-        mended = mended.removesuffix("\n")
+        edited = edited.removesuffix("\n")
     try:
         if is_json:
-            from_json(mended)
+            from_json(edited)
     except MessageFormatError as error:
-        say(f"{message.message_id} was not requeued: {error}", err=True)
+        echo(f"{message.message_id} was not requeued: {error}", err=True)
         return False
     message.clear_body()
-    message.body = mended
+    message.body = edited
     message.content.content_type = JSON if is_json else None  # type: ignore[attr-defined]
     return True
 
@@ -351,7 +356,7 @@ def _summary(message: Message) -> dict[str, Any]:
         "id": message.message_id,
         "uuid": properties.get(names.KEY) or (str(properties["uuid"]) if "uuid" in properties else None),
         "failed": local_time(properties.get(names.FAILED_AT)),
-        "from": shown_origin(message),
+        "from": displayed_origin(message),
         "reason": properties.get(names.REASON),
         "error": properties.get(names.ERROR_TYPE),
         "says": properties.get(names.ERROR_TEXT),

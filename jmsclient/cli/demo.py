@@ -25,8 +25,8 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
 from rich.table import Table
 
 from jmsclient import Message, connect
-from jmsclient.cli.demo_console import damaged_departures, demo_console, stay
-from jmsclient.cli.output import say
+from jmsclient.cli.demo_console import damaged_departures, demo_console, wait_for_interrupt
+from jmsclient.cli.output import echo
 from jmsclient.errors import ConfigurationError, JmsClientError
 from jmsclient.exporters.journal_check import JournalCheck
 from jmsclient.history import DocumentHistory, open_history
@@ -35,31 +35,31 @@ from jmsclient.settings import CONFIG_VARIABLE, VARIABLES
 from jmsclient.system.lifeline import StoppableProcess
 
 KILLS = 3
-REPEATED_SHARE = 3  # the unreliable gateway sends every third departure again
+REPEAT_EVERY = 3  # the unreliable gateway sends every third departure again
 TRIGGER = "departures"
 TIME_LIMIT = 300.0
-WATCHED_PAUSE = 4.0
+CONSOLE_RESTART_DELAY = 4.0
 """Seconds without a worker after each kill, where somebody watches the messages come back."""
-ANSWER = 1.0
+RECEIVE_TIMEOUT = 1.0
 """Seconds in which a broker sends what is on a queue."""
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class DemoEndpoints:
     """Where the messages go: which URL, which queue, and the one for those that failed. A run has queues of its own on a broker,
     which others use too and which may remember an earlier run."""
 
     url: str
     queue: str
     errors: str
-    wait: float
+    receive_timeout: float
 
     @classmethod
-    def choose(cls, broker: str | None, folder: Path, namespace: str) -> Place:
+    def choose(cls, broker: str | None, folder: Path, namespace: str) -> DemoEndpoints:
         if broker is None:
             return cls(f"embedded:departures?store={folder / 'shop.db'}", "queue:///departures", "queue:///DLQ", 0.0)
         queue = f"queue:///departures.{namespace.replace('-', '_')}"  # OpenMQ and IBM MQ allow no hyphen
-        return cls(broker, queue, f"{queue}.errors", ANSWER)
+        return cls(broker, queue, f"{queue}.errors", RECEIVE_TIMEOUT)
 
     def environment(self) -> dict[str, str]:
         """What the worker reads; not its command line, which everybody on this machine sees."""
@@ -67,7 +67,7 @@ class Place:
 
 
 @dataclass(frozen=True, slots=True)
-class Books:
+class DemoResult:
     """What the demo's table says."""
 
     departures: int
@@ -88,9 +88,9 @@ class Books:
     @property
     def outcome(self) -> str:
         """What became of the departures, in a line."""
-        said = f"{self.once:,} announced once, {self.parked:,} parked for review"
-        wrong = [f"{number:,} {what}" for number, what in ((self.twice, "announced twice"), (self.lost, "lost")) if number]
-        return ", ".join([said, *wrong])
+        summary = f"{self.once:,} announced once, {self.parked:,} parked for review"
+        problems = [f"{number:,} {label}" for number, label in ((self.twice, "announced twice"), (self.lost, "lost")) if number]
+        return ", ".join([summary, *problems])
 
     @property
     def balanced(self) -> bool:
@@ -118,23 +118,23 @@ def departure_id(row: dict[str, str]) -> str:
     return f"{row['carrier']}{row['flight']}-{row['date']}-{row['origin']}"
 
 
-def messages_to_send(rows: list[dict[str, str]], chance: random.Random) -> list[Message]:
+def messages_to_send(rows: list[dict[str, str]], rng: random.Random) -> list[Message]:
     """One message a departure in order, and every third again, at most a hundred places later."""
     order = [(float(index), row) for index, row in enumerate(rows)]
-    again = chance.sample(order, len(rows) // REPEATED_SHARE)
-    order += [(place + chance.uniform(0.5, 100.0), row) for place, row in again]
+    repeats = rng.sample(order, len(rows) // REPEAT_EVERY)
+    order += [(position + rng.uniform(0.5, 100.0), row) for position, row in repeats]
     order.sort(key=lambda pair: pair[0])
     return [Message(dict(row), properties={"uuid": departure_id(row)}) for _, row in order]
 
 
-def send_all(place: Place, messages: list[Message]) -> None:
-    with connect(place.url) as connection:
-        producer = connection.create_session().create_producer(place.queue)
+def send_all(endpoints: DemoEndpoints, messages: list[Message]) -> None:
+    with connect(endpoints.url) as connection:
+        producer = connection.create_session().create_producer(endpoints.queue)
         for start in range(0, len(messages), 500):
             producer.send_many(messages[start : start + 500])
 
 
-NOT_FOR_THE_DEMO = {variable for key, variable in VARIABLES.items() if not key.startswith("password")}
+EXCLUDED_VARIABLES = {variable for key, variable in VARIABLES.items() if not key.startswith("password")}
 """The user's settings are meant for the user's own worker, whose port and socket the demo must not take."""
 
 
@@ -142,13 +142,13 @@ class WorkerProcess(StoppableProcess):
     """The example's worker as a process of its own."""
 
     def __init__(self, folder: Path, settings: dict[str, str]) -> None:
-        inherited = {name: value for name, value in os.environ.items() if name not in NOT_FOR_THE_DEMO}
+        inherited = {name: value for name, value in os.environ.items() if name not in EXCLUDED_VARIABLES}
         environment = {**inherited, **settings, CONFIG_VARIABLE: os.devnull, "DEPARTURES_DIR": str(folder)}
         command = [sys.executable, "-m", "jmsclient", "run", "announcer:worker", "--app-dir", str(example_folder())]
         self._log = (folder / "worker.log").open("ab")
         super().__init__(command, environment, stdout=self._log, stderr=self._log)
 
-    def end(self, *, kill: bool = False) -> int:
+    def shut_down(self, *, kill: bool = False) -> int:
         code = self.stop(30, kill=kill)
         self._log.close()
         return code
@@ -161,28 +161,28 @@ def last_line(log: Path) -> str:
 
 
 def run_until_finished(
-    folder: Path, settings: dict[str, str], history: DocumentHistory, total: int, chance: random.Random, pause: float
+    folder: Path, settings: dict[str, str], history: DocumentHistory, total: int, rng: random.Random, pause: float
 ) -> int:
     """Run the worker, kill it at three random points with a handler running, let it finish. Returns the number of kills."""
     kills = 0
-    shares = sorted(chance.uniform(0.08 + 0.3 * part, 0.28 + 0.3 * part) for part in range(KILLS))
+    kill_points = sorted(rng.uniform(0.08 + 0.3 * part, 0.28 + 0.3 * part) for part in range(KILLS))
     worker = WorkerProcess(folder, settings)
-    end_at = time.monotonic() + TIME_LIMIT
+    deadline = time.monotonic() + TIME_LIMIT
     quiet_since: float | None = None
     journal_size = 0
     columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn())
     try:
         with Progress(*columns, console=Console(stderr=True)) as progress:
             bar = progress.add_task("announcing", total=total)
-            while time.monotonic() < end_at:
+            while time.monotonic() < deadline:
                 if worker.process.poll() is not None:
                     raise JmsClientError(f"the worker exited unexpectedly: {last_line(folder / 'worker.log')}")
                 states = history.statistics()
                 finished = states.get("completed", 0) + states.get("in_doubt", 0)
                 in_flight = states.get("processing", 0)
                 progress.update(bar, completed=finished, description=f"announcing (killed {kills} times)")
-                if kills < KILLS and finished >= shares[kills] * total and in_flight:
-                    worker.end(kill=True)
+                if kills < KILLS and finished >= kill_points[kills] * total and in_flight:
+                    worker.shut_down(kill=True)
                     kills += 1
                     time.sleep(pause)
                     worker = WorkerProcess(folder, settings)
@@ -197,33 +197,35 @@ def run_until_finished(
                     break
                 time.sleep(0.05)
     finally:
-        worker.end()
+        worker.shut_down()
     return kills
 
 
-def left_on(place: Place, queue: str) -> int:
+def drain_queue(endpoints: DemoEndpoints, queue: str) -> int:
     """Messages that nobody took: there must be none."""
-    with connect(place.url) as connection:
+    with connect(endpoints.url) as connection:
         consumer = connection.create_session().create_consumer(queue)
-        left = 0
-        while consumer.receive(place.wait) is not None:
-            left += 1
-        return left
+        count = 0
+        while consumer.receive(endpoints.receive_timeout) is not None:
+            count += 1
+        return count
 
 
-def balance(folder: Path, place: Place, history: DocumentHistory, rows: list[dict[str, str]], messages: int, kills: int) -> Books:
+def reconcile(
+    folder: Path, endpoints: DemoEndpoints, history: DocumentHistory, rows: list[dict[str, str]], messages: int, kills: int
+) -> DemoResult:
     with closing(sqlite3.connect(folder / "ledger.db")) as ledger:
         announced = Counter(id for (id,) in ledger.execute("SELECT departure FROM announcements"))  # noqa: A001
     events: Counter[str] = Counter()
     for line in (folder / "journal.jsonl").read_text(encoding="utf-8").splitlines():
         entry = json.loads(line)
         events[entry["event"] + (f":{entry['answer']}" if entry.get("answer") else "")] += 1
-    checked = JournalCheck()
-    checked.read((folder / "journal.jsonl").read_text(encoding="utf-8").splitlines())
-    parked = {one.id for one in history.in_doubt(TRIGGER)}
-    left, dead = (left_on(place, queue) for queue in (place.queue, place.errors))
+    journal_check = JournalCheck()
+    journal_check.read((folder / "journal.jsonl").read_text(encoding="utf-8").splitlines())
+    parked = {item.id for item in history.in_doubt(TRIGGER)}
+    unconsumed, dead = (drain_queue(endpoints, queue) for queue in (endpoints.queue, endpoints.errors))
     ids = [departure_id(row) for row in rows]
-    return Books(
+    return DemoResult(
         departures=len(rows),
         messages=messages,
         new=events["new"],
@@ -234,39 +236,39 @@ def balance(folder: Path, place: Place, history: DocumentHistory, rows: list[dic
         once=sum(1 for id in ids if announced[id] == 1),  # noqa: A001
         twice=sum(1 for number in announced.values() if number > 1),
         lost=sum(1 for id in ids if not announced[id] and id not in parked),  # noqa: A001
-        left_on_queue=left,
+        left_on_queue=unconsumed,
         dead_lettered=dead,
         kills=kills,
-        findings=len([one for one in checked.report().findings if one.certain]),
+        findings=len([item for item in journal_check.report().findings if item.certain]),
     )
 
 
-def show(books: Books, seconds: float) -> None:
+def print_result(result: DemoResult, seconds: float) -> None:
     """The table, and whether the books balance."""
-    table = Table(title=books.outcome, show_header=False)
+    table = Table(title=result.outcome, show_header=False)
     table.add_column()
     table.add_column(justify="right")
     rows = [
-        ("departures", books.departures),
-        ("messages sent (a third of the departures twice)", books.messages),
-        ("worker killed", books.kills),
-        ("New", books.new),
-        ("Duplicate", books.duplicate),
-        ("decided by the resolver: New", books.resolver_new),
-        ("decided by the resolver: Duplicate", books.resolver_duplicate),
-        ("parked as In Doubt: a person decides", books.parked),
-        ("announced exactly once", books.once),
-        ("announced twice", books.twice),
-        ("lost (neither announced nor parked)", books.lost),
-        ("left on the queue", books.left_on_queue),
-        ("on the error destination", books.dead_lettered),
-        ("findings in the worker's journal", books.findings),
+        ("departures", result.departures),
+        ("messages sent (a third of the departures twice)", result.messages),
+        ("worker killed", result.kills),
+        ("New", result.new),
+        ("Duplicate", result.duplicate),
+        ("decided by the resolver: New", result.resolver_new),
+        ("decided by the resolver: Duplicate", result.resolver_duplicate),
+        ("parked as In Doubt: a person decides", result.parked),
+        ("announced exactly once", result.once),
+        ("announced twice", result.twice),
+        ("lost (neither announced nor parked)", result.lost),
+        ("left on the queue", result.left_on_queue),
+        ("on the error destination", result.dead_lettered),
+        ("findings in the worker's journal", result.findings),
     ]
     for name, number in rows:
         table.add_row(name, str(number))
     console = Console()
     console.print(table)
-    verdict = "the books balance" if books.balanced else "THE BOOKS DO NOT BALANCE"
+    verdict = "the books balance" if result.balanced else "THE BOOKS DO NOT BALANCE"
     console.print(f"{verdict}, after {seconds:.1f} s")
 
 
@@ -274,7 +276,7 @@ def run_demo(*, seed: int | None, broker: str | None, history_url: str | None, k
     """The whole demo; returns the exit code. `broker` is a URL as for `connect`, None the embedded one; `keep` a folder, made if
     need be, that is left there afterwards. With `console` it can be watched in a browser."""
     seed = random.randrange(1_000_000) if seed is None else seed  # noqa: S311  dice, not a secret
-    chance = random.Random(seed)  # noqa: S311  the same
+    rng = random.Random(seed)  # noqa: S311  the same
     started = time.monotonic()
     rows = read_departures(example_folder() / "departures.csv")
     with tempfile.TemporaryDirectory(prefix="departures-") as scratch:
@@ -284,22 +286,22 @@ def run_demo(*, seed: int | None, broker: str | None, history_url: str | None, k
             raise ConfigurationError(f"--keep {folder}: expected an empty or new folder; give another one")
         url = history_url or f"sqlite:{folder / 'history.db'}"
         namespace = f"demo-{seed}-{os.getpid()}"
-        place = Place.choose(broker, folder, namespace)
-        kinds = f"broker {without_secrets(place.url).partition(':')[0]}:, history {without_secrets(url).partition(':')[0]}:"
-        say(f"seed {seed}: {len(rows)} departures, {kinds}, kills {KILLS}", err=True)
-        with open_history(url, namespace=namespace) as history, ExitStack() as watched:
-            settings = {**place.environment(), "DEPARTURES_HISTORY": url, "DEPARTURES_NAMESPACE": namespace}
+        endpoints = DemoEndpoints.choose(broker, folder, namespace)
+        kinds = f"broker {without_secrets(endpoints.url).partition(':')[0]}:, history {without_secrets(url).partition(':')[0]}:"
+        echo(f"seed {seed}: {len(rows)} departures, {kinds}, kills {KILLS}", err=True)
+        with open_history(url, namespace=namespace) as history, ExitStack() as cleanup:
+            settings = {**endpoints.environment(), "DEPARTURES_HISTORY": url, "DEPARTURES_NAMESPACE": namespace}
             if console:
-                watched.enter_context(demo_console(place.url, history, without_secrets(url), folder / "journal.jsonl"))
-                settings |= {"DEPARTURES_BROKER": broker or f"{place.url}&attach=yes", "DEPARTURES_SLOWNESS": "3"}
-            messages = messages_to_send(rows, chance)
-            send_all(place, messages)
-            kills = run_until_finished(folder, settings, history, len(rows), chance, WATCHED_PAUSE if console else 0.0)
-            books = balance(folder, place, history, rows, len(messages), kills)
-            show(books, time.monotonic() - started)
+                cleanup.enter_context(demo_console(endpoints.url, history, without_secrets(url), folder / "journal.jsonl"))
+                settings |= {"DEPARTURES_BROKER": broker or f"{endpoints.url}&attach=yes", "DEPARTURES_SLOWNESS": "3"}
+            messages = messages_to_send(rows, rng)
+            send_all(endpoints, messages)
+            kills = run_until_finished(folder, settings, history, len(rows), rng, CONSOLE_RESTART_DELAY if console else 0.0)
+            result = reconcile(folder, endpoints, history, rows, len(messages), kills)
+            print_result(result, time.monotonic() - started)
             if console:
                 worker = WorkerProcess(folder, settings)
-                watched.callback(worker.end)
-                send_all(place, damaged_departures(rows))
-                stay(worker.process.wait)
-        return 0 if books.balanced and books.kills == KILLS else 1
+                cleanup.callback(worker.shut_down)
+                send_all(endpoints, damaged_departures(rows))
+                wait_for_interrupt(worker.process.wait)
+        return 0 if result.balanced and result.kills == KILLS else 1

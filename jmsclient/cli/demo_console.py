@@ -11,7 +11,7 @@ from pathlib import Path
 import click
 
 from jmsclient import Message, connect
-from jmsclient.cli.output import say
+from jmsclient.cli.output import echo
 from jmsclient.errors import ConfigurationError, importing_extra
 from jmsclient.history import DocumentHistory
 from jmsclient.operations.console.deployment import Deployment
@@ -26,13 +26,13 @@ def demo_console(url: str, history: DocumentHistory, label: str, journal: Path) 
     with importing_extra("--console", "console"):
         from jmsclient.web.console import ConsoleApplication
         from jmsclient.web.server import HttpServer
-    given = tokens_from(read_settings())
-    tokens = given.or_one_for_the_terminal()
+    configured = tokens_from(read_settings())
+    tokens = configured.or_terminal_token()
     if not tokens:
         raise ConfigurationError(f"--console shows its token on a terminal only: run it on one, or set {VARIABLE} to NAME:TOKEN")
     service = ConsoleService(Deployment(history.namespace, partial(connect, url), {label: history}, str(journal)))
     with connect(url), HttpServer("0", ConsoleApplication(service, tokens)) as server, closing(service):
-        say(f"the console is at {server.url}/" + ("" if given else f"#token={tokens.first}"), err=True)
+        echo(f"the console is at {server.url}/" + ("" if configured else f"#token={tokens.first}"), err=True)
         click.pause("Open it, then press any key to begin.", err=True)
         yield
 
@@ -42,9 +42,9 @@ def damaged_departures(rows: list[dict[str, str]]) -> list[Message]:
     return [Message(dict(row)) for row in rows[:9]] + [Message(",".join(row.values())) for row in rows[9:12]]
 
 
-def stay(wait: Callable[[], object]) -> None:
+def wait_for_interrupt(wait: Callable[[], object]) -> None:
     """Call `wait`, which Ctrl-C and SIGTERM end."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with suppress(KeyboardInterrupt):
-        say("the console stays open, with some dead letters to inspect; press Ctrl-C to exit", err=True)
+        echo("the console stays open, with some dead letters to inspect; press Ctrl-C to exit", err=True)
         wait()

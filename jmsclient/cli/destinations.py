@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from jmsclient.cli.connection import nobody_holds_it, open_connection, url_option
+from jmsclient.cli.connection import is_store_owner, open_connection, url_option
 from jmsclient.cli.holders import release, stuck
-from jmsclient.cli.output import UNKNOWN, print_json_lines, print_table, say, table_option
+from jmsclient.cli.output import UNKNOWN, echo, print_json_lines, print_table, table_option
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError
-from jmsclient.operations.browse import is_unknown
+from jmsclient.operations.browse import is_missing_queue
 from jmsclient.system.shell import quote_argument
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from jmsclient.jms.connection import Connection
     from jmsclient.transport.administration import Administration, DestinationStatistics, ManagementResult
 
-KINDS = ("production", "insertion", "consumption")
+PAUSE_KINDS = ("production", "insertion", "consumption")
 _FAILED = 1
 
 
@@ -46,13 +46,13 @@ destinations.add_command(release)
 def list_destinations(url: str | None, form: str) -> None:
     """List the destinations, one URI per line."""
     with open_connection(url, "destinations list") as connection:
-        found = [str(one) for one in connection.administration.destinations()]
+        uris = [str(destination) for destination in connection.administration.destinations()]
     if form == "json":
-        print_json_lines({"destination": one} for one in found)
-    elif found:
-        say(*found)
+        print_json_lines({"destination": destination} for destination in uris)
+    elif uris:
+        echo(*uris)
     else:
-        say("there is no destination yet", err=True)
+        echo("there is no destination yet", err=True)
 
 
 @destinations.command("stats")
@@ -63,29 +63,29 @@ def show_statistics(destination: str | None, url: str | None, form: str) -> None
     """Show message, byte and consumer counts of DESTINATION, or of all destinations."""
     from jmsclient.destination import parse_destination
 
-    where = None if destination is None else parse_destination(destination)
+    parsed = None if destination is None else parse_destination(destination)
     with open_connection(url, "destinations stats") as connection:
         administration = connection.administration
-        if where is not None and nobody_holds_it(connection) and is_unknown(connection, where):
-            say(f"the store has no data for {where.address}: it was emptied, or never used", err=True)
-            list(connection.create_session().create_browser(where.address))  # makes the queue, until this command ends
-        numbers = _of_all(administration) if where is None else [(where, administration.statistics(where))]
+        if parsed is not None and is_store_owner(connection) and is_missing_queue(connection, parsed):
+            echo(f"the store has no data for {parsed.address}: it was emptied, or never used", err=True)
+            list(connection.create_session().create_browser(parsed.address))  # makes the queue, until this command ends
+        results = _all_statistics(administration) if parsed is None else [(parsed, administration.statistics(parsed))]
     if form == "json":
-        print_json_lines({"destination": one.address, **asdict(figures)} for one, figures in numbers)
+        print_json_lines({"destination": source.address, **asdict(statistics)} for source, statistics in results)
     else:
-        print_table(_COLUMNS, [_cells(one, figures) for one, figures in numbers])
+        print_table(_COLUMNS, [_cells(source, statistics) for source, statistics in results])
 
 
-def _of_all(administration: Administration) -> list[tuple[Destination, DestinationStatistics]]:
-    numbers = []
-    for one in administration.destinations():
+def _all_statistics(administration: Administration) -> list[tuple[Destination, DestinationStatistics]]:
+    results = []
+    for destination in administration.destinations():
         with contextlib.suppress(InvalidDestinationError):  # somebody has deleted it meanwhile
-            numbers.append((one, administration.statistics(one)))
-    return numbers
+            results.append((destination, administration.statistics(destination)))
+    return results
 
 
 @destinations.command("pause")
-@click.argument("kind", type=click.Choice(KINDS))
+@click.argument("kind", type=click.Choice(PAUSE_KINDS))
 @click.argument("destination", required=False)
 @click.option("--all", "everything", is_flag=True, help="All destinations, including future ones.")
 @url_option
@@ -94,17 +94,17 @@ def pause(kind: str, destination: str | None, *, everything: bool, url: str | No
 
     On the embedded broker, the pause ends when the process that holds the store exits.
     """
-    _change("pause", kind, destination, everything, url)
+    _pause_or_resume("pause", kind, destination, everything, url)
 
 
 @destinations.command("resume")
-@click.argument("kind", type=click.Choice(KINDS))
+@click.argument("kind", type=click.Choice(PAUSE_KINDS))
 @click.argument("destination", required=False)
 @click.option("--all", "everything", is_flag=True, help="Undo `pause --all`. Individually paused destinations stay paused.")
 @url_option
 def resume(kind: str, destination: str | None, *, everything: bool, url: str | None) -> None:
     """Resume production, insertion or consumption of DESTINATION."""
-    _change("resume", kind, destination, everything, url)
+    _pause_or_resume("resume", kind, destination, everything, url)
 
 
 @destinations.command("move")
@@ -122,38 +122,38 @@ def move(source: str, target: str, *, selector: str | None, ids: tuple[str, ...]
     """
     from jmsclient.destination import parse_destination
 
-    origin, goal = parse_destination(source), parse_destination(target)
+    origin, destination = parse_destination(source), parse_destination(target)
     with open_connection(url, "destinations move") as connection:
         administration = connection.administration
-        if nobody_holds_it(connection):
+        if is_store_owner(connection):
             administration.pause_consumption(origin)  # ends with this command
         try:
-            result = administration.move(origin, goal, selector, message_ids=list(ids) or None)
+            result = administration.move(origin, destination, selector, message_ids=list(ids) or None)
         except IllegalStateError as error:
             if administration.statistics(origin).consumption_paused:
                 raise
             name = quote_argument(origin.address, "SOURCE")
             raise click.ClickException(f"{error}: first run jmsclient destinations pause consumption {name}") from error
-    _tell_moved(result, form)
+    _print_move_result(result, form)
     return _FAILED if result.refused else 0
 
 
-def _change(verb: str, kind: str, destination: str | None, everything: bool, url: str | None) -> None:
+def _pause_or_resume(verb: str, kind: str, destination: str | None, everything: bool, url: str | None) -> None:
     from jmsclient.destination import parse_destination
 
     if everything == (destination is not None):
         raise ConfigurationError(f"{verb} {kind}: give one DESTINATION, or --all")
-    where = None if destination is None else parse_destination(destination)
+    parsed = None if destination is None else parse_destination(destination)
     with open_connection(url, f"destinations {verb}") as connection:
-        _check_held(connection, verb)
-        changed = getattr(connection.administration, f"{verb}_{kind}")(where)
-    name = "every destination" if where is None else where.address
+        _require_running_owner(connection, verb)
+        changed = getattr(connection.administration, f"{verb}_{kind}")(parsed)
+    name = "every destination" if parsed is None else parsed.address
     state = {"pause": "paused", "resume": "not paused"}[verb]
-    say(f"{kind} of {name} is {state}{'' if changed else ' (unchanged)'}")
+    echo(f"{kind} of {name} is {state}{'' if changed else ' (unchanged)'}")
 
 
-def _check_held(connection: Connection, verb: str) -> None:
-    if nobody_holds_it(connection):
+def _require_running_owner(connection: Connection, verb: str) -> None:
+    if is_store_owner(connection):
         raise click.ClickException(
             f"no process holds this store, so there is nothing to {verb}: a pause lasts only as long as the "
             "process that holds the store. Start the worker first, or start it paused: "
@@ -164,39 +164,39 @@ def _check_held(connection: Connection, verb: str) -> None:
 # -- how it looks --------------------------------------------------------------------------------------------------------
 
 
-def _tell_moved(result: ManagementResult, form: str) -> None:
+def _print_move_result(result: ManagementResult, form: str) -> None:
     if form == "json":
-        refused = [{"id": one, "state": state} for one, state in result.refused]
+        refused = [{"id": message_id, "state": state} for message_id, state in result.refused]
         click.echo(json.dumps({"moved": list(result.done), "moved_unnamed": result.unnamed, "not_moved": refused}))
         return
     for moved in result.done:
-        say(f"moved {moved}")
-    for kept, state in result.refused:
-        say(f"not moved {kept}: {state}")
+        echo(f"moved {moved}")
+    for refused_id, state in result.refused:
+        echo(f"not moved {refused_id}: {state}")
     if result.unnamed:
-        say(f"moved {result.unnamed} more, whose ids the broker does not report")
-    say(f"{len(result.done) + result.unnamed} moved, {len(result.refused)} not moved", err=True)
+        echo(f"moved {result.unnamed} more, whose ids the broker does not report")
+    echo(f"{len(result.done) + result.unnamed} moved, {len(result.refused)} not moved", err=True)
 
 
 _COUNTS = ("current", "pending", "high", "received")
 _COLUMNS = ("destination", *_COUNTS, "bytes", "consumers", "blocked", "paused", "pending by kind")
 
 
-def _cells(one: Destination, figures: DestinationStatistics) -> list[str]:
-    kinds = {name: number for name, number in asdict(figures.pending_by_kind).items() if number}
-    paused = [kind for kind in KINDS if getattr(figures, f"{kind}_paused")]
+def _cells(destination: Destination, statistics: DestinationStatistics) -> list[str]:
+    kinds = {name: number for name, number in asdict(statistics.pending_by_kind).items() if number}
+    paused = [kind for kind in PAUSE_KINDS if getattr(statistics, f"{kind}_paused")]
     return [
-        one.address,
-        *[_known(getattr(figures, f"messages_{column}")) for column in _COUNTS],
-        _known(figures.bytes_current, figures.bytes_pending),
-        _known(figures.consumers_current),
-        _known(figures.blocked_senders),
+        destination.address,
+        *[_format_sum(getattr(statistics, f"messages_{column}")) for column in _COUNTS],
+        _format_sum(statistics.bytes_current, statistics.bytes_pending),
+        _format_sum(statistics.consumers_current),
+        _format_sum(statistics.blocked_senders),
         ", ".join(paused) or "-",
         ", ".join(f"{name} {number}" for name, number in kinds.items()) or "-",
     ]
 
 
-def _known(*numbers: int | None) -> str:
+def _format_sum(*numbers: int | None) -> str:
     """The sum of several figures, or that nobody knows it."""
-    known = [one for one in numbers if one is not None]
+    known = [number for number in numbers if number is not None]
     return str(sum(known)) if len(known) == len(numbers) else UNKNOWN

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from jmsclient.cli.history_scope import HistoryScope
-from jmsclient.cli.in_doubt import of_source, open_store, this_user
-from jmsclient.cli.output import print_json_lines, say, table_option
+from jmsclient.cli.in_doubt import current_user, open_store, source_option
+from jmsclient.cli.output import echo, print_json_lines, table_option
 from jmsclient.cli.setting_options import SettingArgument, SettingOption, namespace_option
 from jmsclient.errors import ConfigurationError, IllegalStateError
 from jmsclient.worker.trigger_names import default_trigger_name
@@ -32,7 +32,7 @@ def history() -> None:
     """Inspect and maintain a history; check journals."""
 
 
-def of_a_history(command: Any) -> Any:
+def history_options(command: Any) -> Any:
     """The options by which a command is told which history to open."""
     for option in (
         namespace_option,
@@ -53,38 +53,38 @@ def of_a_history(command: Any) -> Any:
 @click.argument("id")
 @click.option("--trigger", metavar="NAME", required=True, help="The trigger's name; by default its destination.")
 @table_option
-@of_a_history
+@history_options
 def show(url: str | None, namespace: str, form: str, trigger: str, id: str) -> None:  # noqa: A002  the argument's name
     """Show a trigger's history entries for one message id."""
     from jmsclient.history.contract import SOURCES, stored_id, stored_id_from_listing
 
-    with _history(url, namespace) as store:
+    with _open_history(url, namespace) as store:
         scope = HistoryScope(store)
         trigger = scope.resolve(trigger, id)
-        asked = [(name, source) for name in dict.fromkeys((stored_id(id), stored_id_from_listing(id))) for source in SOURCES]
-        found = zip(asked, store.lookup_many(trigger, asked), strict=True)
-        entries = [_summary(trigger, id, source, entry) for (_, source), entry in found if entry is not None]
+        keys = [(name, source) for name in dict.fromkeys((stored_id(id), stored_id_from_listing(id))) for source in SOURCES]
+        results = zip(keys, store.lookup_many(trigger, keys), strict=True)
+        entries = [_summary(trigger, id, source, entry) for (_, source), entry in results if entry is not None]
         if not entries:
             scope.print_hints(trigger)
     if form == "json":
         print_json_lines(entries)
     elif not entries:
         verdict = ": it is New" if not scope.looks_mistyped(trigger) else f" of namespace {namespace}"
-        say(f"no record of {id} in trigger {trigger}{verdict}")
+        echo(f"no record of {id} in trigger {trigger}{verdict}")
     else:
         for entry in entries:
             for name, value in entry.items():
-                say(f"{name:<15} {value}{_UNITS.get(name, '')}")
+                echo(f"{name:<15} {value}{_UNITS.get(name, '')}")
     if not entries:
         raise click.exceptions.Exit(1)
 
 
 @history.command("stats")
 @table_option
-@of_a_history
+@history_options
 def stats(url: str | None, namespace: str, form: str) -> None:
     """Count a history's entries by state."""
-    with _history(url, namespace) as store:
+    with _open_history(url, namespace) as store:
         states = store.statistics()
         scope = HistoryScope(store)
         if "in_doubt" not in states and scope.other_namespaces:
@@ -93,25 +93,25 @@ def stats(url: str | None, namespace: str, form: str) -> None:
         click.echo(json.dumps(states, sort_keys=True))
         return
     for state, number in sorted(states.items()):
-        say(f"{state:<15} {number}")
+        echo(f"{state:<15} {number}")
     if not states:
-        say(f"namespace {namespace} is empty" if scope.other_namespaces else "the history is empty")
+        echo(f"namespace {namespace} is empty" if scope.other_namespaces else "the history is empty")
 
 
 @history.command("purge")
-@of_a_history
+@history_options
 def purge(url: str | None, namespace: str) -> None:
     """Remove entries past their history_ttl now. This also happens automatically, and is never needed on Redis."""
-    with _history(url, namespace) as store:
-        say(f"removed {store.purge_expired()}")
+    with _open_history(url, namespace) as store:
+        echo(f"removed {store.purge_expired()}")
 
 
 @history.command("forget")
 @click.argument("id")
 @click.option("--trigger", metavar="NAME", required=True, help="The trigger's name; by default its destination.")
 @click.option("--by", metavar="WHO", help="Name to record with the entry.  [default: the current user]")
-@of_source
-@of_a_history
+@source_option
+@history_options
 def forget_entry(url: str | None, namespace: str, source: str | None, by: str | None, trigger: str, id: str) -> None:  # noqa: A002
     """Forget that ID was completed, so that it is processed if you send it again.
 
@@ -119,16 +119,16 @@ def forget_entry(url: str | None, namespace: str, source: str | None, by: str | 
     """
     from jmsclient.history.forget import forget
 
-    who = by if by is not None else this_user()
-    with _history(url, namespace) as store:
+    user = by if by is not None else current_user()
+    with _open_history(url, namespace) as store:
         scope = HistoryScope(store)
         trigger = scope.resolve(trigger, id)
         try:
-            forget(store, trigger, id, who, source=source)
+            forget(store, trigger, id, user, source=source)
         except IllegalStateError as error:
             reason = str(error) if not scope.looks_mistyped(trigger) else f"no record of {id!r} in trigger {trigger!r}"
             raise IllegalStateError("; ".join([reason, *scope.hints(trigger)])) from error
-    say(f"{trigger} {id}: forgotten by {who}; it was acknowledged, so send it again to process it")
+    echo(f"{trigger} {id}: forgotten by {user}; it was acknowledged, so send it again to process it")
 
 
 @history.command("trust")
@@ -142,14 +142,14 @@ def trust(url: str, namespace: str, triggers: tuple[str, ...]) -> None:
 
     A new or restarted history may have lost entries, so it treats redelivered messages with no record as In Doubt.
     """
-    with _history(url, namespace) as store:
-        doubted = store.trust({*triggers, *map(default_trigger_name, triggers)})  # a new trigger has no entries to match
+    with _open_history(url, namespace) as store:
+        was_untrusted = store.trust({*triggers, *map(default_trigger_name, triggers)})  # a new trigger has no entries to match
         scope = HistoryScope(store)
         if not scope.triggers and scope.other_namespaces:
             scope.print_hints()
-    say(
+    echo(
         "the history is now trusted: messages with no record are New"
-        if doubted
+        if was_untrusted
         else "the history was already trusted: messages with no record are New"
     )
 
@@ -172,42 +172,42 @@ def check(journals: tuple[str, ...], history_ttl: float, form: str) -> int:
     """
     from jmsclient.exporters.journal_check import JournalCheck
 
-    checking = JournalCheck(history_ttl=history_ttl)
+    journal_check = JournalCheck(history_ttl=history_ttl)
     journals = tuple({os.path.realpath(name): name for name in journals}.values())  # each once, however often it is named
     for name in journals:
         with open(name, encoding="utf-8", errors="replace") as file:
-            read = checking.read(file)
-        if not read and os.path.getsize(name):  # nothing would be found in it, and that would be taken for clean
+            readable_lines = journal_check.read(file)
+        if not readable_lines and os.path.getsize(name):  # nothing would be found in it, and that would be taken for clean
             raise ConfigurationError(f"{name!r} is not a journal: none of its lines can be read")
-    report = checking.report()
+    report = journal_check.report()
     if not report.ids:
-        say("nothing was checked: these journals contain no message that was recorded in a history", err=True)
+        echo("nothing was checked: these journals contain no message that was recorded in a history", err=True)
     if form == "json":
         click.echo(json.dumps({**dataclasses.asdict(report), "clean": report.clean}))
     else:
-        for line in _lines(report, len(journals)):
-            say(line)
+        for line in _report_lines(report, len(journals)):
+            echo(line)
     return 0 if report.clean else 1
 
 
-def _lines(report: Report, journals: int) -> Iterable[str]:
-    for one in report.findings:
-        what = "" if one.id is None else f": trigger {one.trigger}, id {one.id}"
-        yield f"{'' if one.certain else 'perhaps '}{one.kind}{what}: {one.text}"
+def _report_lines(report: Report, journals: int) -> Iterable[str]:
+    for finding in report.findings:
+        subject = "" if finding.id is None else f": trigger {finding.trigger}, id {finding.id}"
+        yield f"{'' if finding.certain else 'perhaps '}{finding.kind}{subject}: {finding.text}"
     processes = f"{report.runs} processes ({report.cut} killed or still running)"
     yield f"{journals} journals, {report.lines} lines, {processes}, {report.ids} ids"
     if report.unreadable:
         yield f"{report.unreadable} lines cannot be read"
     if report.unfinished:
         yield f"{report.unfinished} ids were started and have no known end: they are in progress or abandoned"
-    certain = sum(one.certain for one in report.findings)
-    perhaps = len(report.findings) - certain
-    more = f", {perhaps} possibly caused by lines lost in a kill" if perhaps else ""
-    yield f"{'clean' if report.clean else f'{certain} findings'}{more}"
+    certain = sum(finding.certain for finding in report.findings)
+    uncertain = len(report.findings) - certain
+    suffix = f", {uncertain} possibly caused by lines lost in a kill" if uncertain else ""
+    yield f"{'clean' if report.clean else f'{certain} findings'}{suffix}"
 
 
 def _summary(trigger: str, id_: str, source: str, entry: Entry) -> dict[str, Any]:
-    known: dict[str, Any] = {
+    fields: dict[str, Any] = {
         "trigger": trigger,
         "id": id_,
         "id_source": source,
@@ -224,10 +224,10 @@ def _summary(trigger: str, id_: str, source: str, entry: Entry) -> dict[str, Any
         "decided_by": entry.decided_by,
         "version": entry.version,
     }
-    return {name: value for name, value in known.items() if value is not None}
+    return {name: value for name, value in fields.items() if value is not None}
 
 
-def _history(url: str | None, namespace: str) -> DocumentHistory:
+def _open_history(url: str | None, namespace: str) -> DocumentHistory:
     if not url:
         raise ConfigurationError("this command needs the worker's history: give --history, such as sqlite:history.db")
     return open_store(url, namespace)

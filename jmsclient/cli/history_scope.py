@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import cached_property
 
-from jmsclient.cli.output import say
+from jmsclient.cli.output import echo
 from jmsclient.history.contract import SOURCES, DocumentHistory, stored_id_from_listing
 from jmsclient.worker.trigger_names import default_trigger_name, match_trigger
 
@@ -62,7 +62,7 @@ class HistoryScope:
 
     def print_hints(self, trigger: str | None = None) -> None:
         """Print the hints to stderr, which keeps JSON output intact."""
-        say(*self.hints(trigger), err=True)
+        echo(*self.hints(trigger), err=True)
 
 
 def _names(names: Iterable[str]) -> str:

@@ -13,19 +13,19 @@ from typing import TYPE_CHECKING
 import click
 
 from jmsclient.cli.connection import open_connection, url_option
-from jmsclient.cli.output import print_json_lines, print_table, say, table_option
+from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
 
 if TYPE_CHECKING:
     from jmsclient.transport.administration import MessageHolder
 
 _COLUMNS = ("owner", "destination", "holds", "since", "host", "process", "address", "client")
-_COMES_BACK = {
+_OUTCOME_TEXTS = {
     "retry": "are requeued, counted as failed",
     "release": "are requeued, uncounted",
     "accept": "are discarded",
     "dead_letter": "go to the error destination",
 }
-_ENDS = {"nothing": "", "consumer": ", and that consumer is closed", "connection": ", and its whole connection is closed"}
+_CLOSE_TEXTS = {"nothing": "", "consumer": ", and that consumer is closed", "connection": ", and its whole connection is closed"}
 
 
 @click.command("stuck")
@@ -39,15 +39,15 @@ def stuck(destination: str | None, url: str | None, form: str) -> None:
     """
     from jmsclient.destination import parse_destination
 
-    where = None if destination is None else parse_destination(destination)
+    parsed = None if destination is None else parse_destination(destination)
     with open_connection(url, "destinations stuck") as connection:
-        holders = connection.administration.holders(where)
+        holders = connection.administration.holders(parsed)
     if form == "json":
-        print_json_lines(asdict(one) for one in holders)
+        print_json_lines(asdict(holder) for holder in holders)
     elif holders:
-        print_table(_COLUMNS, [_cells(one) for one in holders])
+        print_table(_COLUMNS, [_cells(holder) for holder in holders])
     else:
-        say("no consumer holds a message", err=True)
+        echo("no consumer holds a message", err=True)
 
 
 @click.command("release")
@@ -61,28 +61,28 @@ def release(owner: str, *, yes: bool, url: str | None) -> None:
     """
     with open_connection(url, "destinations release") as connection:
         administration = connection.administration
-        held = [one for one in administration.holders() if one.owner == owner]
+        held = [holder for holder in administration.holders() if holder.owner == owner]
         if not held:
             raise click.ClickException(f"no owner named {owner!r} holds a message; see jmsclient destinations stuck")
-        say(_consequence(held), err=True)
+        echo(_describe_release(held), err=True)
         if not yes:
             click.confirm("Continue?", abort=True, err=True)
         count = administration.recover_stuck(owner, held[0].outcomes[0])
-    say(f"{owner} no longer holds {_messages(count)}")
+    echo(f"{owner} no longer holds {_format_count(count)}")
 
 
-def _consequence(held: Sequence[MessageHolder]) -> str:
-    one = held[0]
-    what = " and ".join(f"{_messages(part.messages)} of {part.destination}" for part in held)
-    who = one.owner if one.host is None else f"{one.owner} ({one.host}, process {one.process})"
-    return f"{who} holds {what}: all of them {_COMES_BACK[one.outcomes[0]]}{_ENDS[one.ends]}"
+def _describe_release(held: Sequence[MessageHolder]) -> str:
+    holder = held[0]
+    messages = " and ".join(f"{_format_count(part.messages)} of {part.destination}" for part in held)
+    owner = holder.owner if holder.host is None else f"{holder.owner} ({holder.host}, process {holder.process})"
+    return f"{owner} holds {messages}: all of them {_OUTCOME_TEXTS[holder.outcomes[0]]}{_CLOSE_TEXTS[holder.ends]}"
 
 
-def _messages(count: int) -> str:
+def _format_count(count: int) -> str:
     return f"{count} message{'' if count == 1 else 's'}"
 
 
-def _cells(one: MessageHolder) -> list[str]:
-    since = None if one.since is None else time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(one.since))
-    values = (one.owner, one.destination, one.messages, since, one.host, one.process, one.address, one.client)
+def _cells(holder: MessageHolder) -> list[str]:
+    since = None if holder.since is None else time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(holder.since))
+    values = (holder.owner, holder.destination, holder.messages, since, holder.host, holder.process, holder.address, holder.client)
     return ["unknown" if value is None else str(value) for value in values]

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from jmsclient.cli.history_scope import HistoryScope
-from jmsclient.cli.message_format import say_fields
-from jmsclient.cli.output import print_json_lines, print_table, say, table_option
+from jmsclient.cli.message_format import print_fields
+from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
 from jmsclient.cli.setting_options import history_option, namespace_option
 from jmsclient.errors import ConfigurationError, printable
 from jmsclient.message import Message
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from jmsclient.history import DocumentHistory
     from jmsclient.history.contract import ParkedMessage
 
-MANY = 1_000_000_000
+NO_LIMIT = 1_000_000_000
 
 
 @click.group()
@@ -35,7 +35,7 @@ def in_doubt() -> None:
     """List, inspect and resolve In Doubt messages."""
 
 
-def of_a_history(command: Any) -> Any:
+def history_options(command: Any) -> Any:
     """The options that all of them have."""
     for option in (
         click.option("--trigger", metavar="NAME", help="Only messages of this trigger."),
@@ -46,36 +46,36 @@ def of_a_history(command: Any) -> Any:
     return command
 
 
-of_source = click.option("--source", metavar="NAME", help="Source of the id, if two messages share it: uuid, JMSMessageID, …")
+source_option = click.option("--source", metavar="NAME", help="Source of the id, if two messages share it: uuid, JMSMessageID, …")
 
 
 @in_doubt.command("list")
 @click.option("--decided", is_flag=True, help="List decided messages that are waiting for a worker instead.")
 @table_option
-@of_a_history
+@history_options
 def list_parked(history: str | None, namespace: str, trigger: str | None, form: str, *, decided: bool) -> None:
     """List the parked messages, oldest first."""
     with open_store(history, namespace) as store:
         scope = HistoryScope(store)
         trigger = scope.resolve(trigger) if trigger else None
-        parked = store.decided(trigger, limit=MANY) if decided else store.in_doubt(trigger)
+        parked = store.decided(trigger, limit=NO_LIMIT) if decided else store.in_doubt(trigger)
         if not parked:
             scope.print_hints(trigger)
     if form == "json":
-        print_json_lines(_summary(one) for one in parked)
+        print_json_lines(_summary(message) for message in parked)
     elif not parked:
-        said = "no decided messages are waiting" if decided else "no In Doubt messages"
-        said += f" of trigger {trigger}" if trigger else ""
-        say(f"{said} in namespace {namespace}" if scope.other_namespaces and not scope.triggers else said)
+        text = "no decided messages are waiting" if decided else "no In Doubt messages"
+        text += f" of trigger {trigger}" if trigger else ""
+        echo(f"{text} in namespace {namespace}" if scope.other_namespaces and not scope.triggers else text)
     else:
-        _table(parked, decided=decided)
+        _print_parked(parked, decided=decided)
 
 
 @in_doubt.command("show")
 @click.argument("id")
 @table_option
-@of_source
-@of_a_history
+@source_option
+@history_options
 def show_parked(
     history: str | None,
     namespace: str,
@@ -86,16 +86,16 @@ def show_parked(
 ) -> None:
     """Show why a message is In Doubt, with its headers, properties and body."""
     with open_store(history, namespace) as store:
-        found = _find(store, HistoryScope(store), trigger, source, id)
-    whole = _summary(found) | fields_of(parked_message(found))
-    outgoing = [fields_of(Message.received(content, 1)) for _, content in outgoing_of(found) or ()]
+        parked = _find(store, HistoryScope(store), trigger, source, id)
+    details = _summary(parked) | fields_of(parked_message(parked))
+    outgoing = [fields_of(Message.received(content, 1)) for _, content in outgoing_of(parked) or ()]
     if form == "json":
-        print_json_lines([whole | {"outgoing": outgoing} if outgoing else whole])
+        print_json_lines([details | {"outgoing": outgoing} if outgoing else details])
         return
-    say_fields(whole)
+    print_fields(details)
     for number, fields in enumerate(outgoing, 1):
-        say("", f"unconfirmed outgoing message {number} of {len(outgoing)}")
-        say_fields(fields)
+        echo("", f"unconfirmed outgoing message {number} of {len(outgoing)}")
+        print_fields(fields)
 
 
 @in_doubt.command("decide")
@@ -104,8 +104,8 @@ def show_parked(
 @click.option("--duplicate", is_flag=True, help="The message was processed: mark it as completed.")
 @click.option("--send-again", "send", is_flag=True, help="Send its unconfirmed outgoing messages; do not run the handler.")
 @click.option("--by", metavar="WHO", help="Name to record with the decision.  [default: the current user]")
-@of_source
-@of_a_history
+@source_option
+@history_options
 def decide_parked(
     history: str | None,
     namespace: str,
@@ -124,22 +124,22 @@ def decide_parked(
             "give one decision: --new runs the handler, --duplicate marks it as completed, --send-again sends its messages"
         )
     decision = "new" if new else "duplicate" if duplicate else "send again"
-    who = by if by is not None else this_user()
+    user = by if by is not None else current_user()
     with open_store(history, namespace) as store:
         scope = HistoryScope(store)
-        found = [_find(store, scope, trigger, source, id_) for id_ in ids]  # all or, where one cannot be found, none
+        messages = [_find(store, scope, trigger, source, id_) for id_ in ids]  # all or, where one cannot be found, none
         if send:
-            for one in found:
-                check_can_send_again(one)
-        for one in found:
+            for message in messages:
+                check_can_send_again(message)
+        for message in messages:
             if send:
-                send_again(store, one, who)
+                send_again(store, message, user)
             else:
-                store.decide(one.trigger, one.id, decision, who, source=one.source)
-            say(f"{one.trigger} {one.id}: {decision}, decided by {who}")
+                store.decide(message.trigger, message.id, decision, user, source=message.source)
+            echo(f"{message.trigger} {message.id}: {decision}, decided by {user}")
 
 
-def this_user() -> str:
+def current_user() -> str:
     """Who runs this, and where."""
     return f"{getpass.getuser()}@{socket.gethostname()}"
 
@@ -150,21 +150,27 @@ def _find(store: DocumentHistory, scope: HistoryScope, trigger: str | None, sour
 
     trigger = scope.resolve(trigger, id_) if trigger else None
     names = (id_, stored_id(id_))
-    listed = [one for one in (*store.in_doubt(trigger), *store.decided(trigger, limit=MANY)) if source in (None, one.source)]
-    meant = [one for one in listed if one.id in names] or [one for one in listed if printable(one.id) == id_]  # as it was shown
-    of_that_id = {(one.trigger, one.source): one for one in meant}
-    found = list(of_that_id.values())
-    if not found:
+    listed = [
+        message
+        for message in (*store.in_doubt(trigger), *store.decided(trigger, limit=NO_LIMIT))
+        if source in (None, message.source)
+    ]
+    matches = [message for message in listed if message.id in names] or [
+        message for message in listed if printable(message.id) == id_
+    ]  # as it was shown
+    unique = {(message.trigger, message.source): message for message in matches}
+    candidates = list(unique.values())
+    if not candidates:
         raise click.ClickException(
             "; ".join([f"no message {id_!r} is In Doubt", *scope.hints(trigger), "see: jmsclient in-doubt list"])
         )
-    triggers = {one.trigger for one in found}
+    triggers = {message.trigger for message in candidates}
     if len(triggers) > 1:
         raise ConfigurationError(f"{id_!r} is In Doubt in {len(triggers)} triggers ({', '.join(sorted(triggers))}); give --trigger")
-    if len(found) > 1:
-        sources = ", ".join(sorted(one.source for one in found))
+    if len(candidates) > 1:
+        sources = ", ".join(sorted(message.source for message in candidates))
         raise ConfigurationError(f"{id_!r} is parked under several id sources ({sources}); give --source")
-    return found[0]
+    return candidates[0]
 
 
 def open_store(url: str | None, namespace: str) -> DocumentHistory:
@@ -184,28 +190,30 @@ def open_store(url: str | None, namespace: str) -> DocumentHistory:
     return open_history(url, namespace=namespace)
 
 
-def _summary(one: ParkedMessage) -> dict[str, Any]:
+def _summary(message: ParkedMessage) -> dict[str, Any]:
     return {
-        "trigger": one.trigger,
-        "id": one.id,
-        "id_source": one.source,
-        "reason": one.reason,
-        "delivery_count": one.delivery_count,
-        "attempt": one.attempt,
-        "age": round(one.age, 3),
-        "copies": one.copies,
-        "owner": one.owner,
-        "decision": one.decision,
-        "decided_by": one.decided_by,
-        "decided": None if one.decision is None else round(one.decided, 3),
+        "trigger": message.trigger,
+        "id": message.id,
+        "id_source": message.source,
+        "reason": message.reason,
+        "delivery_count": message.delivery_count,
+        "attempt": message.attempt,
+        "age": round(message.age, 3),
+        "copies": message.copies,
+        "owner": message.owner,
+        "decision": message.decision,
+        "decided_by": message.decided_by,
+        "decided": None if message.decision is None else round(message.decided, 3),
     }
 
 
-def _table(parked: list[ParkedMessage], *, decided: bool) -> None:
-    more = ("decision", "by", "decided") if decided else ()
-    print_table(("trigger", "id", "reason", "count", "age", "copies", *more), [_cells(one, decided) for one in parked])
+def _print_parked(parked: list[ParkedMessage], *, decided: bool) -> None:
+    extra_columns = ("decision", "by", "decided") if decided else ()
+    print_table(
+        ("trigger", "id", "reason", "count", "age", "copies", *extra_columns), [_cells(message, decided) for message in parked]
+    )
 
 
-def _cells(one: ParkedMessage, decided: bool) -> list[str]:
-    cells = [one.trigger, one.id, one.reason, str(one.delivery_count), f"{one.age:.0f} s", str(one.copies)]
-    return cells + ([one.decision or "", one.decided_by or "", f"{one.decided:.0f} s"] if decided else [])
+def _cells(message: ParkedMessage, decided: bool) -> list[str]:
+    cells = [message.trigger, message.id, message.reason, str(message.delivery_count), f"{message.age:.0f} s", str(message.copies)]
+    return cells + ([message.decision or "", message.decided_by or "", f"{message.decided:.0f} s"] if decided else [])

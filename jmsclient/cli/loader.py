@@ -25,16 +25,18 @@ def load_worker(address: str, app_dir: str) -> Worker:
         raise ConfigurationError(f"{address!r}: expected MODULE:WORKER, such as app:worker for `worker = Worker(…)` in app.py")
     if not os.path.isdir(app_dir):
         raise ConfigurationError(f"--app-dir {app_dir!r}: there is no such folder; give the one that {name}.py is in")
-    found: object = _import(name, app_dir)
-    module = found
+    target: object = _import(name, app_dir)
+    module = target
     for part in path.split("."):
         try:
-            found = getattr(found, part)
+            target = getattr(target, part)
         except AttributeError:
-            raise ConfigurationError(f"{address!r}: module {name!r} has no {path!r}; {_workers_of(module)}") from None
-    if not isinstance(found, Worker):
-        raise ConfigurationError(f"{address!r} is a {type(found).__name__}, expected a jmsclient.Worker; {_workers_of(module)}")
-    return found
+            raise ConfigurationError(f"{address!r}: module {name!r} has no {path!r}; {_describe_workers(module)}") from None
+    if not isinstance(target, Worker):
+        raise ConfigurationError(
+            f"{address!r} is a {type(target).__name__}, expected a jmsclient.Worker; {_describe_workers(module)}"
+        )
+    return target
 
 
 def _import(name: str, app_dir: str) -> ModuleType:
@@ -48,12 +50,12 @@ def _import(name: str, app_dir: str) -> ModuleType:
             raise ConfigurationError(
                 f"there is no module {name!r} in {os.path.abspath(app_dir)}; set --app-dir to its folder"
             ) from error
-        raise ConfigurationError(_import_failed(name, error)) from error
+        raise ConfigurationError(_describe_import_error(name, error)) from error
     except Exception as error:
-        raise ConfigurationError(_import_failed(name, error)) from error
+        raise ConfigurationError(_describe_import_error(name, error)) from error
 
 
-def _import_failed(name: str, error: Exception) -> str:
+def _describe_import_error(name: str, error: Exception) -> str:
     """The error and the line of the application's own code that it came from."""
     if isinstance(error, SyntaxError):
         return f"module {name!r} cannot be imported: {error.msg} ({error.filename}, line {error.lineno})"
@@ -63,10 +65,10 @@ def _import_failed(name: str, error: Exception) -> str:
         *(sysconfig.get_path(kind) for kind in ("stdlib", "purelib", "platlib")),
         str(Path(__file__).parents[1]) + os.sep,
     )
-    last = next((one for one in reversed(frames) if not one.filename.startswith(installed)), frames[-1])
+    last = next((frame for frame in reversed(frames) if not frame.filename.startswith(installed)), frames[-1])
     return f"module {name!r} cannot be imported: {type(error).__name__}: {error} ({last.filename}, line {last.lineno})"
 
 
-def _workers_of(module: object) -> str:
+def _describe_workers(module: object) -> str:
     names = [name for name, value in vars(module).items() if isinstance(value, Worker)]
     return f"its workers: {', '.join(names)}" if names else "there is no Worker in it: add `worker = Worker(…)`"

@@ -90,31 +90,31 @@ def main(arguments: Sequence[str] | None = None) -> int:
     use_utf8_output()
     try:
         result = jmsclient.main(arguments, prog_name="jmsclient", standalone_mode=False, windows_expand_args=False)
-    except click.exceptions.NoArgsIsHelpError as asked:
-        asked.show()
+    except click.exceptions.NoArgsIsHelpError as help_request:
+        help_request.show()
         return USAGE
-    except click.ClickException as wrong:
-        complain(_with_hint(wrong))
-        return wrong.exit_code
-    except (ConfigurationError, StoreError, UnsupportedFeatureError) as wrong:
-        complain(str(wrong))
+    except click.ClickException as error:
+        print_error(_with_hint(error))
+        return error.exit_code
+    except (ConfigurationError, StoreError, UnsupportedFeatureError) as error:
+        print_error(str(error))
         return USAGE
-    except JmsClientError as failed:
-        complain(f"{type(failed).__name__}: {failed}")
+    except JmsClientError as failure:
+        print_error(f"{type(failure).__name__}: {failure}")
         return FAILED
     except (click.Abort, KeyboardInterrupt):
-        complain("interrupted")
+        print_error("interrupted")
         return INTERRUPTED
     return result if isinstance(result, int) else DONE
 
 
-def complain(text: str) -> None:
+def print_error(text: str) -> None:
     """One line on stderr, whatever the text has in it."""
     click.echo(f"jmsclient: {printable(' '.join(text.split()))}", err=True)
 
 
-def _with_hint(wrong: click.ClickException) -> str:
-    text = wrong.format_message()
-    if isinstance(wrong, click.UsageError) and wrong.ctx is not None:
-        text = f"{text.rstrip('.')} (see {wrong.ctx.command_path} --help)"
+def _with_hint(error: click.ClickException) -> str:
+    text = error.format_message()
+    if isinstance(error, click.UsageError) and error.ctx is not None:
+        text = f"{text.rstrip('.')} (see {error.ctx.command_path} --help)"
     return text

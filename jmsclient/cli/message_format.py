@@ -10,15 +10,15 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from jmsclient.cli.output import json_of, say
+from jmsclient.cli.output import echo, format_json
 from jmsclient.errors import printable
-from jmsclient.operations.browse import TIME_HEADERS, fields_of, moment, unparsed_body
+from jmsclient.operations.browse import TIME_HEADERS, fields_of, unparsed_body, valid_timestamp
 from jmsclient.trigger.execution.dead_letters import FAILED_AT
 
 if TYPE_CHECKING:
     from jmsclient.message import Message
 
-OURS = "JMS_jmsclient_"
+PROPERTY_PREFIX = "JMS_jmsclient_"
 FORMATS = ("text", "json")
 format_option = click.option(
     "--format",
@@ -30,33 +30,33 @@ format_option = click.option(
 )
 
 
-def line_of(message: Message, form: str) -> str:
+def format_message(message: Message, form: str) -> str:
     """The message in a form. Raises MessageFormatError for a body that cannot be decoded."""
     if form == "json":
-        return json_of(fields_of(message))
+        return format_json(fields_of(message))
     return printable(_text_of(unparsed_body(message)))
 
 
-def say_fields(fields: Mapping[str, Any]) -> None:
+def print_fields(fields: Mapping[str, Any]) -> None:
     """A whole message for people, a field a line. Its properties are indented, so that none passes for a header or the body."""
     for name, value in fields.items():
         if name == "properties":
-            say(name)
-            for key, one in value.items():
-                _say_field(f"  {key.removeprefix(OURS)}", one, is_time=key == FAILED_AT)
+            echo(name)
+            for key, property_value in value.items():
+                _print_field(f"  {key.removeprefix(PROPERTY_PREFIX)}", property_value, is_time=key == FAILED_AT)
         else:
-            _say_field(name, value, is_time=name in TIME_HEADERS)
+            _print_field(name, value, is_time=name in TIME_HEADERS)
 
 
-def _say_field(name: str, value: object, *, is_time: bool) -> None:
+def _print_field(name: str, value: object, *, is_time: bool) -> None:
     text = "-" if value is None else (is_time and local_time(value)) or _text_of(value)
-    say(*(f"{name if number == 0 else '':<23} {line}" for number, line in enumerate(text.split("\n"))))
+    echo(*(f"{name if number == 0 else '':<23} {line}" for number, line in enumerate(text.split("\n"))))
 
 
 def local_time(value: object) -> str | None:
     """A time that a sender gave, as this machine's date and time with their offset from UTC; None where it is no time."""
-    at = moment(value)
-    return None if at is None else datetime.fromtimestamp(at).astimezone().isoformat(" ", "seconds")
+    timestamp = valid_timestamp(value)
+    return None if timestamp is None else datetime.fromtimestamp(timestamp).astimezone().isoformat(" ", "seconds")
 
 
 def write_line(text: str) -> None:
@@ -67,7 +67,7 @@ def write_line(text: str) -> None:
     sys.stdout.buffer.flush()
 
 
-def nobody_reads() -> None:
+def discard_stdout() -> None:
     """Stdout is closed at the other end: let the end of the process not stumble over it."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
@@ -77,4 +77,4 @@ def _text_of(body: Any) -> str:
         return ""
     if isinstance(body, bytes):
         return body.decode("utf-8", "backslashreplace")
-    return body if isinstance(body, str) else json_of(body, ensure_ascii=False)
+    return body if isinstance(body, str) else format_json(body, ensure_ascii=False)

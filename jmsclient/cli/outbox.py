@@ -10,9 +10,9 @@ from typing import Any
 
 import click
 
-from jmsclient.cli.connection import reachable_url, url_option
+from jmsclient.cli.connection import checked_url, url_option
 from jmsclient.cli.logs import set_up_logging
-from jmsclient.cli.output import print_json_lines, print_table, say, table_option
+from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
 from jmsclient.cli.setting_options import SettingOption, namespace_option
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError, MessageFormatError
@@ -58,7 +58,7 @@ class _ConnectionWatcher:
 @_store_options
 def run_relay(url: str | None, database: str | None, namespace: str) -> int:
     """Send the messages of application code and of all triggers until stopped."""
-    urls, listener, settings = parse_places(reachable_url(url, "outbox run", make=True)), _ConnectionWatcher(), read_settings()
+    urls, listener, settings = parse_places(checked_url(url, "outbox run", create=True)), _ConnectionWatcher(), read_settings()
     set_up_logging(settings["log_level"], settings["log_format"])
     connector = Connector(urls, listener, clock=SYSTEM_CLOCK, timeout=30.0, name=namespace)
 
@@ -68,20 +68,20 @@ def run_relay(url: str | None, database: str | None, namespace: str) -> int:
 
     with _open(database, namespace) as store, Signals(stop):
         try:
-            transport = connector.patiently(lambda: None)
+            transport = connector.connect_with_retries(lambda: None)
         except StoppedEarly:
             return 0
         try:
             with Relay(store, transport, None, on_failed=listener.wakeup.wake) as relay:
-                say(f"relaying the outbox of namespace {namespace}", err=True)
+                echo(f"relaying the outbox of namespace {namespace}", err=True)
                 with suppress(HistoryUnavailableError):  # the relay reports an outage and waits for its end
-                    _name_other_namespaces(store)
+                    _print_other_namespaces(store)
                 listener.wakeup.wait()
         finally:
             transport.close(SYSTEM_CLOCK.deadline(CLOSE_TIMEOUT))
     if listener.error is not None:
         raise listener.error
-    say(f"{relay.sent} sent", err=True)
+    echo(f"{relay.sent} sent", err=True)
     return int(relay.error is not None)
 
 
@@ -91,10 +91,10 @@ def run_relay(url: str | None, database: str | None, namespace: str) -> int:
 def show_backlog(database: str | None, namespace: str, form: str) -> None:
     """Show the number and age of unsent messages."""
     with _open(database, namespace) as store:
-        rows = [asdict(one) | {"age": round(one.age, 1)} for one in _backlog(store)]
+        rows = [asdict(backlog) | {"age": round(backlog.age, 1)} for backlog in _backlog(store)]
         columns = ("trigger", "destination", "waiting", "refused", "held", "age")
-        _print(rows, columns, form, f"the outbox of namespace {namespace} is empty")
-        _name_other_namespaces(store)
+        _print_rows(rows, columns, form, f"the outbox of namespace {namespace} is empty")
+        _print_other_namespaces(store)
 
 
 @outbox.command("list")
@@ -103,9 +103,11 @@ def show_backlog(database: str | None, namespace: str, form: str) -> None:
 def list_refused(database: str | None, namespace: str, form: str) -> None:
     """List the messages that the broker refused. JSON includes their contents."""
     with _open(database, namespace) as store:
-        rows = [_describe(one) for one in _refused(store)]
-        _print(rows, ("trigger", "destination", "uuid", "key", "reason"), form, f"no message is set aside in namespace {namespace}")
-        _name_other_namespaces(store)
+        rows = [_describe(message) for message in _refused(store)]
+        _print_rows(
+            rows, ("trigger", "destination", "uuid", "key", "reason"), form, f"no message is set aside in namespace {namespace}"
+        )
+        _print_other_namespaces(store)
 
 
 @outbox.command("retry")
@@ -116,7 +118,7 @@ def retry_refused(database: str | None, namespace: str, uuids: tuple[str, ...], 
     """Send refused messages again, followed by those held behind them."""
     if bool(uuids) == everything:
         raise click.UsageError("give either UUIDs or --all")
-    say(f"{_resolve(database, namespace, uuids, retry=True)} queued again")
+    echo(f"{_resolve(database, namespace, uuids, retry=True)} queued again")
 
 
 @outbox.command("drop")
@@ -124,17 +126,17 @@ def retry_refused(database: str | None, namespace: str, uuids: tuple[str, ...], 
 @_store_options
 def drop_refused(database: str | None, namespace: str, uuids: tuple[str, ...]) -> None:
     """Delete refused messages, and send those held behind them."""
-    say(f"{_resolve(database, namespace, uuids, retry=False)} dropped")
+    echo(f"{_resolve(database, namespace, uuids, retry=False)} dropped")
 
 
 def _resolve(database: str | None, namespace: str, uuids: tuple[str, ...], *, retry: bool) -> int:
     with _open(database, namespace) as store:
-        found = [(_describe(one)["uuid"], one) for one in _refused(store)]
-        _name_other_namespaces(store)
+        by_uuid = [(_describe(refused)["uuid"], refused) for refused in _refused(store)]
+        _print_other_namespaces(store)
         wanted = set(uuids)
-        for unknown in sorted(wanted - {uuid for uuid, _ in found}):
+        for unknown in sorted(wanted - {uuid for uuid, _ in by_uuid}):
             raise click.ClickException(f"no refused message has the uuid {unknown!r}; see: jmsclient outbox list")
-        chosen = [one for uuid, one in found if not wanted or uuid in wanted]
+        chosen = [refused for uuid, refused in by_uuid if not wanted or uuid in wanted]
         for message in chosen:
             store.resolve(message, retry=retry)
     return len(chosen)
@@ -154,11 +156,11 @@ def _open(url: str | None, namespace: str) -> Iterator[OutboxStore]:
 
 
 def _backlog(store: OutboxStore) -> list[OutboxBacklog]:
-    return [one for trigger in store.triggers() for one in store.backlog(trigger)]
+    return [backlog for trigger in store.triggers() for backlog in store.backlog(trigger)]
 
 
 def _refused(store: OutboxStore) -> list[RefusedMessage]:
-    queues = [OutboxQueue(one.trigger, one.destination) for one in _backlog(store) if one.refused]
+    queues = [OutboxQueue(backlog.trigger, backlog.destination) for backlog in _backlog(store) if backlog.refused]
     return [message for queue in queues for message in store.refused(queue, NO_LIMIT)]
 
 
@@ -170,15 +172,15 @@ def _describe(refused: RefusedMessage) -> dict[str, Any]:
     return fields | refused.queue._asdict() | {"key": refused.key, "reason": refused.reason}
 
 
-def _print(rows: list[dict[str, Any]], columns: tuple[str, ...], form: str, if_empty: str) -> None:
+def _print_rows(rows: list[dict[str, Any]], columns: tuple[str, ...], form: str, if_empty: str) -> None:
     if form == "json":
         print_json_lines(rows)
     elif rows:
         print_table(columns, [[str(row[name]) or "-" for name in columns] for row in rows])
     else:
-        say(if_empty)
+        echo(if_empty)
 
 
-def _name_other_namespaces(store: OutboxStore) -> None:
+def _print_other_namespaces(store: OutboxStore) -> None:
     if others := ", ".join(map(repr, store.other_namespaces())):
-        say(f"other namespaces have unsent messages: {others} (select one with --namespace or JMSCLIENT_NAMESPACE)", err=True)
+        echo(f"other namespaces have unsent messages: {others} (select one with --namespace or JMSCLIENT_NAMESPACE)", err=True)

@@ -21,11 +21,11 @@ table_option = click.option(
     show_default=True,
     help="Print a table, or one JSON object per line.",
 )
-_TEXT_OR_NO_NUMBER = re.compile(r'("(?:[^"\\]+|\\.)*")|NaN|-?Infinity')
-WIDE = 10_000  # columns of a table that is not shown on a terminal: nothing is cut, so that grep finds it
+_STRING_OR_NON_FINITE = re.compile(r'("(?:[^"\\]+|\\.)*")|NaN|-?Infinity')
+PIPED_TABLE_WIDTH = 10_000  # columns of a table that is not shown on a terminal: nothing is cut, so that grep finds it
 
 
-def say(*lines: str, err: bool = False) -> None:
+def echo(*lines: str, err: bool = False) -> None:
     """Lines for people: on stdout, or on stderr. All that a command says goes this way, but for JSON and messages."""
     if lines:
         click.echo("\n".join(map(printable, lines)), err=err)
@@ -34,18 +34,18 @@ def say(*lines: str, err: bool = False) -> None:
 def print_json_lines(rows: Iterable[Mapping[str, object]]) -> None:
     """A list for programs, on stdout: one JSON object a line, and nothing at all for an empty list."""
     for row in rows:
-        click.echo(json_of(row))
+        click.echo(format_json(row))
 
 
-def json_of(value: object, *, ensure_ascii: bool = True) -> str:
+def format_json(value: object, *, ensure_ascii: bool = True) -> str:
     """One line of JSON, whatever a sender has put in: bytes become `{"$bytes": BASE64}`, and NaN and the infinities texts."""
-    text = json.dumps(value, ensure_ascii=ensure_ascii, default=_encoded)
+    text = json.dumps(value, ensure_ascii=ensure_ascii, default=_json_default)
     if "NaN" in text or "Infinity" in text:
-        return _TEXT_OR_NO_NUMBER.sub(lambda found: found[1] or f'"{found[0]}"', text)
+        return _STRING_OR_NON_FINITE.sub(lambda match: match[1] or f'"{match[0]}"', text)
     return text
 
 
-def _encoded(value: object) -> object:
+def _json_default(value: object) -> object:
     return {"$bytes": base64.b64encode(value).decode("ascii")} if isinstance(value, bytes) else repr(value)
 
 
@@ -57,7 +57,7 @@ def print_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
 
     console = Console()
     if not console.is_terminal:
-        console = Console(width=WIDE)
+        console = Console(width=PIPED_TABLE_WIDTH)
     table = Table(*columns, box=None, pad_edge=False)
     for row in rows:
         table.add_row(*[Text(printable(cell)) for cell in row])

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from jmsclient.cli.output import UNKNOWN, print_table, say
+from jmsclient.cli.output import UNKNOWN, echo, print_table
 from jmsclient.cli.setting_options import SettingArgument
 from jmsclient.errors import printable
 
@@ -40,27 +40,27 @@ def probe(url: str, *, queue: str | None, error_queue: str | None, output: str) 
     from jmsclient.transport.registry import find_backend, parse_url, with_password
 
     endpoint = with_password(parse_url(url))
-    request = ProbeRequest(queue=queue, error_queue=error_queue, tell=lambda text: say(f"measuring: {text}", err=True))
+    request = ProbeRequest(queue=queue, error_queue=error_queue, tell=lambda text: echo(f"measuring: {text}", err=True))
     report = find_backend(endpoint.scheme).probe(endpoint, request)
-    _tell(report)
+    _print_report(report)
     if not report.document:  # this backend reads no capabilities file
         return
     try:
         Path(output).write_text(json.dumps(report.document, indent=2) + "\n", encoding="utf-8")
     except OSError as error:
         raise click.ClickException(f"{output} cannot be written: {error.strerror or error}") from error
-    say(f"wrote {output}; to use it, connect with ?capabilities={output}", err=True)
+    echo(f"wrote {output}; to use it, connect with ?capabilities={output}", err=True)
 
 
-def _tell(report: ProbeReport) -> None:
-    say(f"{report.peer.product} {report.peer.version}".strip())
-    rows = [(one.question, _cell(one.measured), _cell(one.assumed), one.seen) for one in report.findings]
+def _print_report(report: ProbeReport) -> None:
+    echo(f"{report.peer.product} {report.peer.version}".strip())
+    rows = [(finding.question, _cell(finding.measured), _cell(finding.assumed), finding.seen) for finding in report.findings]
     print_table(_COLUMNS, rows)
-    for one in report.findings:
-        if one.differs:
-            say(f"differs: {one.question}: {_cell(one.measured)}, but jmsclient assumes {_cell(one.assumed)}")
-    for left in report.left:
-        say(f"left on the broker: {left}", err=True)
+    for finding in report.findings:
+        if finding.differs:
+            echo(f"differs: {finding.question}: {_cell(finding.measured)}, but jmsclient assumes {_cell(finding.assumed)}")
+    for leftover in report.left:
+        echo(f"left on the broker: {leftover}", err=True)
 
 
 def _cell(value: Value) -> str:

@@ -14,7 +14,7 @@ import click
 
 from jmsclient.cli.connection import open_connection, url_option
 from jmsclient.cli.interrupts import DeferredInterrupts
-from jmsclient.cli.message_format import format_option, line_of, nobody_reads, write_line
+from jmsclient.cli.message_format import discard_stdout, format_message, format_option, write_line
 from jmsclient.cli.send import read_seconds
 from jmsclient.errors import ConfigurationError, JmsClientError
 from jmsclient.jms.receiving.acknowledgement import settle_by_receiver
@@ -28,9 +28,9 @@ if TYPE_CHECKING:
     from jmsclient.jms.consumer import MessageConsumer
     from jmsclient.message import Message
 
-WINDOW = 10
+PREFETCH = 10
 """Messages that wait for this command at most: others may be quicker than a terminal."""
-GROUP = 100
+ACK_BATCH_SIZE = 100
 """Written lines after which their messages are acknowledged, at the latest; at once where none follows."""
 _FAILED = 1
 
@@ -62,26 +62,26 @@ def receive(
     from jmsclient import AcknowledgeMode
     from jmsclient.destination import parse_destination
 
-    where = parse_destination(destination)
-    wanted, wait = _checked(count, everything, follow, timeout)
+    source = parse_destination(destination)
+    limit, wait = _limit_and_timeout(count, everything, follow, timeout)
     with open_connection(url, "receive") as connection:
         session = connection.create_session(AcknowledgeMode.INDIVIDUAL)
-        consumer = session.create_consumer(where, selector, prefetch=min(WINDOW, wanted or WINDOW))
-        _end_on_terminate()
+        consumer = session.create_consumer(source, selector, prefetch=min(PREFETCH, limit or PREFETCH))
+        _interrupt_on_sigterm()
         try:
             with DeferredInterrupts() as interrupts:
-                taken = _Taking(consumer, form, interrupts).take(wanted, wait)
+                received = _MessagePrinter(consumer, form, interrupts).run(limit, wait)
         except BrokenPipeError:
-            nobody_reads()
+            discard_stdout()
             return _FAILED
-        why = "; its consumption is paused" if _is_paused(connection, where) else ""
-    if wanted is not None and taken < wanted:
-        missing = f"{taken} of {wanted} messages" if taken else "no message"
-        raise click.ClickException(f"{missing} came from {where.address} within {wait or 0.0:g} s{why}")
+        hint = "; its consumption is paused" if _is_paused(connection, source) else ""
+    if limit is not None and received < limit:
+        missing = f"{received} of {limit} messages" if received else "no message"
+        raise click.ClickException(f"{missing} came from {source.address} within {wait or 0.0:g} s{hint}")
     return 0
 
 
-def _checked(count: int | None, everything: bool, follow: bool, timeout: float | None) -> tuple[int | None, float | None]:
+def _limit_and_timeout(count: int | None, everything: bool, follow: bool, timeout: float | None) -> tuple[int | None, float | None]:
     """How many (None: no limit), and how long each is waited for (None: for ever). Raises ConfigurationError."""
     if everything and (count is not None or follow):
         raise ConfigurationError("--all cannot be combined with --count or --follow")
@@ -93,16 +93,16 @@ def _checked(count: int | None, everything: bool, follow: bool, timeout: float |
     return (None if everything else count or 1), (None if math.isinf(wait) else wait)
 
 
-def _is_paused(connection: Connection, where: Destination) -> bool:
+def _is_paused(connection: Connection, destination: Destination) -> bool:
     if not connection.capabilities.administration:
         return False
     try:
-        return bool(connection.administration.statistics(where).consumption_paused)
+        return bool(connection.administration.statistics(destination).consumption_paused)
     except JmsClientError:  # a topic that nobody has used, or a user without the right to look: it would only have said more
         return False
 
 
-def _end_on_terminate() -> None:
+def _interrupt_on_sigterm() -> None:
     """SIGTERM ends the command as Ctrl-C does."""
 
     def interrupt(number: int, frame: FrameType | None) -> None:
@@ -111,7 +111,7 @@ def _end_on_terminate() -> None:
     signal.signal(signal.SIGTERM, interrupt)
 
 
-class _Taking:
+class _MessagePrinter:
     """Prints messages and acknowledges them. Signals are deferred, so that every printed message is acknowledged."""
 
     def __init__(self, consumer: MessageConsumer, form: str, interrupts: DeferredInterrupts) -> None:
@@ -120,27 +120,27 @@ class _Taking:
         self._form = form
         self._written: list[Message] = []
 
-    def take(self, wanted: int | None, wait: float | None) -> int:
+    def run(self, limit: int | None, wait: float | None) -> int:
         """Take so many, waiting so long for each; returns how many there were."""
-        taken = 0
+        received = 0
         try:
-            while wanted is None or taken < wanted:
+            while limit is None or received < limit:
                 message = self._next(wait)
                 if message is None:
                     break
                 self._write(message)
-                taken += 1
-                if len(self._written) >= GROUP:
+                received += 1
+                if len(self._written) >= ACK_BATCH_SIZE:
                     self._acknowledge()
         finally:
             self._acknowledge()
-        return taken
+        return received
 
     def _write(self, message: Message) -> None:
         try:
-            self._interrupts.write(write_line, line_of(message, self._form))
+            self._interrupts.write(write_line, format_message(message, self._form))
         except KeyboardInterrupt:
-            nobody_reads()  # otherwise the flush at exit blocks on the same line
+            discard_stdout()  # otherwise the flush at exit blocks on the same line
             raise
         self._written.append(message)
 

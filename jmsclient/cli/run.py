@@ -15,12 +15,12 @@ import click
 
 from jmsclient.cli.loader import load_worker
 from jmsclient.cli.logs import json_line, set_up_logging
-from jmsclient.cli.run_http import TERMINAL_TOKEN, serving
-from jmsclient.cli.setting_options import given_flags, run_flags
+from jmsclient.cli.run_http import TERMINAL_TOKEN, serve_http
+from jmsclient.cli.setting_options import flags_source, run_flags
 from jmsclient.errors import importing_extra
 from jmsclient.settings import read_settings
 from jmsclient.supervisor.assignment import Assignment, take_assignment
-from jmsclient.supervisor.child import ChildCommand, ending_on_request
+from jmsclient.supervisor.child import ChildCommand, terminate_on_stop_request
 from jmsclient.supervisor.control import pass_to_parent
 from jmsclient.supervisor.liveness import reporting_liveness
 from jmsclient.supervisor.parent import Supervisor
@@ -41,38 +41,38 @@ def run(address: str, *, reload: bool, **flags: object) -> int:
     messages return to the broker, and each trigger prints a summary. The second stops at once (exit code 130) and leaves
     running messages unacknowledged. The third kills the process.
     """
-    settings = read_settings().below(given_flags(flags))
+    settings = read_settings().below(flags_source(flags))
     set_up_logging(settings["log_level"], settings["log_format"])
     if assignment := take_assignment():
         return _run_as_child(address, settings["app_dir"], flags, assignment)
-    command = _same_command(address, flags)  # before the module is imported, which may change the folder and the path
+    command = _child_command(address, flags)  # before the module is imported, which may change the folder and the path
     if reload:
         return _run_reloading(command, settings["app_dir"])
     worker = _load(address, settings["app_dir"], flags)
     if config_of(worker).settings()["workers"] > 1:
-        with Supervisor(worker, command) as supervisor, serving(worker, supervisor):
+        with Supervisor(worker, command) as supervisor, serve_http(worker, supervisor):
             return supervisor.run()
-    with serving(worker):
-        return _run_here(worker)
+    with serve_http(worker):
+        return _run_in_process(worker)
 
 
 def _load(address: str, app_dir: str, flags: dict[str, object]) -> Worker:
-    with ending_on_request():
+    with terminate_on_stop_request():
         worker = load_worker(address, app_dir)
-    config_of(worker).flags = given_flags(flags)
+    config_of(worker).flags = flags_source(flags)
     return worker
 
 
-def _run_here(worker: Worker) -> int:
+def _run_in_process(worker: Worker) -> int:
     return run_with_signals(worker, json_line) if config_of(worker).settings()["log_format"] == "json" else run_with_signals(worker)
 
 
-def _same_command(address: str, flags: dict[str, object]) -> ChildCommand:
+def _child_command(address: str, flags: dict[str, object]) -> ChildCommand:
     """This command without `--reload`. The current folder is on the child's path only where it is on ours."""
-    given = given_flags(flags)
-    python = [sys.executable, *(f"-W{one}" for one in sys.warnoptions), *([] if os.getcwd() in sys.path else ["-P"])]
-    spelled = [f"{given.origin(key)}={value}" for key, value in given.values.items()]
-    return ChildCommand(arguments=(*python, "-m", "jmsclient", "run", address, *spelled), folder=os.getcwd())
+    source = flags_source(flags)
+    python = [sys.executable, *(f"-W{option}" for option in sys.warnoptions), *([] if os.getcwd() in sys.path else ["-P"])]
+    arguments = [f"{source.origin(key)}={value}" for key, value in source.values.items()]
+    return ChildCommand(arguments=(*python, "-m", "jmsclient", "run", address, *arguments), folder=os.getcwd())
 
 
 def _run_reloading(command: ChildCommand, app_dir: str) -> int:
@@ -84,8 +84,8 @@ def _run_reloading(command: ChildCommand, app_dir: str) -> int:
 
 
 def _run_as_child(address: str, app_dir: str, flags: dict[str, object], assignment: Assignment) -> int:
-    for url, attaching in assignment.urls.items():
-        redirect(url, attaching)
+    for url, attach_url in assignment.urls.items():
+        redirect(url, attach_url)
     worker = _load(address, app_dir, {**flags, "control": assignment.socket("control")})
     config_of(worker).run_only(assignment.triggers, partial(pass_to_parent, assignment))
     with reporting_liveness(worker, assignment.liveness_file):
@@ -94,10 +94,10 @@ def _run_as_child(address: str, app_dir: str, flags: dict[str, object], assignme
 
 def _run_serving_parent(worker: Worker, assignment: Assignment) -> int:
     if config_of(worker).settings()["http"] is None:
-        return _run_here(worker)
+        return _run_in_process(worker)
     from jmsclient.supervisor.console import console_socket
-    from jmsclient.web.process_vitals import telling_the_parent
-    from jmsclient.web.vitals import WorkerVitals
+    from jmsclient.web.process_vitals import serve_health_to_parent
+    from jmsclient.web.vitals import WorkerHealthSource
 
-    with telling_the_parent(WorkerVitals(worker), assignment), console_socket(worker, assignment):
-        return _run_here(worker)
+    with serve_health_to_parent(WorkerHealthSource(worker), assignment), console_socket(worker, assignment):
+        return _run_in_process(worker)

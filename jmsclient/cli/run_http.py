@@ -21,29 +21,29 @@ TERMINAL_TOKEN = "_JMSCLIENT_TERMINAL_TOKEN"  # noqa: S105  the name of a variab
 
 
 @contextmanager
-def serving(worker: Worker, supervisor: Supervisor | None = None) -> Iterator[None]:
+def serve_http(worker: Worker, supervisor: Supervisor | None = None) -> Iterator[None]:
     """Answer where the setting `http` says, if it is set, until the run is over: for the worker, or for all children of its
     `supervisor`. Raises ConfigurationError where that cannot be, before the worker has begun."""
     settings = config_of(worker).settings()
-    where = settings["http"]
-    if where is None:
+    address = settings["http"]
+    if address is None:
         yield
         return
     with importing_extra("--http", "console"):
-        from jmsclient.operations.console.service import service_of
+        from jmsclient.operations.console.service import create_service
         from jmsclient.supervisor.console import ChildStatuses
         from jmsclient.web.application import application
         from jmsclient.web.console import ConsoleApplication
-        from jmsclient.web.process_vitals import SupervisorVitals
+        from jmsclient.web.process_vitals import SupervisorHealthSource
         from jmsclient.web.server import HttpServer
         from jmsclient.web.tokens import tokens_from
-        from jmsclient.web.vitals import WorkerVitals
-    tokens = tokens_from(settings).or_one_for_the_terminal(os.environ.pop(TERMINAL_TOKEN, None))
-    scrapers = tokens_from(settings, "metrics_tokens")
-    vitals = WorkerVitals(worker) if supervisor is None else SupervisorVitals(supervisor)
-    console = ConsoleApplication(service_of(worker, None if supervisor is None else ChildStatuses(supervisor.slots)), tokens)
+        from jmsclient.web.vitals import WorkerHealthSource
+    tokens = tokens_from(settings).or_terminal_token(os.environ.pop(TERMINAL_TOKEN, None))
+    metrics_tokens = tokens_from(settings, "metrics_tokens")
+    health_source = WorkerHealthSource(worker) if supervisor is None else SupervisorHealthSource(supervisor)
+    console = ConsoleApplication(create_service(worker, None if supervisor is None else ChildStatuses(supervisor.slots)), tokens)
     # The console is closed first, which ends the streams that the server would wait for.
-    with HttpServer(where, application(vitals, [tokens, scrapers], console)) as server, closing(console):
+    with HttpServer(address, application(health_source, [tokens, metrics_tokens], console)) as server, closing(console):
         emit("worker", "http_listening", f"worker {worker.name!r} answers at {server.url}", worker=worker.name, url=server.url)
-        tokens.announce(f"{server.url}/" if scrapers else f"{server.url}/ and /metrics", worker.name)
+        tokens.announce(f"{server.url}/" if metrics_tokens else f"{server.url}/ and /metrics", worker.name)
         yield

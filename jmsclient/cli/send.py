@@ -10,8 +10,8 @@ from contextlib import contextmanager
 
 import click
 
-from jmsclient.cli.connection import reachable_url, url_option
-from jmsclient.cli.output import say
+from jmsclient.cli.connection import checked_url, url_option
+from jmsclient.cli.output import echo
 from jmsclient.cli.send_lines import send_lines
 from jmsclient.errors import ConfigurationError, MessageFormatError
 from jmsclient.message import Body, Message, MessageKind, PropertyValue
@@ -29,10 +29,10 @@ _TYPES: dict[str, Callable[[str], PropertyValue]] = {
 }
 
 
-def read_properties(context: click.Context, parameter: click.Parameter, given: tuple[str, ...]) -> dict[str, PropertyValue]:
+def read_properties(context: click.Context, parameter: click.Parameter, pairs: tuple[str, ...]) -> dict[str, PropertyValue]:
     """`NAME=VALUE`, a text, or `NAME:TYPE=VALUE`."""
     properties: dict[str, PropertyValue] = {}
-    for pair in given:
+    for pair in pairs:
         name, equals, text = pair.partition("=")
         name, colon, kind = name.partition(":")
         if not equals or not name:
@@ -46,16 +46,16 @@ def read_properties(context: click.Context, parameter: click.Parameter, given: t
     return properties
 
 
-def read_seconds(context: click.Context, parameter: click.Parameter, given: str | None) -> float | None:
+def read_seconds(context: click.Context, parameter: click.Parameter, text: str | None) -> float | None:
     """A duration: a number >= 0 (NaN is none)."""
-    if given is None:
+    if text is None:
         return None
     try:
-        number = float(given)
+        number = float(text)
     except ValueError:
         number = math.nan
     if math.isnan(number) or number < 0:
-        raise click.BadParameter(f"{given!r}: expected seconds as a number >= 0")
+        raise click.BadParameter(f"{text!r}: expected seconds as a number >= 0")
     return number
 
 
@@ -115,8 +115,8 @@ def send(
     from jmsclient import MessageProducer, connect
     from jmsclient.destination import parse_destination
 
-    where = parse_destination(destination)
-    url = reachable_url(url, "send", make=True)
+    target = parse_destination(destination)
+    url = checked_url(url, "send", create=True)
 
     def message(content: Body, sent_as: MessageKind, inferred_type: str | None) -> Message:
         return Message(
@@ -134,7 +134,7 @@ def send(
     def open_producer() -> Iterator[MessageProducer]:
         with connect(url) as connection:
             yield connection.create_session().create_producer(
-                where,
+                target,
                 persistent=not non_persistent,
                 priority=priority,
                 time_to_live=time_to_live,
@@ -153,12 +153,12 @@ def send(
         raise ConfigurationError(str(error)) from error
     with open_producer() as producer:
         for start in range(0, count, BATCH):
-            say(*producer.send_many(message(*parsed) for _ in range(min(BATCH, count - start))))
+            echo(*producer.send_many(message(*parsed) for _ in range(min(BATCH, count - start))))
 
 
-def read_body(given: str, kind: str | None) -> tuple[Body, MessageKind, str | None]:
+def read_body(argument: str, kind: str | None) -> tuple[Body, MessageKind, str | None]:
     """The body, its kind, and its content type where it is JSON text. Raises ConfigurationError."""
-    return _parse_body(sys.stdin.buffer.read() if given == "-" else given.encode("utf-8", "surrogateescape"), kind)
+    return _parse_body(sys.stdin.buffer.read() if argument == "-" else argument.encode("utf-8", "surrogateescape"), kind)
 
 
 def _parse_body(data: bytes, kind: str | None) -> tuple[Body, MessageKind, str | None]:
@@ -171,19 +171,19 @@ def _parse_body(data: bytes, kind: str | None) -> tuple[Body, MessageKind, str |
     if kind == "text":
         return text, MessageKind.TEXT, None
     try:
-        value = json.loads(text, parse_constant=_no_number)
+        value = json.loads(text, parse_constant=_reject_constant)
     except (ValueError, RecursionError) as error:
         if kind is None:
             return text, MessageKind.TEXT, None
         raise ConfigurationError(f"BODY is not valid JSON ({error}); --kind {kind} requires JSON") from error
     if kind is None or kind == "json":
         return text, MessageKind.TEXT, JSON if isinstance(value, dict | list) else None
-    wanted, name = (dict, "object") if kind == "map" else (list, "array")
-    if not isinstance(value, wanted):
+    expected_type, name = (dict, "object") if kind == "map" else (list, "array")
+    if not isinstance(value, expected_type):
         raise ConfigurationError(f"BODY is a JSON {type(value).__name__}; --kind {kind} takes a JSON {name}")
     return value, MessageKind(kind), None
 
 
-def _no_number(name: str) -> None:
+def _reject_constant(name: str) -> None:
     """Python reads NaN and Infinity, which JSON does not have."""
     raise ValueError(f"{name} is not a JSON number")

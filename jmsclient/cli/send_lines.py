@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager
 from itertools import islice
 from typing import IO, TYPE_CHECKING
 
-from jmsclient.cli.output import say
+from jmsclient.cli.output import echo
 from jmsclient.errors import ConfigurationError, MessageFormatError, SendError
 from jmsclient.message import Message
 from jmsclient.message.text_codec import BOM
@@ -22,13 +22,15 @@ if TYPE_CHECKING:
 PROGRESS_INTERVAL = 1.0
 
 
-def send_lines(path: str, parse: Callable[[str], Message], opening: AbstractContextManager[MessageProducer], batch: int) -> None:
+def send_lines(
+    path: str, parse: Callable[[str], Message], producer_context: AbstractContextManager[MessageProducer], batch: int
+) -> None:
     """Validate the whole file, then send it in order. Raises ConfigurationError for an invalid line, before connecting."""
     # The copy keeps memory use constant, and lets a pipe be read twice.
     with tempfile.TemporaryFile("w+", encoding="utf-8") as copy:
         _copy(path, copy)
         total = sum(1 for _ in _messages(copy, parse))
-        with opening as producer:
+        with producer_context as producer:
             _send(producer, _messages(copy, parse), total, batch)
 
 
@@ -58,14 +60,14 @@ def _send(producer: MessageProducer, messages: Iterator[tuple[int, Message]], to
     sent, reported_at = 0, time.monotonic()
     while by_line := dict(islice(messages, batch)):
         try:
-            say(*producer.send_many(by_line.values()))
+            echo(*producer.send_many(by_line.values()))
         except BaseException as error:
             if isinstance(error, SendError):
-                say(*error.confirmed)
-            say(f"stopped: all lines before {min(by_line)} were sent, and none after {max(by_line)}", err=True)
+                echo(*error.confirmed)
+            echo(f"stopped: all lines before {min(by_line)} were sent, and none after {max(by_line)}", err=True)
             raise
         sent += len(by_line)
         if sent < total and time.monotonic() - reported_at >= PROGRESS_INTERVAL:
             reported_at = time.monotonic()
-            say(f"sent {sent} of {total} messages", err=True)
-    say(f"sent {sent} of {total} messages", err=True)
+            echo(f"sent {sent} of {total} messages", err=True)
+    echo(f"sent {sent} of {total} messages", err=True)

@@ -75,7 +75,7 @@ def run_flags(command: Callable[..., Any]) -> Callable[..., Any]:
     return command
 
 
-def given_flags(flags: Mapping[str, object]) -> SettingsSource:
+def flags_source(flags: Mapping[str, object]) -> SettingsSource:
     """The flags of `run_flags` that were given."""
-    given = {key: value for key, value in flags.items() if value not in (None, "")}
-    return SettingsSource(given, lambda key: f"--{key.replace('_', '-')}")
+    values = {key: value for key, value in flags.items() if value not in (None, "")}
+    return SettingsSource(values, lambda key: f"--{key.replace('_', '-')}")

@@ -15,10 +15,10 @@ from functools import partial
 
 import click
 
-from jmsclient.cli.connection import open_connection, reachable_url, url_option
+from jmsclient.cli.connection import checked_url, open_connection, url_option
 from jmsclient.cli.history_scope import HistoryScope
 from jmsclient.cli.in_doubt import open_store
-from jmsclient.cli.output import WIDE, table_option
+from jmsclient.cli.output import PIPED_TABLE_WIDTH, table_option
 from jmsclient.cli.setting_options import history_option, namespace_option
 from jmsclient.errors import ConfigurationError, ConnectionLostError, HistoryUnavailableError
 from jmsclient.history.registry import without_secrets
@@ -26,7 +26,7 @@ from jmsclient.operations.console.text import Json
 from jmsclient.settings import read_settings
 from jmsclient.web.tokens import VARIABLE, tokens_from
 
-INTERVAL = 1.0
+REFRESH_INTERVAL = 1.0
 TIMEOUT = 15.0
 
 
@@ -43,34 +43,34 @@ def top(address: str | None, *, url: str | None, history: str | None, namespace:
     ADDRESS is a console's port, HOST:PORT or URL (default: the http setting). Uses the first token in JMSCLIENT_HTTP_TOKENS, or
     prompts for one. Without a console, give --url and --history.
     """
-    flagged = click.get_current_context().get_parameter_source("url") is click.core.ParameterSource.COMMANDLINE
-    address = address or (None if flagged else read_settings()["http"])
-    with _from_console(address) if address else _from_stores(url, history, namespace) as ask:
+    has_url_flag = click.get_current_context().get_parameter_source("url") is click.core.ParameterSource.COMMANDLINE
+    address = address or (None if has_url_flag else read_settings()["http"])
+    with _from_console(address) if address else _from_stores(url, history, namespace) as fetch:
         if form == "json":
-            click.echo(json.dumps(ask()))
+            click.echo(json.dumps(fetch()))
         else:
-            _show(ask, once=once)
+            _show(fetch, once=once)
 
 
-def _show(ask: Callable[[], Json], *, once: bool) -> None:
+def _show(fetch: Callable[[], Json], *, once: bool) -> None:
     from rich.console import Console
     from rich.live import Live
 
-    from jmsclient.cli.top_view import view_of
+    from jmsclient.cli.top_view import render_overview
 
-    now = ask()
-    console = Console(width=None if sys.stdout.isatty() else WIDE)
+    overview = fetch()
+    console = Console(width=None if sys.stdout.isatty() else PIPED_TABLE_WIDTH)
     if once or not sys.stdout.isatty():
-        console.print(view_of(now))
+        console.print(render_overview(overview))
         return
-    with suppress(KeyboardInterrupt), Live(view_of(now), console=console, screen=True, auto_refresh=False) as live:
+    with suppress(KeyboardInterrupt), Live(render_overview(overview), console=console, screen=True, auto_refresh=False) as live:
         while True:
-            time.sleep(INTERVAL)
+            time.sleep(REFRESH_INTERVAL)
             try:
-                now = ask()
-                live.update(view_of(now), refresh=True)
+                overview = fetch()
+                live.update(render_overview(overview), refresh=True)
             except ConnectionLostError:
-                live.update(view_of(now, old=True), refresh=True)
+                live.update(render_overview(overview, stale=True), refresh=True)
 
 
 @contextmanager
@@ -80,10 +80,10 @@ def _from_console(address: str) -> Iterator[Callable[[], Json]]:
     token = tokens_from(read_settings()).first
     if not token and not sys.stdin.isatty():
         raise ConfigurationError(f"the console at {address} requires a token: set {VARIABLE} to NAME:TOKEN")
-    yield partial(_get, address.rstrip("/"), token or click.prompt("Token", hide_input=True, err=True))
+    yield partial(_fetch_overview, address.rstrip("/"), token or click.prompt("Token", hide_input=True, err=True))
 
 
-def _get(address: str, token: str) -> Json:
+def _fetch_overview(address: str, token: str) -> Json:
     """The token goes to this address only: through no proxy, and after no redirect."""
     from http.client import HTTPException
     from urllib.error import HTTPError
@@ -92,15 +92,15 @@ def _get(address: str, token: str) -> Json:
     try:
         request = Request(f"{address}/api/now")  # noqa: S310  its scheme is http or https
         request.add_unredirected_header("Authorization", f"Bearer {token}")
-        with build_opener(ProxyHandler({})).open(request, timeout=TIMEOUT) as answer:
-            now: Json = json.load(answer)
+        with build_opener(ProxyHandler({})).open(request, timeout=TIMEOUT) as response:
+            overview: Json = json.load(response)
     except (OSError, ValueError, RecursionError, HTTPException) as error:
         if isinstance(error, HTTPError):
             error.close()
             if error.code == 401:
                 raise ConfigurationError(f"the console at {address} rejected this token: give one of its {VARIABLE}") from None
         raise ConnectionLostError(f"cannot reach a console at {address} ({error}): was the worker started with --http?") from error
-    return now
+    return overview
 
 
 @contextmanager
@@ -110,7 +110,7 @@ def _from_stores(url: str | None, history: str | None, namespace: str) -> Iterat
 
     if url is None or history is None:
         raise ConfigurationError("top needs a data source: give the ADDRESS of a worker's --http, or its --url and --history")
-    if reachable_url(url, "top").startswith("embedded:"):
+    if checked_url(url, "top").startswith("embedded:"):
         raise ConfigurationError(
             "top could lock a restarting worker out of its store: run the worker with --http, and give that ADDRESS"
         )

@@ -12,42 +12,49 @@ from rich.text import Text
 
 from jmsclient.cli.output import UNKNOWN
 from jmsclient.errors import printable
-from jmsclient.operations.console.text import Json, span
+from jmsclient.operations.console.text import Json, format_duration
 
 BARS = "▁▂▃▄▅▆▇█"
-QUIET = 60
+MIN_CHART_SCALE = 60
 """The scale of a chart never ends below so many messages, so that a quiet queue is flat."""
 LEVELS = {"wrong": ("✖ ", "bold red"), "look": ("▲ ", "bold yellow")}
-_WORDS = ("10 minutes", "in-flight detail", "state")
+_TEXT_COLUMNS = ("10 minutes", "in-flight detail", "state")
 
 
-def view_of(now: Json, *, old: bool = False) -> RenderableType:
-    """`old`: the console has not answered since it gave these figures."""
-    at, clock = now["at"], time.strftime("%H:%M:%S", time.localtime(now["at"]))
+def render_overview(overview: Json, *, stale: bool = False) -> RenderableType:
+    """`stale`: the console has not answered since it gave these figures."""
+    at, clock = overview["at"], time.strftime("%H:%M:%S", time.localtime(overview["at"]))
     destinations = ("destination", "10 minutes", "waiting", "in/s", "out/s", "in flight", "in-flight detail")
     triggers = ("trigger", "state", "running", "longest", "done/s", "median", "p99", "buffered")
     view = Group(
-        Text.assemble((printable(now["headline"]), "bold"), (printable(f"  {now['name']}, {clock}"), "dim")),
-        Text(printable(now["summary"])),
-        *(_problem(one, at) for one in now["problems"]),
-        _table(destinations, map(_destination, now["destinations"]["items"])),
-        _table(triggers, (_trigger(one, at) for one in now["triggers"])),
-        _table(("worker", "state", "up", "running"), map(_worker, now["workers"])),
-        _table(("history", "latency"), ((one["name"], span(one["seconds"])) for one in now["history"].get("items", ()))),
+        Text.assemble((printable(overview["headline"]), "bold"), (printable(f"  {overview['name']}, {clock}"), "dim")),
+        Text(printable(overview["summary"])),
+        *(_problem(row, at) for row in overview["problems"]),
+        _table(destinations, map(_destination, overview["destinations"]["items"])),
+        _table(triggers, (_trigger(row, at) for row in overview["triggers"])),
+        _table(("worker", "state", "up", "running"), map(_worker, overview["workers"])),
+        _table(
+            ("history", "latency"), ((row["name"], format_duration(row["seconds"])) for row in overview["history"].get("items", ()))
+        ),
     )
-    return Group(Text(f"No response since {clock}. This data is out of date.", "bold red"), Styled(view, "dim")) if old else view
+    return Group(Text(f"No response since {clock}. This data is out of date.", "bold red"), Styled(view, "dim")) if stale else view
 
 
-def _problem(one: Json, at: float) -> Text:
-    sign, style = LEVELS[one["level"]]
+def _problem(problem: Json, at: float) -> Text:
+    sign, style = LEVELS[problem["level"]]
     return Text.assemble(
-        (sign + printable(one["title"]), style), (f" ({span(max(1, at - one['since']))}) ", "dim"), printable(one["text"])
+        (sign + printable(problem["title"]), style),
+        (f" ({format_duration(max(1, at - problem['since']))}) ", "dim"),
+        printable(problem["text"]),
     )
 
 
-def _table(heads: Sequence[str], rows: Iterable[Sequence[str]]) -> Group:
+def _table(headings: Sequence[str], rows: Iterable[Sequence[str]]) -> Group:
     columns = (
-        Column(head, justify="left" if head in (heads[0], *_WORDS) else "right", no_wrap=head == _WORDS[0]) for head in heads
+        Column(
+            heading, justify="left" if heading in (headings[0], *_TEXT_COLUMNS) else "right", no_wrap=heading == _TEXT_COLUMNS[0]
+        )
+        for heading in headings
     )
     table = Table(*columns, box=None, pad_edge=False, header_style="dim")
     for row in rows:
@@ -55,26 +62,39 @@ def _table(heads: Sequence[str], rows: Iterable[Sequence[str]]) -> Group:
     return Group("", table) if table.rows else Group()
 
 
-def _destination(one: Json) -> list[str]:
-    figures = (_number(one[name]) for name in ("messages_current", "rate_in", "rate_out", "messages_pending"))
-    kinds = ", ".join(f"{count:,} {kind.replace('_', ' ')}" for kind, count in one["pending_by_kind"].items())
-    return [one["name"], _spark(one["chart"]["waiting"][2::3]) if one["chart"] else "", *figures, kinds]
+def _destination(destination: Json) -> list[str]:
+    numbers = (_number(destination[name]) for name in ("messages_current", "rate_in", "rate_out", "messages_pending"))
+    kinds = ", ".join(f"{count:,} {kind.replace('_', ' ')}" for kind, count in destination["pending_by_kind"].items())
+    return [destination["name"], _sparkline(destination["chart"]["waiting"][2::3]) if destination["chart"] else "", *numbers, kinds]
 
 
-def _trigger(one: Json, at: float) -> list[str]:
-    longest = span(at - one["long_runs"][0]["since"]) if one["long_runs"] else ""
-    latencies = (UNKNOWN if one[name] is None else span(one[name]) for name in ("median", "p99"))
-    running = f"{one['running']} of {one['concurrency']}"
-    return [one["name"], one["state"], running, longest, _number(one["rate"]), *latencies, _number(one["kept"] + one["taken"])]
+def _trigger(trigger: Json, at: float) -> list[str]:
+    longest = format_duration(at - trigger["long_runs"][0]["since"]) if trigger["long_runs"] else ""
+    latencies = (UNKNOWN if trigger[name] is None else format_duration(trigger[name]) for name in ("median", "p99"))
+    running = f"{trigger['running']} of {trigger['concurrency']}"
+    return [
+        trigger["name"],
+        trigger["state"],
+        running,
+        longest,
+        _number(trigger["rate"]),
+        *latencies,
+        _number(trigger["kept"] + trigger["taken"]),
+    ]
 
 
-def _worker(one: Json) -> list[str]:
-    return [one["name"], one["state"], span(one["heard"] - one["started"]), str(one["running"]) if one["state"] == "alive" else ""]
+def _worker(worker: Json) -> list[str]:
+    return [
+        worker["name"],
+        worker["state"],
+        format_duration(worker["heard"] - worker["started"]),
+        str(worker["running"]) if worker["state"] == "alive" else "",
+    ]
 
 
-def _spark(values: Sequence[float | None]) -> str:
-    top = max([QUIET, *filter(None, values)])
-    return "".join(" " if one is None else BARS[round(one / top * (len(BARS) - 1))] for one in values)
+def _sparkline(values: Sequence[float | None]) -> str:
+    scale = max([MIN_CHART_SCALE, *filter(None, values)])
+    return "".join(" " if value is None else BARS[round(value / scale * (len(BARS) - 1))] for value in values)
 
 
 def _number(value: float | None) -> str:

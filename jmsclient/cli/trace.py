@@ -11,13 +11,13 @@ import click
 from jmsclient.cli.connection import open_connection, url_option
 from jmsclient.cli.history_scope import HistoryScope
 from jmsclient.cli.in_doubt import open_store
-from jmsclient.cli.output import print_json_lines, print_table, say, table_option
+from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
 from jmsclient.cli.setting_options import history_option, namespace_option
 from jmsclient.errors import ConfigurationError
 from jmsclient.operations.trace import Trace, TraceStep
 
 _FAILED = 1
-_FOR_PROGRAMS = {"fencing_token", "claimed", "recorded", "history_lost"}
+_JSON_ONLY_FIELDS = {"fencing_token", "claimed", "recorded", "history_lost"}
 """Fields that tell people nothing."""
 
 
@@ -55,41 +55,41 @@ def trace(
     for file in journals:
         if not os.path.isfile(file):
             raise ConfigurationError(f"--journal {file!r}: there is no such file")
-    known = Trace([id], triggers)
-    known.read_journals(journals)
+    message_trace = Trace([id], triggers)
+    message_trace.read_journals(journals)
     if url is not None:
-        with known.asking("the broker"), open_connection(url, "trace") as connection:
-            known.ask_broker(connection, connection.administration.destinations())
+        with message_trace.querying("the broker"), open_connection(url, "trace") as connection:
+            message_trace.query_broker(connection, connection.administration.destinations())
     if history is not None:
-        with known.asking("the history"), open_store(history, namespace) as store:
+        with message_trace.querying("the history"), open_store(history, namespace) as store:
             scope = HistoryScope(store)
-            known.triggers.update(dict.fromkeys(sorted(scope.triggers)))
-            if not known.ask_history(store):
-                say(f"the history has no entry for {id} in namespace {namespace}", *scope.hints(), err=True)
-    say(*known.gaps, err=True)
-    steps = known.steps
+            message_trace.triggers.update(dict.fromkeys(sorted(scope.triggers)))
+            if not message_trace.query_history(store):
+                echo(f"the history has no entry for {id} in namespace {namespace}", *scope.hints(), err=True)
+    echo(*message_trace.gaps, err=True)
+    steps = message_trace.steps
     if form == "json":
         print_json_lines(map(_fields, steps))
     elif steps:
         print_table(("time", "told by", "where", "what", "who", "details"), map(_cells, steps))
     else:
-        say(f"no record of {id} in the sources searched", err=True)
+        echo(f"no record of {id} in the sources searched", err=True)
     return 0 if steps else _FAILED
 
 
-def _fields(one: TraceStep) -> dict[str, Any]:
+def _fields(step: TraceStep) -> dict[str, Any]:
     return {
-        "time": round(one.time, 6),
-        "told_by": one.told_by,
-        "where": one.where,
-        "what": one.what,
-        "who": one.who,
-        **{name: value for name, value in one.details.items() if value is not None},
+        "time": round(step.time, 6),
+        "told_by": step.source,
+        "where": step.location,
+        "what": step.event,
+        "who": step.actor,
+        **{name: value for name, value in step.details.items() if value is not None},
     }
 
 
-def _cells(one: TraceStep) -> list[str]:
-    when = datetime.fromtimestamp(one.time).isoformat(" ", "milliseconds")
-    told = {name: value for name, value in one.details.items() if value not in (None, "") and name not in _FOR_PROGRAMS}
-    details = ", ".join(f"{name} {' > '.join(value) if isinstance(value, list) else value}" for name, value in told.items())
-    return [when, one.told_by, one.where or "", one.what, one.who or "", details]
+def _cells(step: TraceStep) -> list[str]:
+    when = datetime.fromtimestamp(step.time).isoformat(" ", "milliseconds")
+    shown = {name: value for name, value in step.details.items() if value not in (None, "") and name not in _JSON_ONLY_FIELDS}
+    details = ", ".join(f"{name} {' > '.join(value) if isinstance(value, list) else value}" for name, value in shown.items())
+    return [when, step.source, step.location or "", step.event, step.actor or "", details]

@@ -11,10 +11,10 @@ from typing import Any
 
 import click
 
-from jmsclient.cli.output import print_json_lines, print_table, say, table_option
+from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
 from jmsclient.cli.setting_options import SettingOption
 
-COUNTED = ("new", "duplicate", "in_doubt", "in_progress", "completed", "failed")
+COUNTER_COLUMNS = ("new", "duplicate", "in_doubt", "in_progress", "completed", "failed")
 
 control_option = click.option(
     "--control",
@@ -38,12 +38,12 @@ def triggers() -> None:
 @table_option
 def list_triggers(control: str, form: str) -> None:
     """List the worker's triggers with their state, its reason, and counters."""
-    shown = _ask(control, "list", ())
+    statuses = _request(control, "list", ())
     if form == "json":
-        print_json_lines(shown)
+        print_json_lines(statuses)
     else:
-        columns = ("trigger", "state", "reason", *(name.replace("_", " ") for name in COUNTED))
-        print_table(columns, [_row(one) for one in shown])
+        columns = ("trigger", "state", "reason", *(name.replace("_", " ") for name in COUNTER_COLUMNS))
+        print_table(columns, [_row(status) for status in statuses])
 
 
 @triggers.command("suspend")
@@ -52,7 +52,7 @@ def list_triggers(control: str, form: str) -> None:
 @control_option
 def suspend(names: tuple[str, ...], *, everything: bool, control: str) -> None:
     """Stop fetching messages for trigger NAME until it is resumed or its worker restarts. Buffered messages are still handled."""
-    _change("suspend", names, everything, control)
+    _change_state("suspend", names, everything, control)
 
 
 @triggers.command("resume")
@@ -61,7 +61,7 @@ def suspend(names: tuple[str, ...], *, everything: bool, control: str) -> None:
 @control_option
 def resume(names: tuple[str, ...], *, everything: bool, control: str) -> None:
     """Resume fetching messages. A trigger suspended by a history outage resumes only when the history recovers."""
-    _change("resume", names, everything, control)
+    _change_state("resume", names, everything, control)
 
 
 @triggers.command("disable")
@@ -78,7 +78,7 @@ def resume(names: tuple[str, ...], *, everything: bool, control: str) -> None:
 )
 def disable(names: tuple[str, ...], *, everything: bool, control: str, grace: float) -> None:
     """Close the consumer of trigger NAME until it is enabled. Buffered and unfinished messages return to the broker."""
-    _change("disable", names, everything, control, grace)
+    _change_state("disable", names, everything, control, grace)
 
 
 @triggers.command("enable")
@@ -87,22 +87,27 @@ def disable(names: tuple[str, ...], *, everything: bool, control: str, grace: fl
 @control_option
 def enable(names: tuple[str, ...], *, everything: bool, control: str) -> None:
     """Reopen the consumer of a disabled trigger."""
-    _change("enable", names, everything, control)
+    _change_state("enable", names, everything, control)
 
 
-def _change(verb: str, names: tuple[str, ...], everything: bool, control: str, grace: float = 3.0) -> None:
+def _change_state(verb: str, names: tuple[str, ...], everything: bool, control: str, grace: float = 3.0) -> None:
     if everything == bool(names):
         raise click.UsageError(f"{verb}: give one NAME or more, or --all")
-    for one in _ask(control, verb, names, grace):
-        because = f" ({one['reason']})" if one["reason"] else ""
-        say(f"{one['name']} is {one['state']}{because}")
+    for status in _request(control, verb, names, grace):
+        reason = f" ({status['reason']})" if status["reason"] else ""
+        echo(f"{status['name']} is {status['state']}{reason}")
 
 
-def _ask(control: str, verb: str, names: tuple[str, ...], grace: float = 3.0) -> list[dict[str, Any]]:
-    from jmsclient.worker.control import ask
+def _request(control: str, verb: str, names: tuple[str, ...], grace: float = 3.0) -> list[dict[str, Any]]:
+    from jmsclient.worker.control import send_request
 
-    return ask(control, verb, list(names), by=f"{getpass.getuser()}@{socket.gethostname()}", grace=grace)
+    return send_request(control, verb, list(names), by=f"{getpass.getuser()}@{socket.gethostname()}", grace=grace)
 
 
-def _row(one: dict[str, Any]) -> list[str]:
-    return [one["name"], one["state"], one["reason"] or "-", *(f"{one['counters'][name]:.0f}" for name in COUNTED)]
+def _row(status: dict[str, Any]) -> list[str]:
+    return [
+        status["name"],
+        status["state"],
+        status["reason"] or "-",
+        *(f"{status['counters'][name]:.0f}" for name in COUNTER_COLUMNS),
+    ]

@@ -17,13 +17,13 @@ TIME_HEADERS = ("timestamp", "expiration", "delivery_time")
 YEAR_3000 = 32_503_680_000
 
 
-def is_unknown(connection: Connection, where: Destination) -> bool:
+def is_missing_queue(connection: Connection, destination: Destination) -> bool:
     """Whether nobody has used the queue yet, so that looking at it would make it."""
-    can = connection.capabilities
-    if not isinstance(where, Queue) or not can.administration or not can.browse:
+    capabilities = connection.capabilities
+    if not isinstance(destination, Queue) or not capabilities.administration or not capabilities.browse:
         return False
     try:
-        connection.administration.statistics(where)
+        connection.administration.statistics(destination)
     except InvalidDestinationError:
         return True
     except JmsClientError:  # such as a user without the right to ask
@@ -90,6 +90,6 @@ def unparsed_body(message: Message) -> Body:
         return content.encoded()
 
 
-def moment(value: object) -> float | None:
+def valid_timestamp(value: object) -> float | None:
     """A time that a sender gave, in seconds since 1970; None where it is none."""
     return float(value) if isinstance(value, int | float) and 0 < value < YEAR_3000 else None

@@ -31,14 +31,14 @@ from jmsclient.transport.origin import ORIGINAL_DESTINATION, Origin, origin_of, 
 if TYPE_CHECKING:
     from jmsclient.transport.contract import Arrival
 
-WINDOW = 100
-TOGETHER = 100
+PREFETCH = 100
+TRANSACTION_SIZE = 100
 """Messages of one transaction."""
 SELECTION_TIMEOUT = 5.0
 """Seconds to wait for the next message that was selected by its id."""
 BROWSE_LIMIT = 400
 """The most messages that ActiveMQ Classic shows a browser by default."""
-SILENCE = 1.0
+IDLE_TIMEOUT = 1.0
 """Seconds without a message after which no more are expected, of a provider that does not say so."""
 
 
@@ -53,20 +53,20 @@ class DeadLetterQueue:
         self._clock = self._core.clock
         self._queue = queue
         self._capabilities = capabilities = transport.capabilities
-        self._by_id = capabilities.commit_takes_delivered and capabilities.browse and capabilities.selectors
-        self._transacted = capabilities.transactions and (self._by_id or not capabilities.commit_takes_delivered)
-        self._says_all = transport.capabilities.drain == "yes"
+        self._receives_by_id = capabilities.commit_takes_delivered and capabilities.browse and capabilities.selectors
+        self._transacted = capabilities.transactions and (self._receives_by_id or not capabilities.commit_takes_delivered)
+        self._supports_drain = transport.capabilities.drain == "yes"
         self._wakeup = self._clock.wakeup()
         self._ids = MessageIds()
-        self._looked_at: list[Arrival] = []
-        self._marked: list[str | None] | None = None
-        self._intake = self._new_intake(WINDOW)
+        self._received: list[Arrival] = []
+        self._marked_ids: list[str | None] | None = None
+        self._intake = self._new_intake(PREFETCH)
         self._session = transport.open_session(transacted=self._transacted, deadline=self._deadline())
         self._senders = SenderCache(self._session, self._clock)
-        if self._by_id:
+        if self._receives_by_id:
             return
-        with ExitStack() as undoing:
-            undoing.callback(lambda: self._session.close(self._deadline()))
+        with ExitStack() as cleanup:
+            cleanup.callback(lambda: self._session.close(self._deadline()))
             receiver = self._session.open_receiver(ReceiverSpec(destination=queue), self._intake, self._deadline())
             if receiver.may_drop_released:
                 raise UnsupportedFeatureError(
@@ -74,49 +74,49 @@ class DeadLetterQueue:
                     "delete the messages; use jmsclient destinations move to move them all to their original "
                     "queue, or to a queue without a limit, such as a DLQ that jmsclient created"
                 )
-            undoing.pop_all()
+            cleanup.pop_all()
         self._intake.attach(receiver)
         self._intake.start()
 
-    def find(self, wanted: Callable[[Message], bool], limit: int | None, *, looks_at: int | None = None) -> list[Message]:
-        """The first `limit` messages that are wanted, in their order, of the first `looks_at`. Nobody else gets what was looked at
+    def find(self, predicate: Callable[[Message], bool], limit: int | None, *, search_limit: int | None = None) -> list[Message]:
+        """The first `limit` messages that are wanted, in their order, of the first `search_limit`. Nobody else gets what was looked at
         before this is closed, unless the queue is browsed. Raises UnsupportedFeatureError if the receiver cannot hold enough."""
-        if self._by_id:
+        if self._receives_by_id:
             with self._connection.create_session() as session:
-                return list(islice(filter(wanted, islice(session.create_browser(str(self._queue)), looks_at)), limit))
-        found: list[Message] = []
-        while (limit is None or len(found) < limit) and (looks_at is None or len(self._looked_at) < looks_at):
-            arrivals = self._next(WINDOW if looks_at is None else min(WINDOW, looks_at - len(self._looked_at)))
+                return list(islice(filter(predicate, islice(session.create_browser(str(self._queue)), search_limit)), limit))
+        matches: list[Message] = []
+        while (limit is None or len(matches) < limit) and (search_limit is None or len(self._received) < search_limit):
+            arrivals = self._next(PREFETCH if search_limit is None else min(PREFETCH, search_limit - len(self._received)))
             if not arrivals:
-                if len(self._looked_at) == self._capabilities.max_unsettled:
+                if len(self._received) == self._capabilities.max_unsettled:
                     raise UnsupportedFeatureError(
-                        f"this connection can hold only {len(self._looked_at)} messages of {self._queue.address}; use --limit"
+                        f"this connection can hold only {len(self._received)} messages of {self._queue.address}; use --limit"
                     )
                 break
-            self._looked_at += arrivals
-            messages = [Message.received(one.content, one.delivery_count, None, one) for one in arrivals]
-            found += [one for one in messages if wanted(one)]
-        self._marked = None
-        return found[:limit]
+            self._received += arrivals
+            messages = [Message.received(arrival.content, arrival.delivery_count, None, arrival) for arrival in arrivals]
+            matches += [message for message in messages if predicate(message)]
+        self._marked_ids = None
+        return matches[:limit]
 
     def origin_of(self, message: Message) -> Origin:
         """Return where a message came from. Raises JmsClientError if that is unknown or cannot be trusted."""
-        return origin_of(message.content, self._queue, **self._evidence(message))
+        return origin_of(message.content, self._queue, **self._origin_evidence(message))
 
-    def has_left(self, message: Message) -> bool:
+    def was_removed(self, message: Message) -> bool:
         """Return whether a message has left the queue although its group failed, as it can without transactions."""
         return not self._transacted and message.arrival is not None and message.arrival.settled
 
-    def put_back(self, messages: Sequence[Message], target: Destination, delay: float = 0.0) -> None:
+    def requeue(self, messages: Sequence[Message], target: Destination, delay: float = 0.0) -> None:
         """Send these to `target` under their own ids, and take them from here. Raises what a send or
         `Transport.check_queue` does: then the unsent messages are still here."""
-        for start in range(0, len(messages), TOGETHER):
-            group = messages[start : start + TOGETHER]
-            contents = [one.content for one in group]
+        for start in range(0, len(messages), TRANSACTION_SIZE):
+            group = messages[start : start + TRANSACTION_SIZE]
+            contents = [message.content for message in group]
             route = self._core.transport.check_queue(target, contents, self._deadline())
             copies = self._copies(group, route, delay)
             try:
-                self._carry_out(group, partial(self._senders.send, route, copies))
+                self._send_and_accept(group, partial(self._senders.send, route, copies))
             except SendError as error:
                 if not self._transacted:
                     self.drop(_confirmed(group, copies, error))
@@ -124,18 +124,18 @@ class DeadLetterQueue:
 
     def publish(self, messages: Sequence[Message], target: Destination, delay: float = 0.0) -> None:
         """Send copies to a topic or exchange, and leave the originals here."""
-        self._carry_out([], partial(self._senders.send, target, self._copies(messages, target, delay)))
+        self._send_and_accept([], partial(self._senders.send, target, self._copies(messages, target, delay)))
 
     def drop(self, messages: Sequence[Message]) -> None:
         """Take these from here."""
-        for start in range(0, len(messages), TOGETHER):
-            self._carry_out(messages[start : start + TOGETHER])
+        for start in range(0, len(messages), TRANSACTION_SIZE):
+            self._send_and_accept(messages[start : start + TRANSACTION_SIZE])
 
     def close(self) -> None:
         """What is left goes back, uncounted where the provider can do that. Idempotent."""
-        left, self._looked_at = [one for one in self._looked_at if not one.settled], []
+        unsettled, self._received = [arrival for arrival in self._received if not arrival.settled], []
         self._intake.stop_and_drain(self._deadline())  # or what goes back would come again, and be counted twice
-        self._intake.settle(left, RELEASE)
+        self._intake.settle(unsettled, RELEASE)
         self._intake.close(self._deadline())
         self._session.close(self._deadline())
 
@@ -148,14 +148,14 @@ class DeadLetterQueue:
         if not arrivals:
             self._intake.drain(self._deadline())
             arrivals = self._intake.take(number)
-        while not arrivals and not self._says_all and self._wakeup.wait(SILENCE):
+        while not arrivals and not self._supports_drain and self._wakeup.wait(IDLE_TIMEOUT):
             arrivals = self._intake.take(number)
         return arrivals
 
     def _receive_by_id(self, messages: Sequence[Message]) -> list[Arrival]:
         """Receive browsed messages. Raises IllegalStateError if one is no longer available."""
-        ids = (str(one.message_id).replace("'", "''") for one in messages)
-        spec = ReceiverSpec(destination=self._queue, selector=" OR ".join(f"JMSMessageID = '{one}'" for one in ids))
+        ids = (str(message.message_id).replace("'", "''") for message in messages)
+        spec = ReceiverSpec(destination=self._queue, selector=" OR ".join(f"JMSMessageID = '{id_}'" for id_ in ids))
         self._intake.close(self._deadline())
         self._intake = self._new_intake(0)
         receiver = self._session.open_receiver(spec, self._intake, self._deadline())
@@ -171,14 +171,14 @@ class DeadLetterQueue:
             )
         return arrivals
 
-    def _carry_out(self, messages: Sequence[Message], send: Callable[[], None] | None = None) -> None:
+    def _send_and_accept(self, messages: Sequence[Message], send: Callable[[], None] | None = None) -> None:
         """Send, then accept these; in one transaction, where the provider has transactions."""
 
-        def carry_out() -> None:
-            if self._by_id and messages:
+        def send_and_accept() -> None:
+            if self._receives_by_id and messages:
                 arrivals = self._receive_by_id(messages)
             else:
-                arrivals = [one.arrival for one in messages if one.arrival is not None]
+                arrivals = [message.arrival for message in messages if message.arrival is not None]
             if send is not None:
                 send()
             if self._transacted:
@@ -191,9 +191,9 @@ class DeadLetterQueue:
                 self._session.flush(self._deadline())
 
         try:
-            self._core.background.call_shielded(carry_out)
+            self._core.background.call_shielded(send_and_accept)
         except JmsClientError as error:
-            if self._by_id and self._transacted:  # or the received messages would block the next commit
+            if self._receives_by_id and self._transacted:  # or the received messages would block the next commit
                 self._intake.stop_and_drain(self._deadline())
                 self._intake.settle([*self._intake.buffer.checked_out.values(), *self._intake.queue], RELEASE)
             if self._transacted and not isinstance(error, ConnectionLostError):  # or the next commit would include its sends
@@ -202,7 +202,10 @@ class DeadLetterQueue:
 
     def _copies(self, messages: Sequence[Message], target: Destination, delay: float) -> list[PlainContent]:
         now = self._clock.wall()
-        copies = [faithful_copy(one.content, target.address, self._ids.next, self._unproven(one)) for one in messages]
+        copies = [
+            faithful_copy(message.content, target.address, self._ids.next, self._unproven_properties(message))
+            for message in messages
+        ]
         for copy in copies:
             copy.persistent = SendOptions(target, persistent=copy.persistent, delivery_delay=delay).persistent
             if self._capabilities.assigns_message_ids:
@@ -211,21 +214,21 @@ class DeadLetterQueue:
                 copy.timestamp, copy.delivery_time = now, now + delay
         return copies
 
-    def _unproven(self, message: Message) -> dict[str, None]:
-        return dict.fromkeys(unproven_properties(message.content, self._queue, **self._evidence(message)))
+    def _unproven_properties(self, message: Message) -> dict[str, None]:
+        return dict.fromkeys(unproven_properties(message.content, self._queue, **self._origin_evidence(message)))
 
-    def _evidence(self, message: Message) -> dict[str, bool]:
+    def _origin_evidence(self, message: Message) -> dict[str, bool]:
         return {"hidden_moves": self._capabilities.hidden_moves, "marked": self._is_marked(message)}
 
     def _is_marked(self, message: Message) -> bool:
         """Return whether a message that names an origin may have been moved here, according to the broker's hidden marker."""
         if (marker := self._capabilities.move_marker) is None:
             return False
-        if self._marked is None:
+        if self._marked_ids is None:
             selector = f"{marker} IS NOT NULL AND {ORIGINAL_DESTINATION} IS NOT NULL"
             with self._connection.create_session() as session:
-                self._marked = [one.message_id for one in session.create_browser(self._queue.route, selector)]
-        return len(self._marked) >= BROWSE_LIMIT or message.message_id in self._marked
+                self._marked_ids = [browsed.message_id for browsed in session.create_browser(self._queue.route, selector)]
+        return len(self._marked_ids) >= BROWSE_LIMIT or message.message_id in self._marked_ids
 
     def _deadline(self) -> float | None:
         return self._clock.deadline(self._core.request_timeout)
@@ -246,4 +249,4 @@ def _ignore_expiry(arrivals: Sequence[Arrival]) -> None:
 def _confirmed(messages: Sequence[Message], copies: Sequence[PlainContent], error: SendError) -> list[Message]:
     """Return the messages whose copies the broker has. An id that several share counts only if all of them were confirmed."""
     unconfirmed = Counter(copy.message_id for copy in copies) - Counter(error.confirmed)
-    return [one for one, copy in zip(messages, copies, strict=True) if copy.message_id not in unconfirmed]
+    return [message for message, copy in zip(messages, copies, strict=True) if copy.message_id not in unconfirmed]

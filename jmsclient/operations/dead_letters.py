@@ -19,8 +19,8 @@ from jmsclient.jms.connection import Connection
 from jmsclient.message import Message
 from jmsclient.message.copies import ORIGINAL_ID
 from jmsclient.message.envelope import encode
-from jmsclient.operations.browse import is_unknown, properties_of
-from jmsclient.operations.dead_letter_queue import TOGETHER, DeadLetterQueue
+from jmsclient.operations.browse import is_missing_queue, properties_of
+from jmsclient.operations.dead_letter_queue import TRANSACTION_SIZE, DeadLetterQueue
 from jmsclient.transport.contract import NotAQueueError
 from jmsclient.transport.origin import origin_of
 from jmsclient.trigger.execution.dead_letters import (
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from jmsclient.history import DocumentHistory
     from jmsclient.message import Message
 
-LOOKS_AT = 1000
+SEARCH_LIMIT = 1000
 """Messages that are taken for a look at most, where a broker cannot show them otherwise."""
 LEASE = 5.0
 """Seconds; the claim is over with the same call."""
@@ -61,36 +61,36 @@ class DeadLetterFilter:
         properties = properties_of(message)
         if self.ids and not self.ids_of(message):
             return False
-        if self.origin is not None and self.origin != shown_origin(message):
+        if self.origin is not None and self.origin != displayed_origin(message):
             return False
         if self.reason is not None and self.reason not in (properties.get(REASON), properties.get(ERROR_TYPE)):
             return False
-        when = failed_at(message)
-        return (self.since is None or when >= self.since) and (self.before is None or when < self.before)
+        failure_time = failed_at(message)
+        return (self.since is None or failure_time >= self.since) and (self.before is None or failure_time < self.before)
 
     def ids_of(self, message: Message) -> list[str]:
         """Which of `ids` mean this message: its present or first id, its `uuid` property or its business key."""
         properties = properties_of(message)
         names = (message.message_id, properties.get(ORIGINAL_ID), str(properties.get("uuid")), properties.get(KEY))
-        return [one for one in self.ids if one in names]
+        return [id_ for id_ in self.ids if id_ in names]
 
-    def missing(self, found: Sequence[Message]) -> list[str]:
+    def missing(self, messages: Sequence[Message]) -> list[str]:
         """The ids that none of these has."""
-        there = {one for message in found for one in self.ids_of(message)}
-        return [one for one in self.ids if one not in there]
+        present = {id_ for message in messages for id_ in self.ids_of(message)}
+        return [id_ for id_ in self.ids if id_ not in present]
 
 
-def look_at(connection: Connection, queue: Destination, most_taken: int) -> Iterator[Message]:
+def peek_messages(connection: Connection, queue: Destination, max_received: int) -> Iterator[Message]:
     """The messages of a queue, which stay there. Where the broker cannot browse, the first ones are taken and given back."""
-    if is_unknown(connection, queue):
+    if is_missing_queue(connection, queue):
         return
     if connection.capabilities.browse:
         with connection.create_session() as session:
             yield from session.create_browser(queue.route)
         return
-    with DeadLetterQueue(connection, queue) as taken:
-        found = taken.find(lambda _: True, None, looks_at=most_taken)
-    yield from found
+    with DeadLetterQueue(connection, queue) as letters:
+        messages = letters.find(lambda _: True, None, search_limit=max_received)
+    yield from messages
 
 
 def failed_at(message: Message) -> float:
@@ -103,7 +103,7 @@ def failed_at(message: Message) -> float:
     return 0.0
 
 
-def shown_origin(message: Message) -> str | None:
+def displayed_origin(message: Message) -> str | None:
     """Return the origin to list and filter by. If none can be trusted, it is the one that the message states."""
     with suppress(JmsClientError):
         return origin_of(message.content).destination.address
@@ -147,31 +147,31 @@ class DeadLetterRetry:
             except JmsClientError as error:
                 yield RetryResult(message, problem=f"{error}; {self.advice}")
         for target, group in groups.items():
-            for start in range(0, len(group), TOGETHER):
-                yield from self._requeue(group[start : start + TOGETHER], target)
+            for start in range(0, len(group), TRANSACTION_SIZE):
+                yield from self._requeue(group[start : start + TRANSACTION_SIZE], target)
 
     def _requeue(self, group: Sequence[Message], target: Destination) -> Iterator[RetryResult]:
         """Requeue messages together, or one by one if that fails."""
         try:
-            self.letters.put_back(group, target, self.delay)
+            self.letters.requeue(group, target, self.delay)
         except ConnectionLostError:
             raise
         except JmsClientError as error:
             failure = error
         else:
-            yield from (RetryResult(one, target) for one in group)
+            yield from (RetryResult(requeued, target) for requeued in group)
             return
         for message in group:
-            if self.letters.has_left(message):
+            if self.letters.was_removed(message):
                 yield RetryResult(message, target)
             elif len(group) > 1:
                 yield from self._requeue([message], target)
             elif isinstance(failure, NotAQueueError):
-                yield RetryResult(message, problem=self._without_queue(message, target, failure))
+                yield RetryResult(message, problem=self._retry_to_non_queue(message, target, failure))
             else:
                 yield RetryResult(message, problem=f"it cannot be sent to {target.address}: {failure}")
 
-    def _without_queue(self, message: Message, target: Destination, error: NotAQueueError) -> str | None:
+    def _retry_to_non_queue(self, message: Message, target: Destination, error: NotAQueueError) -> str | None:
         """Handle a message whose target is a topic or may discard it. Return None, or why it stays."""
         try:
             if self.target is not None:
@@ -188,7 +188,7 @@ class DeadLetterRetry:
         return problem
 
 
-def give_to_its_trigger(history: DocumentHistory, message: Message, by: str) -> str | None:
+def park_for_trigger(history: DocumentHistory, message: Message, by: str) -> str | None:
     """Have a worker of the trigger run a worker's dead letter, once. Return None, or why none will.
 
     Raises:
@@ -200,14 +200,14 @@ def give_to_its_trigger(history: DocumentHistory, message: Message, by: str) -> 
         return "it does not name its trigger"
     id_, source = dead_letter_id(message) or (f"none:{token}", "made-up")
     (entry,) = history.lookup_many(trigger, [(id_, source)])
-    if entry is None or _is_free_for(entry, run):
+    if entry is None or _is_claimable(entry, run):
         replies = history.exchange(
             [
                 Claim(trigger=trigger, id=id_, source=source, token=token, lease=LEASE, failed_run=run),
                 Park(trigger=trigger, id=id_, source=source, token=token, envelope=encode(message.content), reason=PUT_BACK),
             ]
         )
-        is_parked = all(one.done for one in replies)
+        is_parked = all(reply.done for reply in replies)
     else:  # an earlier retry may have stopped halfway
         is_parked = entry.state is State.IN_DOUBT and entry.reason == PUT_BACK and entry.decision != "duplicate"
     if is_parked and history.exchange([Decide(trigger=trigger, id=id_, source=source, token=token, decision="new", by=by)])[0].done:
@@ -217,6 +217,6 @@ def give_to_its_trigger(history: DocumentHistory, message: Message, by: str) -> 
     return "its history entry belongs to another run; see jmsclient history show"
 
 
-def _is_free_for(entry: Entry, run: str) -> bool:
+def _is_claimable(entry: Entry, run: str) -> bool:
     """Return whether the dead letter of this run could claim the entry if it arrived on a queue."""
     return entry.is_left_by(run) or (entry.state is State.RETRYING and not entry.lease_alive)

@@ -18,7 +18,7 @@ from jmsclient.system.lifeline import is_readable, spawn
 from jmsclient.system.signals import STOPPED_EXIT_CODES, kill_self
 from jmsclient.worker.shutdown import INTERRUPTED, KILL, LIFELINE
 
-LOOK_INTERVAL = 0.1
+POLL_INTERVAL = 0.1
 """Seconds between two looks at the pipe while the application is imported."""
 
 
@@ -43,7 +43,7 @@ class ChildProcess:
         return self._process.poll()
 
     @property
-    def ending(self) -> str:
+    def exit_description(self) -> str:
         """How the process has ended, for people."""
         code = self._process.returncode
         return f"exited with code {code}" if code >= 0 else f"was killed by signal {-code} ({signal.strsignal(-code)})"
@@ -63,13 +63,13 @@ class ChildProcess:
 
 
 @contextmanager
-def ending_on_request() -> Iterator[None]:
+def terminate_on_stop_request() -> Iterator[None]:
     """In a child, around the import of the application, which may never return: nobody reads the pipe yet, so the parent's
     request to stop becomes the SIGTERM that would end a single process there."""
-    over = threading.Event()
+    finished = threading.Event()
 
     def watch(lifeline: int) -> None:
-        while not over.wait(LOOK_INTERVAL):
+        while not finished.wait(POLL_INTERVAL):
             if is_readable(lifeline):
                 kill_self(signal.SIGTERM)
                 return
@@ -79,4 +79,4 @@ def ending_on_request() -> Iterator[None]:
     try:
         yield
     finally:
-        over.set()
+        finished.set()

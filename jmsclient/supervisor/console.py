@@ -14,14 +14,14 @@ from typing import Any
 
 from jmsclient.concurrency.queries import start_query
 from jmsclient.errors import JmsClientError, StoreError
-from jmsclient.operations.console.seen_process import SeenProcess, state_after
+from jmsclient.operations.console.seen_process import ProcessSnapshot, process_state
 from jmsclient.supervisor.assignment import Assignment
 from jmsclient.supervisor.control import remember_request
 from jmsclient.supervisor.slot import ProcessSlot
 from jmsclient.worker import Worker
 from jmsclient.worker.control_socket import ControlSocket, call
-from jmsclient.worker.heartbeat import REMEMBERED
-from jmsclient.worker.status import OperatorRequest, carry_out, status_of
+from jmsclient.worker.heartbeat import STATUS_TTL
+from jmsclient.worker.status import OperatorRequest, apply_request, status_of
 from jmsclient.worker.worker import current_run
 
 STATUS_TIMEOUT, REQUEST_TIMEOUT = 1.0, 15.0
@@ -30,45 +30,45 @@ STATUS_TIMEOUT, REQUEST_TIMEOUT = 1.0, 15.0
 def console_socket(worker: Worker, assignment: Assignment) -> ControlSocket:
     """Where a child answers the console of its parent."""
 
-    def answer(said: Any) -> dict[str, Any]:
+    def handle(message: Any) -> dict[str, Any]:
         if worker.starting:
             return {"error": "it is starting, or waiting for its broker"}
-        if said["request"] is not None:
-            carry_out(current_run(worker), said["request"])
+        if message["request"] is not None:
+            apply_request(current_run(worker), message["request"])
         return {"status": status_of(current_run(worker))}
 
-    return ControlSocket(assignment.socket("console"), answer)
+    return ControlSocket(assignment.socket("console"), handle)
 
 
 class ChildStatuses:
-    """The `AskProcesses` of a parent. A child that does not answer, or has died, is shown as it was last. Thread-safe."""
+    """The `ProcessQuery` of a parent. A child that does not answer, or has died, is shown as it was last. Thread-safe."""
 
     def __init__(self, slots: Sequence[ProcessSlot]) -> None:
         self._slots = slots
         self._lock = threading.Lock()  # guards what was seen; nobody waits under it
-        self._seen: dict[str, SeenProcess] = {}
+        self._snapshots: dict[str, ProcessSnapshot] = {}
 
-    def __call__(self, request: OperatorRequest | None) -> tuple[list[SeenProcess], list[str]]:
-        slots = [one for one in self._slots if request is None or request["trigger"] in one.assignment.triggers]
-        answers, failures = [], []
-        for slot, asked in [(one, start_query(partial(_ask_child, one, request))) for one in slots]:
+    def __call__(self, request: OperatorRequest | None) -> tuple[list[ProcessSnapshot], list[str]]:
+        slots = [item for item in self._slots if request is None or request["trigger"] in item.assignment.triggers]
+        snapshots, failures = [], []
+        for slot, future in [(item, start_query(partial(_query_child, item, request))) for item in slots]:
             try:
-                answers.append(asked.result())
+                snapshots.append(future.result())
             except JmsClientError as error:
                 failures.append(f"process {slot.number}: {'no response' if isinstance(error, StoreError) else error}")
         with self._lock:
-            earlier = {run: _aged(one) for run, one in self._seen.items()}
-            self._seen = {run: one for run, one in earlier.items() if time.time() - one.at < REMEMBERED}
-            self._seen |= {one.status["run"]: one for one in answers}
-            return answers if request else list(self._seen.values()), failures
+            earlier = {run: _with_current_state(item) for run, item in self._snapshots.items()}
+            self._snapshots = {run: item for run, item in earlier.items() if time.time() - item.at < STATUS_TTL}
+            self._snapshots |= {item.status["run"]: item for item in snapshots}
+            return snapshots if request else list(self._snapshots.values()), failures
 
 
-def _ask_child(slot: ProcessSlot, request: OperatorRequest | None) -> SeenProcess:
+def _query_child(slot: ProcessSlot, request: OperatorRequest | None) -> ProcessSnapshot:
     if request is not None:
         remember_request([slot], request)
-    answer = call(slot.assignment.socket("console"), {"request": request}, REQUEST_TIMEOUT if request else STATUS_TIMEOUT)
-    return SeenProcess(answer["status"], time.time())
+    response = call(slot.assignment.socket("console"), {"request": request}, REQUEST_TIMEOUT if request else STATUS_TIMEOUT)
+    return ProcessSnapshot(response["status"], time.time())
 
 
-def _aged(one: SeenProcess) -> SeenProcess:
-    return replace(one, state=state_after(one.status, time.time() - one.at))
+def _with_current_state(snapshot: ProcessSnapshot) -> ProcessSnapshot:
+    return replace(snapshot, state=process_state(snapshot.status, time.time() - snapshot.at))

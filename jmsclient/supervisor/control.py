@@ -17,11 +17,11 @@ from jmsclient.exporters.totals import COUNTERS
 from jmsclient.supervisor.assignment import Assignment
 from jmsclient.supervisor.slot import ProcessSlot
 from jmsclient.worker.control import TriggerRequest
-from jmsclient.worker.control_socket import PATIENCE, call
+from jmsclient.worker.control_socket import SOCKET_TIMEOUT, call
 from jmsclient.worker.status import OperatorRequest
 
 _VERBS = {"suspend": ["suspend"], "resume": ["enable", "resume"], "free": []}
-Shown = dict[str, Any]
+TriggerSummary = dict[str, Any]
 """A trigger as `worker.control` shows it."""
 
 
@@ -37,44 +37,46 @@ def remember_request(slots: Sequence[ProcessSlot], request: OperatorRequest) -> 
 def pass_to_parent(assignment: Assignment, request: OperatorRequest) -> None:
     """Have the parent of this child remember the request."""
     with suppress(StoreError):  # a parent that does not answer must not keep an operator from suspending
-        call(assignment.parent_socket, dict(request), PATIENCE)
+        call(assignment.parent_socket, dict(request), SOCKET_TIMEOUT)
 
 
-def answer_for_all(slots: Sequence[ProcessSlot], said: Any) -> dict[str, Any]:
-    """As `worker.control.answer`, for all children at once. Raises StoreError where a change has not reached one that runs."""
-    request = TriggerRequest.read(said, list(dict.fromkeys(name for slot in slots for name in slot.assignment.triggers)))
+def forward_to_children(slots: Sequence[ProcessSlot], message: Any) -> dict[str, Any]:
+    """As `worker.control.future`, for all children at once. Raises StoreError where a change has not reached one that runs."""
+    request = TriggerRequest.read(message, list(dict.fromkeys(name for slot in slots for name in slot.assignment.triggers)))
     with ThreadPoolExecutor(len(slots), "jmsclient-control") as threads:
-        asked = [threads.submit(_ask, request, slot) for slot in slots]
-    shown = [one for answer in asked for one in answer.result()]
-    return {"triggers": [_added_up([one for one in shown if one["name"] == name]) for name in request.triggers]}
+        futures = [threads.submit(_forward, request, slot) for slot in slots]
+    summaries = [summary for future in futures for summary in future.result()]
+    return {
+        "triggers": [_merge_summaries([summary for summary in summaries if summary["name"] == name]) for name in request.triggers]
+    }
 
 
-def _ask(request: TriggerRequest, slot: ProcessSlot) -> list[Shown]:
+def _forward(request: TriggerRequest, slot: ProcessSlot) -> list[TriggerSummary]:
     names = [name for name in request.triggers if name in slot.assignment.triggers]
     slot.remember(request.do, names)
     if not names or slot.child is None:
-        return [_absent(slot, name, "waits for its restart") for name in names]
+        return [_unreachable_summary(slot, name, "waits for its restart") for name in names]
     try:
-        return replace(request, triggers=names).send(slot.assignment.socket("control"), PATIENCE)
+        return replace(request, triggers=names).send(slot.assignment.socket("control"), SOCKET_TIMEOUT)
     except StoreError as error:
         if request.do == "list":
-            return [_absent(slot, name, "does not answer") for name in names]
+            return [_unreachable_summary(slot, name, "does not answer") for name in names]
         text = f"{request.do} has not reached process {slot.number}, which may be starting or waiting for its broker; try again"
         raise StoreError(text) from error
 
 
-def _absent(slot: ProcessSlot, name: str, why: str) -> Shown:
+def _unreachable_summary(slot: ProcessSlot, name: str, reason: str) -> TriggerSummary:
     return {
         "name": name,
         "destination": None,
         "state": slot.assignment.triggers[name],
         "running": False,
-        "reason": f"process {slot.number} {why}",
+        "reason": f"process {slot.number} {reason}",
         "counters": dict.fromkeys(COUNTERS, 0),
     }
 
 
-def _added_up(parts: list[Shown]) -> Shown:
+def _merge_summaries(parts: list[TriggerSummary]) -> TriggerSummary:
     """One trigger in all its processes: the sum of their counters, with the state of one where it does not run, if there is any."""
-    counters = {name: sum(one["counters"][name] for one in parts) for name in COUNTERS}
-    return {**min(parts, key=lambda one: one["running"]), "counters": counters}
+    counters = {name: sum(part["counters"][name] for part in parts) for name in COUNTERS}
+    return {**min(parts, key=lambda part: part["running"]), "counters": counters}

@@ -25,7 +25,7 @@ def reporting_liveness(worker: Worker, file: Path) -> Iterator[None]:
     ended, health = threading.Event(), Health(worker)
 
     def report() -> None:
-        while not health.stands():
+        while not health.stuck_triggers():
             with suppress(OSError):  # the parent ignores a missing file
                 file.touch()
             if ended.wait(CHECK_INTERVAL):

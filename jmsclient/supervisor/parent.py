@@ -16,15 +16,15 @@ from jmsclient.exporters.journal import SharedJournal
 from jmsclient.jms.connection import connect
 from jmsclient.supervisor.assignment import Assignment
 from jmsclient.supervisor.child import ChildCommand, ChildProcess
-from jmsclient.supervisor.control import answer_for_all, remember_request
-from jmsclient.supervisor.plan import attaching_urls, spread
+from jmsclient.supervisor.control import forward_to_children, remember_request
+from jmsclient.supervisor.plan import attach_urls, distribute_triggers
 from jmsclient.supervisor.slot import ProcessSlot
 from jmsclient.worker import Worker
 from jmsclient.worker.control_socket import ControlSocket
-from jmsclient.worker.shutdown import GENTLY, Signals
+from jmsclient.worker.shutdown import GRACEFUL_STOP, Signals
 from jmsclient.worker.worker import config_of
 
-LOOK_INTERVAL = 0.1
+POLL_INTERVAL = 0.1
 """Seconds between two looks at the children."""
 
 
@@ -38,11 +38,11 @@ class Supervisor:
         self.stopping = False
         self._command = command
         self._wakeup = SYSTEM_CLOCK.wakeup()
-        self._open = ExitStack()
+        self._resources = ExitStack()
 
     def __enter__(self) -> Self:
         settings = config_of(self.worker).settings()
-        urls = attaching_urls(self.worker)
+        urls = attach_urls(self.worker)
         with ExitStack() as opened:
             if settings["journal"] is not None:  # what an embedded broker tells, it tells in this process
                 journal = SharedJournal(settings["journal"])
@@ -51,17 +51,17 @@ class Supervisor:
             if urls:
                 opened.enter_context(connect(settings["url"]))
             folder = opened.enter_context(TemporaryDirectory(prefix="jmsclient-"))
-            for number, names in enumerate(spread(self.worker, settings["workers"]), 1):
+            for number, names in enumerate(distribute_triggers(self.worker, settings["workers"]), 1):
                 assignment = Assignment(triggers=dict.fromkeys(names, "enabled"), urls=urls, socket_prefix=f"{folder}/{number}")
                 self.slots.append(ProcessSlot(number, self._command, assignment))
             opened.enter_context(ControlSocket(self.slots[0].assignment.parent_socket, partial(remember_request, self.slots)))
             if settings["control"] is not None:
-                opened.enter_context(ControlSocket(settings["control"], partial(answer_for_all, self.slots)))
-            self._open = opened.pop_all()
+                opened.enter_context(ControlSocket(settings["control"], partial(forward_to_children, self.slots)))
+            self._resources = opened.pop_all()
         return self
 
-    def __exit__(self, *raised: object) -> None:
-        self._open.close()
+    def __exit__(self, *exc_info: object) -> None:
+        self._resources.close()
 
     def run(self) -> int:
         """Run until a signal has ended all children; returns the exit code as `run_with_signals` does. Raises ConfigurationError
@@ -70,10 +70,10 @@ class Supervisor:
             try:
                 while not self.stopping:
                     for slot in self.slots:
-                        slot.keep_filled(SYSTEM_CLOCK.monotonic())
-                    self._wakeup.wait(LOOK_INTERVAL)
+                        slot.supervise(SYSTEM_CLOCK.monotonic())
+                    self._wakeup.wait(POLL_INTERVAL)
             finally:
-                self._stop(max(GENTLY, signals.requests))  # also the child that was being started when the signal came
+                self._stop(max(GRACEFUL_STOP, signals.requests))  # also the child that was being started when the signal came
                 clean = [child.join() for child in self._children()]
         return signals.exit_code(clean=all(clean))
 

@@ -21,24 +21,24 @@ from jmsclient.worker.registry import destinations_of
 from jmsclient.worker.worker import config_of
 
 
-def spread(worker: Worker, processes: int) -> list[list[str]]:
+def distribute_triggers(worker: Worker, processes: int) -> list[list[str]]:
     """The triggers of each process. Those that stay in one process are dealt out in turn; a process without any is left out."""
     shares: list[list[str]] = [[] for _ in range(processes)]
-    dealt = 0
+    single_count = 0
     for name, declared in config_of(worker).declared().items():
-        why = _why_in_one_process(declared)
-        for share in shares if why is None else [shares[dealt % processes]]:
+        reason = _single_process_reason(declared)
+        for share in shares if reason is None else [shares[single_count % processes]]:
             share.append(name)
-        if why is not None:
-            dealt += 1
-            text = f"trigger {name!r} runs in one process only, because {why}"
+        if reason is not None:
+            single_count += 1
+            text = f"trigger {name!r} runs in one process only, because {reason}"
             emit("worker", "not_spread", text, level=logging.WARNING, trigger=name)
     return [share for share in shares if share] or [[]]  # a worker without triggers says so itself
 
 
-def _why_in_one_process(declared: Mapping[str, Any]) -> str | None:
+def _single_process_reason(declared: Mapping[str, Any]) -> str | None:
     history = declared["history"]
-    if any(isinstance(one, Topic) for one in destinations_of(declared)):
+    if any(isinstance(destination, Topic) for destination in destinations_of(declared)):
         return "each process would get every message of its topic; use a queue to run it in all processes"
     if declared.get("order_by"):
         return (
@@ -51,24 +51,24 @@ def _why_in_one_process(declared: Mapping[str, Any]) -> str | None:
     return None
 
 
-def attaching_urls(worker: Worker) -> dict[str, str]:
+def attach_urls(worker: Worker) -> dict[str, str]:
     """For a worker on an embedded broker: each URL that names this broker, with the one by which a child attaches to the parent.
     Empty for a server. Raises ConfigurationError where several processes cannot share the worker's broker."""
     url = config_of(worker).settings()["url"] or "embedded:"
-    places = parse_places(url, client_id=config_of(worker).options.client_id)
-    if places.client_id is not None:
+    urls = parse_places(url, client_id=config_of(worker).options.client_id)
+    if urls.client_id is not None:
         raise ConfigurationError(
-            f"--workers: only one connection at a time can have client_id={places.client_id!r}; leave it out, or run one process"
+            f"--workers: only one connection at a time can have client_id={urls.client_id!r}; leave it out, or run one process"
         )
-    if all(endpoint.scheme != "embedded" for endpoint in places.endpoints):
+    if all(endpoint.scheme != "embedded" for endpoint in urls.endpoints):
         return {}
     if is_failover(url):
         raise ConfigurationError("--workers: an embedded broker cannot be shared as part of a failover URL; give its URL alone")
-    endpoint = places.endpoints[0]
+    endpoint = urls.endpoints[0]
     if not endpoint.parameters.get("store"):
         raise ConfigurationError(
             f"--workers: {redact(url)!r} is an in-memory broker, which processes cannot share; "
             "give it a store (embedded:?store=FILE), or use a server"
         )
-    attaching = url if "attach" in endpoint.parameters else f"{url.strip()}&attach=yes"
-    return dict.fromkeys([url, f"embedded:{endpoint.address}"] if endpoint.address else [url], attaching)
+    attach_url = url if "attach" in endpoint.parameters else f"{url.strip()}&attach=yes"
+    return dict.fromkeys([url, f"embedded:{endpoint.address}"] if endpoint.address else [url], attach_url)

@@ -18,9 +18,9 @@ from jmsclient.errors import ConfigurationError
 from jmsclient.events import emit
 from jmsclient.settings import settings_file
 from jmsclient.supervisor.child import ChildCommand, ChildProcess
-from jmsclient.worker.shutdown import GENTLY, Signals
+from jmsclient.worker.shutdown import GRACEFUL_STOP, Signals
 
-LOOK_MILLISECONDS = 200
+POLL_MILLISECONDS = 200
 
 
 class Reloader:
@@ -34,15 +34,15 @@ class Reloader:
     def run(self, folder: Path) -> int:
         """Watch `folder` and the settings file until a signal comes; returns the exit code as `run_with_signals` does. Raises
         ConfigurationError where they cannot be watched."""
-        with Signals(self._stop) as signals, closing(_changes(folder.resolve())) as changes:
+        with Signals(self._stop) as signals, closing(_watch_changes(folder.resolve())) as changes:
             next(changes)  # from here on no change is missed
             clean = True
             while not signals.requests:
                 self._child = child = ChildProcess(self._command, self._variables)
                 try:
-                    _wait_for_a_change(changes, child, signals)
+                    _wait_for_change(changes, child, signals)
                 finally:
-                    child.stop(max(GENTLY, signals.requests))
+                    child.stop(max(GRACEFUL_STOP, signals.requests))
                     clean = child.join()
         return signals.exit_code(clean=clean)
 
@@ -51,18 +51,23 @@ class Reloader:
             self._child.stop(requests)
 
 
-def _wait_for_a_change(changes: Iterator[list[str]], child: ChildProcess, signals: Signals) -> None:
-    told = False
+def _wait_for_change(changes: Iterator[list[str]], child: ChildProcess, signals: Signals) -> None:
+    reported = False
     for paths in changes:
         if signals.requests:
             return
         if paths:
             emit("worker", "reloading", f"{_display_path(paths[0])} has changed: restarting the worker", path=paths[0])
-            _forget_byte_code(paths)
+            _delete_bytecode(paths)
             return
-        if child.exit_code is not None and not told:
-            told = True
-            emit("worker", "process_ended", f"the worker {child.ending}; it starts again when a file changes", level=logging.ERROR)
+        if child.exit_code is not None and not reported:
+            reported = True
+            emit(
+                "worker",
+                "process_ended",
+                f"the worker {child.exit_description}; it starts again when a file changes",
+                level=logging.ERROR,
+            )
 
 
 def _display_path(path: str) -> str:
@@ -72,33 +77,33 @@ def _display_path(path: str) -> str:
         return path
 
 
-def _forget_byte_code(paths: list[str]) -> None:
+def _delete_bytecode(paths: list[str]) -> None:
     """Python would run the old code of a file that was saved twice within a second and has kept its length."""
     for path in paths:
         with suppress(OSError):
             os.unlink(cache_from_source(path))
 
 
-def _changes(folder: Path) -> Generator[list[str], None, None]:
+def _watch_changes(folder: Path) -> Generator[list[str], None, None]:
     """The files that have changed, and several times a second an empty list."""
     settings = (settings_file() or Path("jmsclient.toml")).resolve()
-    outside = [settings.parent] if settings.is_file() and not settings.is_relative_to(folder) else []
+    extra_folders = [settings.parent] if settings.is_file() and not settings.is_relative_to(folder) else []
     is_source = PythonFilter()
 
-    def counts(change: Change, path: str) -> bool:
+    def is_watched(change: Change, path: str) -> bool:
         return path == str(settings) or (Path(path).is_relative_to(folder) and is_source(change, os.path.relpath(path, folder)))
 
     logging.getLogger("watchfiles").setLevel(logging.WARNING)
     try:
         for changed in watch(
             folder,
-            *outside,
+            *extra_folders,
             watch_filter=None,  # with a filter nothing at all is yielded for as long as a store in the folder is written to
-            debounce=LOOK_MILLISECONDS,
-            rust_timeout=LOOK_MILLISECONDS,
+            debounce=POLL_MILLISECONDS,
+            rust_timeout=POLL_MILLISECONDS,
             yield_on_timeout=True,
             ignore_permission_denied=True,
         ):
-            yield sorted(path for change, path in changed if counts(change, path))
+            yield sorted(path for change, path in changed if is_watched(change, path))
     except OSError as error:
         raise ConfigurationError(f"--reload: {str(folder)!r} cannot be watched: {error}") from error

@@ -19,10 +19,10 @@ from jmsclient.transport.failover import Backoff, ReconnectPolicy
 from jmsclient.trigger.running import TriggerState
 from jmsclient.worker.shutdown import KILL
 
-RESTARTS = ReconnectPolicy(first=0.5, longest=30.0)
+RESTART_POLICY = ReconnectPolicy(first=0.5, longest=30.0)
 MISCONFIGURED = 2
 """The exit code of a command whose settings are wrong."""
-STARTING = 90.0
+STARTUP_PERIOD = 90.0
 """Seconds within which that exit code is taken for a failed start. Later it is a death like any other, such as on a full disk."""
 _TRANSITIONS: dict[tuple[TriggerState, str], TriggerState] = {
     ("enabled", "suspend"): "suspended",
@@ -34,7 +34,7 @@ _TRANSITIONS: dict[tuple[TriggerState, str], TriggerState] = {
 
 
 class ProcessSlot:
-    """`keep_filled` belongs to the supervisor's thread; any thread may read the attributes and call `remember`."""
+    """`supervise` belongs to the supervisor's thread; any thread may read the attributes and call `remember`."""
 
     def __init__(self, number: int, command: ChildCommand, assignment: Assignment) -> None:
         self.number = number
@@ -44,23 +44,23 @@ class ProcessSlot:
         self.restarts = 0
         self._liveness: LivenessMonitor | None = None
         self._command = command
-        self._pauses = Backoff(RESTARTS, random.random)
-        self._due = self._started = 0.0
+        self._backoff = Backoff(RESTART_POLICY, random.random)
+        self._restart_at = self._started = 0.0
         self._lock = threading.Lock()  # held while a child starts: after `remember`, one with the older assignment is in `child`
 
-    def keep_filled(self, now: float) -> None:
+    def supervise(self, now: float) -> None:
         """Notice that the process has ended, or start the next when it is due (`now`: monotonic seconds). Raises
         ConfigurationError where the very first one finds its settings wrong, which no restart mends."""
         child = self.child
         if child is None:
-            if now >= self._due:
+            if now >= self._restart_at:
                 self._start(now)
         elif child.exit_code is not None:
             self.child = None
             child.join()
-            if child.exit_code == MISCONFIGURED and not self.restarts and now - self._started < STARTING:
+            if child.exit_code == MISCONFIGURED and not self.restarts and now - self._started < STARTUP_PERIOD:
                 raise ConfigurationError(f"process {self.number} cannot start, for the reason above; all others were stopped")
-            self._pause(now, f"(pid {child.pid}) {child.ending}")
+            self._schedule_restart(now, f"(pid {child.pid}) {child.exit_description}")
         elif self._liveness is not None and self._liveness.has_failed(now):
             text = f"process {self.number} (pid {child.pid}) is frozen or cannot stop: killing it"
             emit("worker", "process_frozen", text, level=logging.ERROR, process=self.number, pid=child.pid)
@@ -79,17 +79,17 @@ class ProcessSlot:
             with self._lock:
                 self.child = child = ChildProcess(self._command, self.assignment.as_variables())
         except OSError as error:
-            self._pause(now, f"cannot be started: {error}")
+            self._schedule_restart(now, f"cannot be started: {error}")
             return
         self._started = now
-        self._pauses.opened(now)
+        self._backoff.opened(now)
         text = f"process {self.number} (pid {child.pid}) starts with {', '.join(self.assignment.triggers)}"
         emit("worker", "process_started", text, process=self.number, pid=child.pid)
 
-    def _pause(self, now: float, why: str) -> None:
-        self._pauses.lost(now)
-        pause = self._pauses.next()
-        self._due = now + pause
+    def _schedule_restart(self, now: float, reason: str) -> None:
+        self._backoff.lost(now)
+        delay = self._backoff.next()
+        self._restart_at = now + delay
         self.restarts += 1
-        text = f"process {self.number} {why}; the next one starts in {pause:.1f} s"
-        emit("worker", "process_ended", text, level=logging.ERROR, process=self.number, seconds=round(pause, 3))
+        text = f"process {self.number} {reason}; the next one starts in {delay:.1f} s"
+        emit("worker", "process_ended", text, level=logging.ERROR, process=self.number, seconds=round(delay, 3))

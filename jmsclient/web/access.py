@@ -15,7 +15,7 @@ from starlette.requests import Request
 
 from jmsclient.web.tokens import VARIABLE, AccessTokens
 
-SESSION = 12 * 3600
+COOKIE_TTL = 12 * 3600
 """Seconds for which a cookie is good."""
 
 
@@ -28,7 +28,7 @@ class ConsoleAccess:
     def actor(self, request: Request) -> str:
         """Who has sent their token."""
         _refuse_other_origins(request)
-        return self._known(self._tokens.name_of(request.headers.get("authorization")))
+        return self._require_user(self._tokens.name_of(request.headers.get("authorization")))
 
     def reader(self, request: Request) -> str:
         """Who has sent their token or their cookie."""
@@ -36,18 +36,18 @@ class ConsoleAccess:
             return self.actor(request)
         _refuse_other_origins(request)
         until, _, signature = request.cookies.get(_cookie_name(request), "").partition(".")
-        name = self._tokens.signer_of(_signed(request, until), signature)
-        return self._known(name if name is not None and int(until) > time.time() else None)
+        name = self._tokens.signer_of(_signed_text(request, until), signature)
+        return self._require_user(name if name is not None and int(until) > time.time() else None)
 
     def cookie(self, request: Request) -> str:
         """The header `Set-Cookie` for who has sent their token. The token signs it, so it holds in every process and through
         restarts, and ends with the token. Without `Path` a browser keeps it for the console's own folder, wherever that is."""
-        until = str(int(time.time()) + SESSION)
-        signature = self._tokens.sign(self.actor(request), _signed(request, until))
+        until = str(int(time.time()) + COOKIE_TTL)
+        signature = self._tokens.sign(self.actor(request), _signed_text(request, until))
         secure = "; Secure" if request.headers.get("origin", request.scope["scheme"]).startswith("https") else ""
-        return f"{_cookie_name(request)}={until}.{signature}; Max-Age={SESSION}; HttpOnly; SameSite=Strict{secure}"
+        return f"{_cookie_name(request)}={until}.{signature}; Max-Age={COOKIE_TTL}; HttpOnly; SameSite=Strict{secure}"
 
-    def _known(self, name: str | None) -> str:
+    def _require_user(self, name: str | None) -> str:
         if name is None:
             text = (
                 "This token is not valid for this console."
@@ -71,5 +71,5 @@ def _cookie_name(request: Request) -> str:
     return "jmsclient-" + hashlib.sha256(request.headers.get("host", "").encode()).hexdigest()[:8]
 
 
-def _signed(request: Request, until: str) -> str:
+def _signed_text(request: Request, until: str) -> str:
     return f"read {request.headers.get('host')!r} until {until}"

@@ -16,39 +16,39 @@ from starlette.routing import Mount, Route
 from jmsclient.exporters.scraping import CONTENT_TYPE_LATEST
 from jmsclient.web.console import ConsoleApplication
 from jmsclient.web.tokens import AccessTokens
-from jmsclient.web.vitals import Vitals
+from jmsclient.web.vitals import HealthSource
 
 HEADERS = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
 
 
-def application(vitals: Vitals, tokens: Sequence[AccessTokens], console: ConsoleApplication) -> Starlette:
+def application(health_source: HealthSource, tokens: Sequence[AccessTokens], console: ConsoleApplication) -> Starlette:
     """One application a worker, before it starts or while it runs. Its requests belong to one event loop. Any of `tokens`
     opens `/metrics`; the console checks its own."""
-    served = _Served(vitals, tokens)
-    routes = [Route("/livez", served.livez), Route("/readyz", served.readyz), Route("/metrics", served.metrics)]
+    endpoints = _HealthEndpoints(health_source, tokens)
+    routes = [Route("/livez", endpoints.livez), Route("/readyz", endpoints.readyz), Route("/metrics", endpoints.metrics)]
     return Starlette(routes=[*routes, Mount("", console)])
 
 
-class _Served:
+class _HealthEndpoints:
     """What is answered at each address."""
 
-    def __init__(self, vitals: Vitals, tokens: Sequence[AccessTokens]) -> None:
-        self._vitals = vitals
+    def __init__(self, health_source: HealthSource, tokens: Sequence[AccessTokens]) -> None:
+        self._health_source = health_source
         self._tokens = tokens
 
     async def livez(self, _: Request) -> Response:
-        return _word(await self._vitals.liveness(), good="alive")
+        return _status_response(await self._health_source.liveness(), healthy="alive")
 
     async def readyz(self, _: Request) -> Response:
-        return _word(await self._vitals.readiness(), good="ready")
+        return _status_response(await self._health_source.readiness(), healthy="ready")
 
     async def metrics(self, request: Request) -> Response:
-        if not any(one.name_of(request.headers.get("authorization")) for one in self._tokens):
+        if not any(tokens.name_of(request.headers.get("authorization")) for tokens in self._tokens):
             return PlainTextResponse(
                 "a token is required: send the header Authorization: Bearer TOKEN\n", 401, {**HEADERS, "WWW-Authenticate": "Bearer"}
             )
-        return Response(await self._vitals.metrics(), headers={**HEADERS, "Content-Type": CONTENT_TYPE_LATEST})
+        return Response(await self._health_source.metrics(), headers={**HEADERS, "Content-Type": CONTENT_TYPE_LATEST})
 
 
-def _word(word: str, *, good: str) -> Response:
-    return PlainTextResponse(f"{word}\n", 200 if word == good else 503, HEADERS)
+def _status_response(status: str, *, healthy: str) -> Response:
+    return PlainTextResponse(f"{status}\n", 200 if status == healthy else 503, HEADERS)

@@ -22,7 +22,7 @@ from starlette.routing import Route
 
 from jmsclient.concurrency.queries import start_query
 from jmsclient.errors import ConfigurationError, JmsClientError, UnsupportedFeatureError
-from jmsclient.operations.console.actions import ActRequest
+from jmsclient.operations.console.actions import ActionRequest
 from jmsclient.operations.console.keys import MessageKey
 from jmsclient.operations.console.service import ConsoleService
 from jmsclient.operations.console.text import Json
@@ -37,13 +37,13 @@ HEADERS = {
     "Cache-Control": "no-store",
 }
 MEDIA_TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
-PATIENCE = 60.0
+REQUEST_TIMEOUT = 60.0
 """Seconds that a request waits for its answer."""
-INTERVAL = 1.0
-EVENTS = 5
+EVENT_INTERVAL = 1.0
+EVENTS_PER_STREAM = 5
 """A stream ends after so many events, and the browser opens the next. So a server that waits for its requests can shut down, and
 a cookie that has ended is noticed."""
-LONGEST_REQUEST = 4 << 20
+MAX_REQUEST_SIZE = 4 << 20
 Query = Mapping[str, str]
 
 
@@ -57,20 +57,20 @@ class ConsoleApplication:
         views: dict[str, Callable[[Query], Json]] = {
             "now": lambda query: service.now(query.get("q", "")),
             "holders": lambda query: service.holders(query.get("destination", "")),
-            "in-doubt": lambda query: service.messages.in_doubt(_after(query)),
-            "reasons": lambda query: service.messages.reasons(anew="more" not in query),
-            "dead-letters": lambda query: service.messages.dead_letters(query.get("reason", ""), _after(query)),
-            "find": lambda query: service.messages.find(query.get("q", ""), _after(query)),
+            "in-doubt": lambda query: service.messages.in_doubt(_row_offset(query)),
+            "reasons": lambda query: service.messages.reasons(rescan="more" not in query),
+            "dead-letters": lambda query: service.messages.dead_letters(query.get("reason", ""), _row_offset(query)),
+            "find": lambda query: service.messages.find(query.get("q", ""), _row_offset(query)),
             "message": lambda query: service.messages.message(MessageKey.parse(query.get("key", ""))),
         }
         routes = [
             Route("/api/events", self._events),
             Route("/api/session", self._session, methods=["POST"]),
-            Route("/api/act", self._act, methods=["POST"]),
+            Route("/api/act", self._action, methods=["POST"]),
             *(Route(f"/api/{name}", partial(self._view, view)) for name, view in views.items()),
-            *(_file(path) for path in (Path(__file__).parent / "page").iterdir() if path.suffix in MEDIA_TYPES),
+            *(_file_route(path) for path in (Path(__file__).parent / "page").iterdir() if path.suffix in MEDIA_TYPES),
         ]
-        self._application = Starlette(routes=routes, exception_handlers={HTTPException: _refusal})
+        self._application = Starlette(routes=routes, exception_handlers={HTTPException: _error_response})
 
     async def __call__(self, scope: Any, receive: Callable[[], Awaitable[Any]], send: Callable[[Any], Awaitable[None]]) -> None:
         await self._application(scope, receive, send)
@@ -81,22 +81,24 @@ class ConsoleApplication:
 
     async def _view(self, view: Callable[[Query], Json], request: Request) -> Response:
         self._access.reader(request)
-        return _json(await _off_the_loop(partial(view, request.query_params)))
+        return _json_response(await _call_in_thread(partial(view, request.query_params)))
 
     async def _session(self, request: Request) -> Response:
-        return _json(json.dumps({"name": self._access.actor(request)}), headers={"Set-Cookie": self._access.cookie(request)})
+        return _json_response(
+            json.dumps({"name": self._access.actor(request)}), headers={"Set-Cookie": self._access.cookie(request)}
+        )
 
-    async def _act(self, request: Request) -> Response:
+    async def _action(self, request: Request) -> Response:
         by, body = self._access.actor(request), bytearray()
         try:
             async for part in request.stream():
                 body += part
-                if len(body) > LONGEST_REQUEST:
+                if len(body) > MAX_REQUEST_SIZE:
                     raise HTTPException(413, "This request is too large: select fewer items.")
-            asked = ActRequest(**json.loads(body))
+            action = ActionRequest(**json.loads(body))
         except (ValueError, TypeError, RecursionError, ConfigurationError, ClientDisconnect) as error:
             raise HTTPException(400, f"Invalid action: {error}") from None
-        return _json(await _off_the_loop(partial(self._service.act, asked, by)))
+        return _json_response(await _call_in_thread(partial(self._service.perform_action, action, by)))
 
     async def _events(self, request: Request) -> Response:
         self._access.reader(request)
@@ -104,35 +106,35 @@ class ConsoleApplication:
         return StreamingResponse(self._stream(request.query_params.get("q", "")), headers=headers, media_type="text/event-stream")
 
     async def _stream(self, text: str) -> AsyncIterator[str]:
-        yield f"retry: {INTERVAL * 1000:.0f}\n\n"
+        yield f"retry: {EVENT_INTERVAL * 1000:.0f}\n\n"
         due = time.monotonic()
-        for _ in range(EVENTS):
+        for _ in range(EVENTS_PER_STREAM):
             await asyncio.sleep(due - time.monotonic())
-            due = time.monotonic() + INTERVAL
+            due = time.monotonic() + EVENT_INTERVAL
             if self._service.closed:
                 return
-            yield f"event: now\ndata: {await _off_the_loop(partial(self._service.now, text))}\n\n"
+            yield f"event: now\ndata: {await _call_in_thread(partial(self._service.now, text))}\n\n"
 
 
-async def _off_the_loop(call: Callable[[], Json]) -> str:
+async def _call_in_thread(call: Callable[[], Json]) -> str:
     try:
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(REQUEST_TIMEOUT):
             return await asyncio.wrap_future(start_query(lambda: json.dumps(call(), separators=(",", ":"))))
     except JmsClientError as error:
         status = 501 if isinstance(error, UnsupportedFeatureError) else 400 if isinstance(error, ConfigurationError) else 503
         raise HTTPException(status, str(error)) from error
     except TimeoutError:
-        raise HTTPException(504, f"No response after {PATIENCE:.0f} s. The operation is still running.") from None
+        raise HTTPException(504, f"No response after {REQUEST_TIMEOUT:.0f} s. The operation is still running.") from None
 
 
-def _after(query: Query) -> int:
+def _row_offset(query: Query) -> int:
     try:
         return max(0, int(query.get("after", "0")))
     except ValueError:
         raise ConfigurationError("after: expected the number of rows to skip") from None
 
 
-def _file(path: Path) -> Route:
+def _file_route(path: Path) -> Route:
     content = path.read_bytes()
 
     async def serve(_: Request) -> Response:
@@ -141,9 +143,9 @@ def _file(path: Path) -> Route:
     return Route("/" + path.name.removesuffix("index.html"), serve)
 
 
-def _json(text: str, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
+def _json_response(text: str, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
     return Response(text, status, {**HEADERS, **(headers or {})}, "application/json")
 
 
-async def _refusal(_: Request, error: HTTPException) -> Response:
-    return _json(json.dumps({"error": error.detail}), error.status_code, error.headers)
+async def _error_response(_: Request, error: HTTPException) -> Response:
+    return _json_response(json.dumps({"error": error.detail}), error.status_code, error.headers)

@@ -29,9 +29,9 @@ def console(worker: Worker, *, tokens: Mapping[str, str] | None = None, bodies: 
         ConfigurationError: A token is too short, or the extra `console` is not installed.
     """
     with importing_extra("console()", "console"):
-        from jmsclient.operations.console.service import service_of
+        from jmsclient.operations.console.service import create_service
         from jmsclient.web.console import ConsoleApplication
         from jmsclient.web.tokens import checked_tokens, tokens_from
-    access = (tokens_from(config_of(worker).settings()) if tokens is None else checked_tokens(tokens)).or_one_for_the_terminal()
+    access = (tokens_from(config_of(worker).settings()) if tokens is None else checked_tokens(tokens)).or_terminal_token()
     access.announce("the console", worker.name)
-    return ConsoleApplication(service_of(worker, bodies=bodies), access)
+    return ConsoleApplication(create_service(worker, bodies=bodies), access)

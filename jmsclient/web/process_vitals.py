@@ -24,41 +24,41 @@ from jmsclient.supervisor.assignment import Assignment
 from jmsclient.supervisor.child import ChildProcess
 from jmsclient.supervisor.parent import Supervisor
 from jmsclient.supervisor.slot import ProcessSlot
-from jmsclient.web.vitals import SCRAPE_PATIENCE, Vitals
+from jmsclient.web.vitals import SCRAPE_TIMEOUT, HealthSource
 from jmsclient.worker.control_socket import ControlSocket, call
 
-QUESTIONS = {"liveness": 0.8, "readiness": 1.5, "metrics": SCRAPE_PATIENCE}
+QUERY_TIMEOUTS = {"liveness": 0.8, "readiness": 1.5, "metrics": SCRAPE_TIMEOUT}
 """What a child is asked, and the seconds that it has for the answer."""
-LONGEST_SILENCE = 90.0
+UNRESPONSIVE_TIMEOUT = 90.0
 """Seconds without an answer after which a child stands. It also has to import its module within them."""
-LASTS = 0.1
+CACHE_TTL = 0.1
 """Seconds for which the children's answers hold, so that strangers who ask without an end do not keep them from their work."""
 
 
 @contextmanager
-def telling_the_parent(vitals: Vitals, assignment: Assignment) -> Iterator[None]:
+def serve_health_to_parent(health_source: HealthSource, assignment: Assignment) -> Iterator[None]:
     """In a child: answer the parent's questions while the block lasts."""
 
-    def answer(question: str, _: object) -> dict[str, Any]:
-        return {"pid": os.getpid(), "text": asyncio.run(getattr(vitals, question)())}
+    def respond(query: str, _: object) -> dict[str, Any]:
+        return {"pid": os.getpid(), "text": asyncio.run(getattr(health_source, query)())}
 
     with ExitStack() as sockets:
-        for question in QUESTIONS:
-            sockets.enter_context(ControlSocket(assignment.socket(question), partial(answer, question)))
+        for query in QUERY_TIMEOUTS:
+            sockets.enter_context(ControlSocket(assignment.socket(query), partial(respond, query)))
         yield
 
 
-class SupervisorVitals:
-    """The `Vitals` of all children. Its calls belong to one event loop, and take as long as QUESTIONS says at most."""
+class SupervisorHealthSource:
+    """The `HealthSource` of all children. Its calls belong to one event loop, and take as long as QUESTIONS says at most."""
 
     def __init__(self, supervisor: Supervisor) -> None:
         self._supervisor = supervisor
-        self._added = AddedMetrics()
-        self._silent_since: WeakKeyDictionary[ChildProcess, float] = WeakKeyDictionary()
-        self._told: WeakSet[ChildProcess] = WeakSet()
-        self._liveness = CachedQuery(self._ask_liveness, max_age=LASTS)
-        self._readiness = CachedQuery(self._ask_readiness, max_age=LASTS)
-        self._metrics = CachedQuery(self._ask_metrics, max_age=LASTS)
+        self._combined_metrics = AddedMetrics()
+        self._unresponsive_since: WeakKeyDictionary[ChildProcess, float] = WeakKeyDictionary()
+        self._reported: WeakSet[ChildProcess] = WeakSet()
+        self._liveness = CachedQuery(self._query_liveness, max_age=CACHE_TTL)
+        self._readiness = CachedQuery(self._query_readiness, max_age=CACHE_TTL)
+        self._metrics = CachedQuery(self._query_metrics, max_age=CACHE_TTL)
 
     async def liveness(self) -> str:
         return await self._liveness.result(math.inf)
@@ -69,44 +69,45 @@ class SupervisorVitals:
     async def metrics(self) -> str:
         return await self._metrics.result(math.inf)
 
-    def _ask_liveness(self) -> str:
-        answers = self._ask_all("liveness")
-        standing = [slot for slot in self._supervisor.slots if self._stands(slot, answers.get(slot.number))]
-        return "stands" if standing else "alive"
+    def _query_liveness(self) -> str:
+        responses = self._query_children("liveness")
+        stuck = [slot for slot in self._supervisor.slots if self._is_stuck(slot, responses.get(slot.number))]
+        return "stands" if stuck else "alive"
 
-    def _stands(self, slot: ProcessSlot, answer: dict[str, Any] | None) -> bool:
+    def _is_stuck(self, slot: ProcessSlot, response: dict[str, Any] | None) -> bool:
         """A child that has died does not stand, for the parent mends that itself; nor does one that has stopped before others."""
         child, now = slot.child, time.monotonic()
         if child is None or self._supervisor.stopping:
             return False
-        if answer is not None:
-            self._silent_since.pop(child, None)
-            return bool(answer["text"] != "alive")
-        if now - self._silent_since.setdefault(child, now) <= LONGEST_SILENCE:
+        if response is not None:
+            self._unresponsive_since.pop(child, None)
+            return bool(response["text"] != "alive")
+        if now - self._unresponsive_since.setdefault(child, now) <= UNRESPONSIVE_TIMEOUT:
             return False
-        if child not in self._told:
-            self._told.add(child)
-            text = f"process {slot.number} (pid {child.pid}) has not answered for {LONGEST_SILENCE:g} s; to replace it, use kill -9"
+        if child not in self._reported:
+            self._reported.add(child)
+            process = f"process {slot.number} (pid {child.pid})"
+            text = f"{process} has not answered for {UNRESPONSIVE_TIMEOUT:g} s; to replace it, use kill -9"
             emit("worker", "process_stands", text, level=logging.ERROR, process=slot.number, pid=child.pid)
         return True
 
-    def _ask_readiness(self) -> str:
-        words = [answer["text"] for answer in self._ask_all("readiness").values()]
-        otherwise = "ready" if len(words) == len(self._supervisor.slots) else "starting"
-        return next((word for word in words if word != "ready"), otherwise)
+    def _query_readiness(self) -> str:
+        statuses = [response["text"] for response in self._query_children("readiness").values()]
+        default = "ready" if len(statuses) == len(self._supervisor.slots) else "starting"
+        return next((status for status in statuses if status != "ready"), default)
 
-    def _ask_metrics(self) -> str:
-        answers = {number: ProcessMetrics(**answer) for number, answer in self._ask_all("metrics").items()}
-        return self._added.scraped(answers, restarts=sum(slot.restarts for slot in self._supervisor.slots)).decode()
+    def _query_metrics(self) -> str:
+        responses = {number: ProcessMetrics(**response) for number, response in self._query_children("metrics").items()}
+        return self._combined_metrics.scraped(responses, restarts=sum(slot.restarts for slot in self._supervisor.slots)).decode()
 
-    def _ask_all(self, question: str) -> dict[int, dict[str, Any]]:
+    def _query_children(self, query: str) -> dict[int, dict[str, Any]]:
         """The answers that come in time, by the number of the process."""
-        asked = {
-            slot.number: start_query(partial(call, slot.assignment.socket(question), {}, QUESTIONS[question]))
+        futures = {
+            slot.number: start_query(partial(call, slot.assignment.socket(query), {}, QUERY_TIMEOUTS[query]))
             for slot in self._supervisor.slots
         }
-        answers = {}
-        for number, answer in asked.items():
+        responses = {}
+        for number, future in futures.items():
             with suppress(JmsClientError):  # what silence means, each question decides
-                answers[number] = answer.result()
-        return answers
+                responses[number] = future.result()
+        return responses

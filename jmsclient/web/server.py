@@ -22,9 +22,9 @@ from jmsclient.errors import ConfigurationError
 from jmsclient.system.fork import disown_after_fork
 from jmsclient.system.sockets import reserve_port
 
-PATIENCE = 10.0
+IDLE_TIMEOUT = 10.0
 """Seconds that a client has for a request, and for the next one."""
-MOST_CONNECTIONS = 100
+MAX_CONNECTIONS = 100
 BACKLOG = 128
 CLOSE_TIMEOUT = 2
 """Seconds that answers under way have when the worker has ended."""
@@ -35,13 +35,13 @@ class HttpServer:
     """Listens from the moment it is made, so that what comes before `start` waits; `stop` once. Raises ConfigurationError where it
     cannot listen at `where` (`HOST:PORT`, or a port on loopback; port 0 for a free one)."""
 
-    def __init__(self, where: str, application: Any) -> None:
-        self._socket = _listen(where)
+    def __init__(self, address: str, application: Any) -> None:
+        self._socket = _listen(address)
         host, port = self._socket.getsockname()[:2]
         self.url = f"http://{f'[{host}]' if ':' in host else host}:{port}"
         config = Config(
             application,
-            http=_ImpatientProtocol,
+            http=_IdleTimeoutProtocol,
             loop="asyncio",
             ws="none",
             lifespan="off",
@@ -53,7 +53,7 @@ class HttpServer:
             server_header=False,
             timeout_graceful_shutdown=CLOSE_TIMEOUT,
         )
-        self._server = _SleepingServer(config)
+        self._server = _EventDrivenServer(config)
         self._thread = threading.Thread(target=self._server.run, args=([self._socket],), name="jmsclient-http", daemon=True)
         disown_after_fork(self)
 
@@ -63,7 +63,7 @@ class HttpServer:
 
     def stop(self) -> None:
         """Answer nobody any more. Idempotent."""
-        self._server.end()
+        self._server.request_stop()
         if self._thread.ident is not None:
             self._thread.join(CLOSE_TIMEOUT + 2.0)
         self._socket.close()
@@ -72,7 +72,7 @@ class HttpServer:
         self.start()
         return self
 
-    def __exit__(self, *raised: object) -> None:
+    def __exit__(self, *exc_info: object) -> None:
         self.stop()
 
     def disown(self) -> None:
@@ -80,68 +80,72 @@ class HttpServer:
         self._socket.close()
 
 
-class _SleepingServer(Server):
+class _EventDrivenServer(Server):
     """Sleeps until somebody connects. Uvicorn's own loop wakes ten times a second, and takes the interpreter from the handlers."""
 
     def __init__(self, config: Config) -> None:
         super().__init__(config)
-        self._ended: Future[None] = Future()
+        self._stop_requested: Future[None] = Future()
 
     def run(self, sockets: list[socket.socket] | None = None) -> None:
         with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:  # Windows' default loop has no remove_reader
             runner.run(self.serve(sockets))
 
     async def main_loop(self) -> None:
-        await asyncio.wrap_future(self._ended)
+        await asyncio.wrap_future(self._stop_requested)
         for server in self.servers:
             asyncio.get_running_loop().remove_reader(server.sockets[0])
         await asyncio.sleep(0.01)  # asyncio leaks a connection that it has accepted, and not yet set up, when its server closes
 
-    def end(self) -> None:
+    def request_stop(self) -> None:
         """From any thread; idempotent."""
         with suppress(InvalidStateError):
-            self._ended.set_result(None)
+            self._stop_requested.set_result(None)
 
 
-class _ImpatientProtocol(H11Protocol):
+class _IdleTimeoutProtocol(H11Protocol):
     """One connection."""
 
     def connection_made(self, transport: Any) -> None:
         super().connection_made(transport)
-        self.since = self.loop.time()
-        self.loop.call_later(PATIENCE, self._look, None)
-        if len(self.connections) > MOST_CONNECTIONS:
-            min(self.connections, key=lambda one: one.since).transport.abort()
+        self.connected_at = self.loop.time()
+        self.loop.call_later(IDLE_TIMEOUT, self._close_if_idle, None)
+        if len(self.connections) > MAX_CONNECTIONS:
+            min(self.connections, key=lambda connection: connection.connected_at).transport.abort()
 
     def data_received(self, data: bytes) -> None:
         self.server_state.default_headers = [(b"date", formatdate(usegmt=True).encode())]  # no loop keeps it up to date
         super().data_received(data)
 
-    def _look(self, seen: Any) -> None:
-        """End it where no request has come since the last look, and none is being answered. `seen`: the last one then."""
-        last: Any = self.cycle
+    def _close_if_idle(self, previous_cycle: Any) -> None:
+        """End it where no request has come since the last look, and none is being answered. `previous_cycle`: the last one then."""
+        cycle: Any = self.cycle
         if self.transport.is_closing():
             return
-        if last is seen and (last is None or last.response_complete):
+        if cycle is previous_cycle and (cycle is None or cycle.response_complete):
             self.transport.abort()
         else:
-            self.loop.call_later(PATIENCE, self._look, last)
+            self.loop.call_later(IDLE_TIMEOUT, self._close_if_idle, cycle)
 
 
-def _listen(where: str) -> socket.socket:
-    found = _ADDRESS.fullmatch(where)
-    if found is None or int(found["port"]) > 65535:
-        raise ConfigurationError(f"--http {where!r}: expected HOST:PORT, such as 0.0.0.0:8161, or a port to bind on 127.0.0.1")
-    host = found["v6"] or found["host"] or "127.0.0.1"
-    ears: socket.socket | None = None
+def _listen(bind_address: str) -> socket.socket:
+    match = _ADDRESS.fullmatch(bind_address)
+    if match is None or int(match["port"]) > 65535:
+        raise ConfigurationError(
+            f"--http {bind_address!r}: expected HOST:PORT, such as 0.0.0.0:8161, or a port to bind on 127.0.0.1"
+        )
+    host = match["v6"] or match["host"] or "127.0.0.1"
+    listener: socket.socket | None = None
     try:
-        family, kind, protocol, _, address = socket.getaddrinfo(host, int(found["port"]), type=socket.SOCK_STREAM)[0]
-        ears = socket.socket(family, kind, protocol)
-        reserve_port(ears)
-        ears.bind(address)
-        ears.listen(BACKLOG)
+        family, kind, protocol, _, address = socket.getaddrinfo(host, int(match["port"]), type=socket.SOCK_STREAM)[0]
+        listener = socket.socket(family, kind, protocol)
+        reserve_port(listener)
+        listener.bind(address)
+        listener.listen(BACKLOG)
     except OSError as error:
-        if ears is not None:
-            ears.close()
-        raise ConfigurationError(f"--http {where!r}: cannot listen on this address: {error.strerror}; give another port") from error
-    return ears
+        if listener is not None:
+            listener.close()
+        raise ConfigurationError(
+            f"--http {bind_address!r}: cannot listen on this address: {error.strerror}; give another port"
+        ) from error
+    return listener

@@ -18,17 +18,19 @@ from jmsclient.settings import LayeredSettings
 from jmsclient.system.files import warn_of_readers
 
 VARIABLE = "JMSCLIENT_HTTP_TOKENS"
-SHORTEST = 16
+MIN_TOKEN_LENGTH = 16
 """Characters that a token has at least: anybody who reaches the port may guess."""
-EXPECTED = f"expected NAME:TOKEN, with a token of {SHORTEST} characters or more; generate one with: openssl rand -hex 16"
+EXPECTED_FORMAT = (
+    f"expected NAME:TOKEN, with a token of {MIN_TOKEN_LENGTH} characters or more; generate one with: openssl rand -hex 16"
+)
 
 
 class AccessTokens:
     """Immutable, so any thread may ask."""
 
-    def __init__(self, tokens: Mapping[str, str], *, made: bool = False) -> None:
-        """`tokens` by name; `made`: nobody gave them, so nobody knows them yet."""
-        self._made = made
+    def __init__(self, tokens: Mapping[str, str], *, generated: bool = False) -> None:
+        """`tokens` by name; `generated`: nobody gave them, so nobody knows them yet."""
+        self._generated = generated
         self._tokens = {name: token.encode() for name, token in tokens.items()}
 
     def __bool__(self) -> bool:
@@ -39,12 +41,12 @@ class AccessTokens:
 
     def name_of(self, authorization: str | None) -> str | None:
         """Whose token the header `Authorization` has; None: nobody's. Takes as long for a wrong one as for a right one."""
-        scheme, _, given = (authorization or "").partition(" ")
+        scheme, _, credentials = (authorization or "").partition(" ")
         if scheme.lower() != "bearer":
             return None
-        presented = given.strip().encode("utf-8", "surrogateescape")
-        found = [name for name, token in self._tokens.items() if hmac.compare_digest(token, presented)]
-        return found[0] if found else None
+        presented = credentials.strip().encode("utf-8", "surrogateescape")
+        names = [name for name, token in self._tokens.items() if hmac.compare_digest(token, presented)]
+        return names[0] if names else None
 
     @property
     def first(self) -> str:
@@ -61,16 +63,16 @@ class AccessTokens:
             (name for name in self._tokens if hmac.compare_digest(self.sign(name, text).encode(), signature.encode())), None
         )
 
-    def or_one_for_the_terminal(self, made: str | None = None) -> AccessTokens:
-        """The tokens that there are; without any one that was `made` or a new one, where a terminal can show it."""
-        return self if self or not sys.stderr.isatty() else AccessTokens({"terminal": made or new_token()}, made=True)
+    def or_terminal_token(self, token: str | None = None) -> AccessTokens:
+        """The tokens that there are; without any one that was `token` or a new one, where a terminal can show it."""
+        return self if self or not sys.stderr.isatty() else AccessTokens({"terminal": token or new_token()}, generated=True)
 
-    def announce(self, what: str, worker: str) -> None:
-        """Show a token that was made, past every log; or warn that `what` is open to nobody."""
-        if self._made:
-            print(f"jmsclient: the token for {what} is {self.first}", file=sys.stderr, flush=True)
+    def announce(self, resource: str, worker: str) -> None:
+        """Show a token that was made, past every log; or warn that `resource` is open to nobody."""
+        if self._generated:
+            print(f"jmsclient: the token for {resource} is {self.first}", file=sys.stderr, flush=True)
         elif not self:
-            text = f"no token is configured for {what}: set {VARIABLE} or {VARIABLE}_FILE"
+            text = f"no token is configured for {resource}: set {VARIABLE} or {VARIABLE}_FILE"
             emit("worker", "http_without_tokens", text, level=logging.WARNING, worker=worker)
 
 
@@ -81,26 +83,26 @@ def new_token() -> str:
 
 def tokens_from(settings: LayeredSettings, name: str = "http_tokens") -> AccessTokens:
     """The tokens of this setting. Raises ConfigurationError, which says where the mistake is and not what it is."""
-    found = _parsed((settings[name] or "").split(), settings.origin(name))
+    tokens = _parse_tokens((settings[name] or "").split(), settings.origin(name))
     if file := settings.secret_file(name):
         warn_of_readers(file, "worker", "token file")
-    return AccessTokens(found)
+    return AccessTokens(tokens)
 
 
 def checked_tokens(tokens: Mapping[str, str]) -> AccessTokens:
     """The tokens that a program gives, by name. Raises ConfigurationError as `tokens_from` does."""
     if not isinstance(tokens, Mapping) or any(":" in name for name in tokens):
         raise ConfigurationError('tokens: expected a token for each name, such as {"ada": TOKEN}, and no colon in a name')
-    return AccessTokens(_parsed((f"{name}:{token}" for name, token in tokens.items()), "tokens"))
+    return AccessTokens(_parse_tokens((f"{name}:{token}" for name, token in tokens.items()), "tokens"))
 
 
-def _parsed(entries: Iterable[str], where: str) -> dict[str, str]:
-    found: dict[str, str] = {}
-    for number, one in enumerate(entries, 1):
-        name, _, token = one.partition(":")
-        if not name or len(token) < SHORTEST or not one.isascii():
-            raise ConfigurationError(f"{where}, entry {number}: {EXPECTED}")
-        if name in found:
-            raise ConfigurationError(f"{where}, entry {number}: duplicate name; give each token its own name")
-        found[name] = token
-    return found
+def _parse_tokens(entries: Iterable[str], origin: str) -> dict[str, str]:
+    tokens: dict[str, str] = {}
+    for number, entry in enumerate(entries, 1):
+        name, _, token = entry.partition(":")
+        if not name or len(token) < MIN_TOKEN_LENGTH or not entry.isascii():
+            raise ConfigurationError(f"{origin}, entry {number}: {EXPECTED_FORMAT}")
+        if name in tokens:
+            raise ConfigurationError(f"{origin}, entry {number}: duplicate name; give each token its own name")
+        tokens[name] = token
+    return tokens

@@ -15,16 +15,16 @@ from jmsclient.transport.administration import DestinationStatistics
 from jmsclient.worker import Worker
 from jmsclient.worker.health import Health
 
-HISTORY_PATIENCE = 0.7
+HISTORY_TIMEOUT = 0.7
 """Seconds that a history has for its answer: supervisors often wait a second themselves."""
-BROKER_PATIENCE = 2.0
-SCRAPE_PATIENCE = 8.0
+BROKER_TIMEOUT = 2.0
+SCRAPE_TIMEOUT = 8.0
 """Seconds that the collectors of the application have; Prometheus gives up after ten."""
-LASTS = 1.0
+CACHE_TTL = 1.0
 """Seconds for which an answer of a history or a broker holds."""
 
 
-class Vitals(Protocol):
+class HealthSource(Protocol):
     """The health and the figures of a worker, in however many processes it runs."""
 
     async def liveness(self) -> str:
@@ -37,17 +37,17 @@ class Vitals(Protocol):
         """The figures, in the text format of Prometheus."""
 
 
-class WorkerVitals:
-    """The `Vitals` of one worker, before it starts or while it runs. Each method belongs to one thread."""
+class WorkerHealthSource:
+    """The `HealthSource` of one worker, before it starts or while it runs. Each method belongs to one thread."""
 
     def __init__(self, worker: Worker) -> None:
         self._worker = worker
         self._health = Health(worker)
-        self._histories = CachedQuery(self._health.look_at_histories, max_age=LASTS)
-        self._depths = CachedQuery(partial(depths_of, self._health), max_age=LASTS)
+        self._histories = CachedQuery(self._health.probe_histories, max_age=CACHE_TTL)
+        self._depths = CachedQuery(partial(query_depths, self._health), max_age=CACHE_TTL)
 
     async def liveness(self) -> str:
-        return "stands" if self._health.stands() else "alive"
+        return "stands" if self._health.stuck_triggers() else "alive"
 
     async def readiness(self) -> str:
         readiness = self._health.readiness()
@@ -56,7 +56,7 @@ class WorkerVitals:
         if readiness != "ready":
             return readiness
         try:
-            await self._histories.result(HISTORY_PATIENCE)
+            await self._histories.result(HISTORY_TIMEOUT)
         except (JmsClientError, TimeoutError):
             return self._health.standstill() or "history"
         if standstill := self._health.standstill():
@@ -67,27 +67,27 @@ class WorkerVitals:
 
     async def metrics(self) -> str:
         try:
-            depths = await self._depths.result(BROKER_PATIENCE)
+            depths = await self._depths.result(BROKER_TIMEOUT)
         except (JmsClientError, TimeoutError):  # old numbers must not look like new ones
             depths = {}
         connected = self._health.connected
-        text = await await_result(start_query(partial(scraped, self._worker, connected=connected, depths=depths)), SCRAPE_PATIENCE)
+        text = await await_result(start_query(partial(scraped, self._worker, connected=connected, depths=depths)), SCRAPE_TIMEOUT)
         return text.decode()
 
 
-def depths_of(health: Health) -> dict[str, DestinationStatistics]:
+def query_depths(health: Health) -> dict[str, DestinationStatistics]:
     """What the broker tells of the destinations that the worker's triggers take from. Raises JmsClientError where it cannot be
     asked; one that refuses a single destination keeps no other from being told of."""
     transport = health.transport
     if transport is None or not transport.capabilities.administration:
         return {}
     administration = transport.administration()
-    found: dict[str, DestinationStatistics] = {}
+    statistics: dict[str, DestinationStatistics] = {}
     for declaration in health.declarations:
         for destination in (declaration.destination,) if declaration.join is None else declaration.join.destinations:
-            if str(destination) not in found:
+            if str(destination) not in statistics:
                 try:
-                    found[str(destination)] = administration.statistics(destination)
+                    statistics[str(destination)] = administration.statistics(destination)
                 except JmsClientError:  # no right to ask, for one
                     continue
-    return found
+    return statistics

@@ -26,7 +26,7 @@ class HostedRun:
         self.loop = ApplicationLoop()
         self._name = name
         self._request_stop = request_stop
-        self._under_way = asyncio.Event()
+        self._start_finished = asyncio.Event()
         self._ended = asyncio.Event()
         self._entered = False
         self._leaving = False
@@ -37,17 +37,17 @@ class HostedRun:
         """Start the worker, and wait until it runs or waits for its provider. Nothing is left open when this raises."""
         self._thread.start()
         try:
-            await self._under_way.wait()
+            await self._start_finished.wait()
         except asyncio.CancelledError:
             await self.leave()
             raise
         if not self._entered:
             await self.wait()
 
-    def let_in(self) -> None:
+    def unblock(self) -> None:
         """The application need not wait any longer. Called on the worker's thread."""
         self._entered = True
-        self._set(self._under_way)
+        self._set(self._start_finished)
 
     async def wait(self) -> None:
         """Wait until the worker has stopped. Raises what ended it, to the first who asks."""
@@ -74,16 +74,16 @@ class HostedRun:
 
     def _run(self, run: Callable[[Callable[[], None]], None]) -> None:
         try:
-            run(self._listening)
+            run(self._repeat_early_stop)
         except BaseException as error:  # noqa: BLE001  `wait` raises it
             self._error = error
             if self._entered:
                 text = f"worker {self._name!r} has stopped and handles no more messages: {type(error).__name__}: {in_words(error)}"
                 emit("worker", "ended", text, level=logging.ERROR, worker=self._name)
-        self._set(self._under_way)
+        self._set(self._start_finished)
         self._set(self._ended)
 
-    def _listening(self) -> None:
+    def _repeat_early_stop(self) -> None:
         if self._leaving:  # the worker has forgotten a request that came before it listened
             self._request_stop(None)
 

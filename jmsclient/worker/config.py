@@ -87,9 +87,9 @@ class WorkerConfig:
     def settings(self, trigger: str | None = None) -> LayeredSettings:
         """Return the current settings of the worker or of one trigger."""
         options = self.options
-        given = {"url": self.url, "namespace": self.name, "grace": self.grace, "password": options.password}
+        arguments = {"url": self.url, "namespace": self.name, "grace": self.grace, "password": options.password}
         paths = {"journal": options.journal, "control": options.control}
-        values: dict[str, object] = {name: value for name, value in (given | paths).items() if value not in (None, "")}
+        values: dict[str, object] = {name: value for name, value in (arguments | paths).items() if value not in (None, "")}
         if self._history is not ...:
             values["history"] = self._history
         settings = LayeredSettings() if self.isolated else read_settings()
@@ -165,15 +165,15 @@ class WorkerConfig:
         """Return a copy that uses only the services of `environment`. Raises ConfigurationError if a history cannot be replaced."""
         registry, tables = TriggerRegistry(), TriggerTables()
         for name, definition in self.definitions.items():
-            own = self.settings(name)["history"]
-            history = None if own is None else environment["history_for"](own, namespace)
+            declared_history = self.settings(name)["history"]
+            history = None if declared_history is None else environment["history_for"](declared_history, namespace)
             if takes_transaction(definition.function) and history is not None and not history.transactional:
                 raise ConfigurationError(
                     f"trigger {name!r}: its handler takes a HistoryTransaction, so the fixture cannot replace its history; "
                     "pass a test database: jms.run(worker, history=SqlHistory(…)), or jms.crash_everywhere(…, database=connect)"
                 )
-            errors = tables.apply(definition).settings.get("error_destination") or environment["error_destination"]
-            registry.definitions[name] = definition.with_settings(history=history, error_destination=errors)
+            error_destination = tables.apply(definition).settings.get("error_destination") or environment["error_destination"]
+            registry.definitions[name] = definition.with_settings(history=history, error_destination=error_destination)
         config = copy.copy(self)
         config.isolated = True
         config.url = environment["url"]

@@ -23,7 +23,7 @@ from jmsclient.transport.reconnect.failures import ConnectFailures
 from jmsclient.transport.reconnect.transport import open_link
 
 CLOSE_TIMEOUT = 5.0
-SILENCE = 5.0
+SLOW_CONNECT_THRESHOLD = 5.0
 """Seconds after which a provider that says nothing counts as away, while the try goes on."""
 
 
@@ -37,9 +37,9 @@ class Connector:
     `stop` is safe from any thread or signal handler.
     """
 
-    def __init__(self, places: FailoverUrls, listener: TransportListener, *, clock: Clock, timeout: float, name: str) -> None:
+    def __init__(self, urls: FailoverUrls, listener: TransportListener, *, clock: Clock, timeout: float, name: str) -> None:
         self.failures = ConnectFailures(clock)
-        self._places = places
+        self._urls = urls
         self._listener = listener
         self._clock = clock
         self._timeout = timeout
@@ -52,49 +52,49 @@ class Connector:
         self._stopped = True
         self._wakeup.wake()
 
-    def once(self) -> Transport:
+    def connect_once(self) -> Transport:
         """Each place once, on this thread. Raises what `open_link` does."""
         deadline = self._clock.deadline(self._timeout)
-        return open_link(self._places, self._listener, deadline=deadline, timeout=self._timeout)
+        return open_link(self._urls, self._listener, deadline=deadline, timeout=self._timeout)
 
-    def patiently(self, away: Callable[[], None]) -> Transport:
-        """Try until the provider is there; `away` is called whenever that turns out to take a while.
+    def connect_with_retries(self, on_unavailable: Callable[[], None]) -> Transport:
+        """Try until the provider is there; `on_unavailable` is called whenever that turns out to take a while.
 
         Raises StoppedEarly; ConnectionLostError when its tries are used up; what waiting does not mend at once."""
-        tries = self._places.tries
-        delays = tries.delays(random.random) if tries is not None else iter(())
-        tried = 0
+        policy = self._urls.tries
+        delays = policy.delays(random.random) if policy is not None else iter(())
+        attempts = 0
         while True:
             try:
-                return self._try(away)
+                return self._attempt(on_unavailable)
             except (ConnectionLostError, RequestTimeoutError) as error:
-                tried += 1
+                attempts += 1
                 delay = next(delays, None)
                 if delay is None:
                     raise (
                         error
-                        if tried == 1
-                        else ConnectionLostError(f"{self._places}: could not connect in {tried} attempts: {error}")
+                        if attempts == 1
+                        else ConnectionLostError(f"{self._urls}: could not connect in {attempts} attempts: {error}")
                     ) from error
-                if tried == 1:
-                    text = f"{self._places} is not reachable yet: {error}; retrying"
+                if attempts == 1:
+                    text = f"{self._urls} is not reachable yet: {error}; retrying"
                     emit("worker", "waiting", text, level=logging.WARNING, worker=self._name)
-                self.failures.record(str(self._places), error)
-            away()
+                self.failures.record(str(self._urls), error)
+            on_unavailable()
             self._wait(lambda: False, self._clock.deadline(delay))
 
-    def _try(self, away: Callable[[], None]) -> Transport:
-        answer: SignalSafeFuture[Transport] = SignalSafeFuture(self._clock, self._wakeup)
-        attempt = _Attempt(self.once, answer, self._clock)
+    def _attempt(self, on_unavailable: Callable[[], None]) -> Transport:
+        future: SignalSafeFuture[Transport] = SignalSafeFuture(self._clock, self._wakeup)
+        attempt = _Attempt(self.connect_once, future, self._clock)
         try:
-            self._wait(lambda: answer.done, self._clock.deadline(SILENCE))
-            if not answer.done:
-                away()
-                self._wait(lambda: answer.done, None)
+            self._wait(lambda: future.done, self._clock.deadline(SLOW_CONNECT_THRESHOLD))
+            if not future.done:
+                on_unavailable()
+                self._wait(lambda: future.done, None)
         except BaseException:
             attempt.abandon()
             raise
-        return answer.wait(None)
+        return future.wait(None)
 
     def _wait(self, condition: Callable[[], bool], deadline: float | None) -> None:
         """Wait until `condition` holds, or the deadline; whoever makes it true rings the bell. Raises StoppedEarly."""
@@ -110,11 +110,11 @@ class Connector:
 class _Attempt:
     """One try, on a thread that begins with it."""
 
-    def __init__(self, reach: Callable[[], Transport], answer: SignalSafeFuture[Transport], clock: Clock) -> None:
-        self._answer = answer
+    def __init__(self, connect: Callable[[], Transport], future: SignalSafeFuture[Transport], clock: Clock) -> None:
+        self._future = future
         self._clock = clock
         self._abandoned = False
-        call_on_daemon("jmsclient-reaching", reach, self._connected, answer.fail)
+        call_on_daemon("jmsclient-reaching", connect, self._connected, future.fail)
 
     def abandon(self) -> None:
         """Nobody waits for it any more: what it comes to is closed, by this thread or by its own, or by both."""
@@ -122,10 +122,10 @@ class _Attempt:
         self._close_abandoned()
 
     def _connected(self, transport: Transport) -> None:
-        self._answer.set_result(transport)
+        self._future.set_result(transport)
         self._close_abandoned()
 
     def _close_abandoned(self) -> None:
-        if self._abandoned and self._answer.done:
+        if self._abandoned and self._future.done:
             with suppress(Exception):
-                self._answer.wait(None).close(self._clock.deadline(CLOSE_TIMEOUT))
+                self._future.wait(None).close(self._clock.deadline(CLOSE_TIMEOUT))

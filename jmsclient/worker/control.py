@@ -14,7 +14,7 @@ from jmsclient.errors import ConfigurationError
 from jmsclient.exporters.totals import HasTriggers
 from jmsclient.options import seconds
 from jmsclient.trigger.running import RunningTrigger
-from jmsclient.worker.control_socket import PATIENCE, call
+from jmsclient.worker.control_socket import SOCKET_TIMEOUT, call
 from jmsclient.worker.trigger_names import match_trigger
 
 VERBS = {"suspend": "suspended", "resume": "enabled", "disable": "disabled", "enable": "enabled"}
@@ -31,10 +31,10 @@ class TriggerRequest:
     grace: float
 
     @classmethod
-    def read(cls, said: Any, known: list[str]) -> TriggerRequest:
+    def read(cls, message: Any, known: list[str]) -> TriggerRequest:
         """What a peer has said, where no name means all `known` triggers. Raises ConfigurationError, and for a request of another
         shape KeyError, TypeError or ValueError."""
-        verb, names = str(said["do"]), [match_trigger(str(one), known) for one in said["triggers"]]
+        verb, names = str(message["do"]), [match_trigger(str(item), known) for item in message["triggers"]]
         for name in names:
             if name not in known:
                 raise ConfigurationError(
@@ -44,51 +44,51 @@ class TriggerRequest:
             return cls(do=verb, triggers=names or known, by="", grace=0.0)
         if verb not in VERBS:
             raise ValueError(f"unknown command {verb!r}; expected one of list, {', '.join(VERBS)}")
-        grace = float(said.get("grace", 3.0))
+        grace = float(message.get("grace", 3.0))
         seconds("grace", grace)
-        return cls(do=verb, triggers=names or known, by=str(said["by"]), grace=grace)
+        return cls(do=verb, triggers=names or known, by=str(message["by"]), grace=grace)
 
-    def send(self, path: str | Path, patience: float) -> list[dict[str, Any]]:
-        """As `ask`; the worker has `patience` seconds beyond the grace."""
-        shown: list[dict[str, Any]] = call(path, asdict(self), self.grace + patience)["triggers"]
-        return shown
+    def send(self, path: str | Path, timeout: float) -> list[dict[str, Any]]:
+        """As `send_request`; the worker has `timeout` seconds beyond the grace."""
+        summaries: list[dict[str, Any]] = call(path, asdict(self), self.grace + timeout)["triggers"]
+        return summaries
 
 
-def ask(path: str | Path, do: str, triggers: list[str], *, by: str, grace: float = 3.0) -> list[dict[str, Any]]:
-    """Have the worker that listens at `path` `do` something (`list`, or one of VERBS) to these triggers, [] for all. Returns each
+def send_request(path: str | Path, verb: str, triggers: list[str], *, by: str, grace: float = 3.0) -> list[dict[str, Any]]:
+    """Have the worker that listens at `path` `verb` something (`list`, or one of VERBS) to these triggers, [] for all. Returns each
     of them as it is then. Raises StoreError where no worker listens there, ConfigurationError with what the worker says is
     wrong."""
-    return TriggerRequest(do=do, triggers=triggers, by=by, grace=grace).send(path, 2 * PATIENCE)
+    return TriggerRequest(do=verb, triggers=triggers, by=by, grace=grace).send(path, 2 * SOCKET_TIMEOUT)
 
 
-def answer(worker: HasTriggers, said: Any) -> dict[str, Any]:
+def handle_request(worker: HasTriggers, message: Any) -> dict[str, Any]:
     """Carry out one request. Raises what `TriggerRequest.read` and the triggers do."""
-    found = dict(worker.triggers)
-    request = TriggerRequest.read(said, list(found))
-    chosen = [found[name] for name in request.triggers]
+    triggers = dict(worker.triggers)
+    request = TriggerRequest.read(message, list(triggers))
+    chosen = [triggers[name] for name in request.triggers]
     if request.do != "list":
         for trigger in chosen:
-            _change(trigger, request)
-        _await(chosen, VERBS[request.do])
-    return {"triggers": [_shown(one) for one in chosen]}
+            _change_state(trigger, request)
+        _wait_for_state(chosen, VERBS[request.do])
+    return {"triggers": [_summary(item) for item in chosen]}
 
 
-def _change(trigger: RunningTrigger, request: TriggerRequest) -> None:
+def _change_state(trigger: RunningTrigger, request: TriggerRequest) -> None:
     if request.do == "disable":
         trigger.disable(request.grace, request.by)
     else:
         getattr(trigger, request.do)(request.by)
 
 
-def _await(triggers: list[RunningTrigger], state: str) -> None:
+def _wait_for_state(triggers: list[RunningTrigger], state: str) -> None:
     """Wait for the triggers to reach `state`, a second at most: a suspension is the pipeline's to begin, and another reason may
     keep one from being over."""
     end = time.monotonic() + 1.0
-    while any(one.state != state for one in triggers) and time.monotonic() < end:
+    while any(item.state != state for item in triggers) and time.monotonic() < end:
         time.sleep(0.005)
 
 
-def _shown(trigger: RunningTrigger) -> dict[str, Any]:
+def _summary(trigger: RunningTrigger) -> dict[str, Any]:
     return {
         "name": trigger.declaration.name,
         "destination": str(trigger.declaration.destination),

@@ -21,9 +21,9 @@ from jmsclient.errors import ConfigurationError, JmsClientError, StoreError
 from jmsclient.events import emit, logger_of
 from jmsclient.system.sockets import PrivateListener, connect_privately, is_listening
 
-LONGEST_LINE = 1024 * 1024
-LONGEST_ANSWER = 64 * LONGEST_LINE
-PATIENCE = 5.0
+MAX_REQUEST_SIZE = 1024 * 1024
+MAX_RESPONSE_SIZE = 64 * MAX_REQUEST_SIZE
+SOCKET_TIMEOUT = 5.0
 """Seconds that a peer has for its line."""
 _BACKLOG = 8
 _logger = logger_of("worker")
@@ -32,9 +32,9 @@ _logger = logger_of("worker")
 class ControlSocket:
     """`start` and `stop` once each, by one thread; or a context manager. `answer` is called with each request."""
 
-    def __init__(self, path: str | Path, answer: Callable[[Any], dict[str, Any]]) -> None:
+    def __init__(self, path: str | Path, handler: Callable[[Any], dict[str, Any]]) -> None:
         self._path = Path(path)
-        self._answer_to = answer
+        self._handler = handler
         self._listener: PrivateListener | None = None
         self._peer: socket.socket | None = None
         self._thread = threading.Thread(target=self._run, name="jmsclient-control", daemon=True)
@@ -42,9 +42,9 @@ class ControlSocket:
     def start(self) -> None:
         """Listen. Raises ConfigurationError where there can be no such socket, or another worker listens on it."""
         try:
-            if is_listening(self._path, PATIENCE):
+            if is_listening(self._path, SOCKET_TIMEOUT):
                 raise OSError("another worker listens on it")
-            self._listener = PrivateListener(self._path, _BACKLOG, self._tell_trouble)
+            self._listener = PrivateListener(self._path, _BACKLOG, self._report_accept_error)
         except OSError as error:
             raise ConfigurationError(f"control={str(self._path)!r}: cannot create the socket: {error}") from error
         self._thread.start()
@@ -61,20 +61,20 @@ class ControlSocket:
             with contextlib.suppress(OSError):  # it has left
                 peer.shutdown(socket.SHUT_RD)
         if self._thread is not threading.current_thread():
-            self._thread.join(2 * PATIENCE)
+            self._thread.join(2 * SOCKET_TIMEOUT)
 
     def __enter__(self) -> Self:
         self.start()
         return self
 
-    def __exit__(self, *raised: object) -> None:
+    def __exit__(self, *exc_info: object) -> None:
         self.stop()
 
     def _run(self) -> None:
         if self._listener is not None:
             self._listener.run(self._serve)
 
-    def _tell_trouble(self, error: Exception) -> None:
+    def _report_accept_error(self, error: Exception) -> None:
         text = f"control={str(self._path)!r}: cannot accept connections: {error}"
         emit("worker", "control_deaf", text, level=logging.WARNING)
 
@@ -85,9 +85,9 @@ class ControlSocket:
             try:
                 if self._listener is None:  # the worker stops
                     return
-                request = _read(peer, PATIENCE, LONGEST_LINE)
-                peer.settimeout(PATIENCE)
-                peer.sendall(json.dumps(self._answer(request)).encode() + b"\n")
+                request = _read_json_line(peer, SOCKET_TIMEOUT, MAX_REQUEST_SIZE)
+                peer.settimeout(SOCKET_TIMEOUT)
+                peer.sendall(json.dumps(self._respond(request)).encode() + b"\n")
             except (OSError, ValueError):  # whoever says nothing sensible, or does not listen, gets no answer
                 pass
             except Exception:
@@ -95,9 +95,9 @@ class ControlSocket:
             finally:
                 self._peer = None
 
-    def _answer(self, request: Any) -> dict[str, Any]:
+    def _respond(self, request: Any) -> dict[str, Any]:
         try:
-            return self._answer_to(request)
+            return self._handler(request)
         except (ConfigurationError, StoreError) as error:
             return {"error": str(error)}
         except (KeyError, TypeError, ValueError, ArithmeticError) as error:
@@ -110,29 +110,29 @@ def call(path: str | Path, request: dict[str, Any], timeout: float) -> dict[str,
     """The answer of whoever listens at `path`, within `timeout` seconds. Raises StoreError where none comes, ConfigurationError
     with what the worker says is wrong."""
     try:
-        with connect_privately(Path(path), min(timeout, PATIENCE)) as worker:
+        with connect_privately(Path(path), min(timeout, SOCKET_TIMEOUT)) as worker:
             worker.sendall(json.dumps(request).encode() + b"\n")
-            answer = _read(worker, timeout, LONGEST_ANSWER)
+            response = _read_json_line(worker, timeout, MAX_RESPONSE_SIZE)
     except (OSError, ValueError) as error:
         raise StoreError(
             f"no worker responds at {str(path)!r} ({error}); check that it was started with --control {path}"
         ) from error
-    if not isinstance(answer, dict):
+    if not isinstance(response, dict):
         raise StoreError(f"the process listening at {str(path)!r} is not a jmsclient worker")
-    if "error" in answer:
-        raise ConfigurationError(answer["error"])
-    return answer
+    if "error" in response:
+        raise ConfigurationError(response["error"])
+    return response
 
 
-def _read(peer: socket.socket, patience: float, longest: int) -> Any:
+def _read_json_line(peer: socket.socket, timeout: float, max_size: int) -> Any:
     """What the other side says in one line of JSON, the whole of it within so many seconds. Raises OSError; ValueError for a line
     that has no end, and for what is no JSON."""
     line = bytearray()
-    end = time.monotonic() + patience
+    deadline = time.monotonic() + timeout
     while not line.endswith(b"\n"):
-        peer.settimeout(max(0.001, end - time.monotonic()))
+        peer.settimeout(max(0.001, deadline - time.monotonic()))
         part = peer.recv(65536)
-        if not part or len(line) > longest:
+        if not part or len(line) > max_size:
             raise ValueError("the line is incomplete or too long")
         line += part
     try:

@@ -21,7 +21,7 @@ from jmsclient.trigger.pipeline.loop import Pipeline
 from jmsclient.trigger.running import RunningTrigger
 from jmsclient.worker.worker import Worker, config_of, current_run
 
-PATIENCE = 30.0
+LOOP_TIMEOUT = 30.0
 """Seconds that a turn may last beyond what the provider and the history may take for an answer."""
 STANDSTILL_TIMEOUT = 10.0
 """Seconds without progress after which a worker is not ready."""
@@ -30,43 +30,43 @@ Readiness = Literal["ready", "starting", "stopping", "disconnected", "unsubscrib
 
 
 class Health:
-    """Looks at one worker. `stands`, `readiness` and `look_at_histories` may each be called by one thread at a time."""
+    """Looks at one worker. `stands`, `readiness` and `probe_histories` may each be called by one thread at a time."""
 
     def __init__(self, worker: Worker, *, clock: Clock = SYSTEM_CLOCK) -> None:
         self._worker = worker
         self._clock = clock
-        self._asked: dict[Pipeline, float] = {}
+        self._pinged_at: dict[Pipeline, float] = {}
         """Since when each pipeline owes a sign. It is asked for one at a time, so that one which stands gathers no requests."""
-        self._told: set[Pipeline] = set()
+        self._reported_pipelines: set[Pipeline] = set()
         self._reported_stuck: set[str] = set()
 
-    def stands(self) -> list[str]:
+    def stuck_triggers(self) -> list[str]:
         """Return the triggers with an unresponsive loop or too many hung handlers, and ping the other loops. Does not block."""
         now = self._clock.monotonic()
-        for ended in [one for one in list(self._asked) if not one.alive]:
-            self._asked.pop(ended, None)
-        standing = []
+        for ended in [pinged for pinged in list(self._pinged_at) if not pinged.alive]:
+            self._pinged_at.pop(ended, None)
+        stuck = []
         for name, trigger in list(self._worker.triggers.items()):
             if (problem := trigger.stuck_handlers(now)) is not None:
-                standing.append(name)
+                stuck.append(name)
                 if name not in self._reported_stuck:
                     self._reported_stuck.add(name)
                     text = f"trigger {name!r} is stuck: {problem}; restart the worker"
                     emit("worker", "handlers_stuck", text, level=logging.ERROR, trigger=name)
                 continue
             for pipeline in trigger.pipelines:
-                since = self._asked.get(pipeline)
+                since = self._pinged_at.get(pipeline)
                 if since is None:
-                    self._asked[pipeline] = now
-                    pipeline.ask(partial(self._answered, pipeline))
-                elif now - since > self._limit(trigger):
-                    standing.append(name)
-                    self._tell(name, pipeline, now - since)
-        return standing
+                    self._pinged_at[pipeline] = now
+                    pipeline.ask(partial(self._on_pong, pipeline))
+                elif now - since > self._loop_timeout(trigger):
+                    stuck.append(name)
+                    self._report_stuck_loop(name, pipeline, now - since)
+        return stuck
 
-    def _answered(self, pipeline: Pipeline) -> None:
+    def _on_pong(self, pipeline: Pipeline) -> None:
         """The sign, in a turn of the pipeline."""
-        self._asked.pop(pipeline, None)
+        self._pinged_at.pop(pipeline, None)
 
     @property
     def transport(self) -> Transport | None:
@@ -99,25 +99,27 @@ class Health:
         """Return what the longest standstill waits for and why, if it exceeds `STANDSTILL_TIMEOUT`. Does not block.
 
         A history's standstill takes precedence, because it causes others."""
-        found = [
-            (kind == "history", one.seconds, f"{kind}: {one.cause}")
-            for (_, kind), one in standstills(self._worker).items()
-            if one is not None and one.seconds > STANDSTILL_TIMEOUT
+        candidates = [
+            (kind == "history", standstill.seconds, f"{kind}: {standstill.cause}")
+            for (_, kind), standstill in standstills(self._worker).items()
+            if standstill is not None and standstill.seconds > STANDSTILL_TIMEOUT
         ]
-        return printable(max(found)[2], LONGEST_WARNING) if found else None
+        return printable(max(candidates)[2], LONGEST_WARNING) if candidates else None
 
-    def look_at_histories(self) -> None:
+    def probe_histories(self) -> None:
         """Ask each history of the worker's triggers something. Raises what it raises; waits as long as its time limit says."""
-        histories = {id(one.history): one.history for one in self.declarations if one.history is not None}
+        histories = {
+            id(declaration.history): declaration.history for declaration in self.declarations if declaration.history is not None
+        }
         for history in histories.values():
             history.lookup_many("probe", [("probe", "probe")])
 
-    def _limit(self, trigger: RunningTrigger) -> float:
+    def _loop_timeout(self, trigger: RunningTrigger) -> float:
         """A turn may wait for the provider and for the history, neither of which a restart would mend."""
-        return PATIENCE + config_of(self._worker).options.request_timeout + trigger.declaration.options.operation_timeout
+        return LOOP_TIMEOUT + config_of(self._worker).options.request_timeout + trigger.declaration.options.operation_timeout
 
-    def _tell(self, name: str, pipeline: Pipeline, seconds: float) -> None:
-        if pipeline not in self._told:
-            self._told.add(pipeline)
+    def _report_stuck_loop(self, name: str, pipeline: Pipeline, seconds: float) -> None:
+        if pipeline not in self._reported_pipelines:
+            self._reported_pipelines.add(pipeline)
             text = f"trigger {name!r} is stuck: its loop has not run for {seconds:.0f} s; restart the worker"
             emit("worker", "pipeline_stands", text, level=logging.ERROR, trigger=name, seconds=round(seconds, 1))

@@ -18,20 +18,20 @@ from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.errors import JmsClientError
 from jmsclient.events import emit
 from jmsclient.history.notices import NoticeBoard
-from jmsclient.worker.status import OperatorRequest, ProcessStatus, ReportingRun, carry_out, run_id, status_of
+from jmsclient.worker.status import OperatorRequest, ProcessStatus, ReportingRun, apply_request, run_id, status_of
 
 HEARTBEATS, REQUESTS = "heartbeats.1", "requests.1"
 """The subjects of the notices. Their number rises when the shape changes, so that two versions never misread each other."""
 WATCHED = "watched"
 """The name of the request that says only that somebody looks at a console."""
-QUICK = 1.0
+WATCHED_INTERVAL = 1.0
 """Seconds before the first beat, and between two while somebody looks."""
-REMEMBERED = 600.0
+STATUS_TTL = 600.0
 """Seconds for which the last status of a worker stays that did not stop by itself."""
 STOP_TIMEOUT = 1.0
 
 
-class Beat(TypedDict):
+class HeartbeatRecord(TypedDict):
     """What a worker posts. `answers` has the last requests by name, each with what went wrong, or with an empty text."""
 
     status: ProcessStatus
@@ -53,11 +53,11 @@ class Heartbeat:
     def __init__(self, run: ReportingRun, interval: float | None, on_request: Callable[[OperatorRequest], None]) -> None:
         self._on_request = on_request
         self._worker_run = run
-        histories = [one.declaration.history for one in run.triggers.values()]
-        self._boards = {one.notices for one in histories if one is not None and one.notices is not None}
+        histories = [item.declaration.history for item in run.triggers.values()]
+        self._boards = {item.notices for item in histories if item is not None and item.notices is not None}
         self._interval = interval or 0.0
         self._run_id = run_id(run)
-        self._answers: FIFOCache[str, str] = FIFOCache(100)
+        self._results: FIFOCache[str, str] = FIFOCache(100)
         self._posted: set[NoticeBoard] = set()
         self._failing: set[NoticeBoard] = set()
         self._stopped = SYSTEM_CLOCK.wakeup()
@@ -73,7 +73,7 @@ class Heartbeat:
 
     def _run(self) -> None:
         watched = [True]
-        while not self._stopped.wait(min(QUICK, self._interval) if any(watched) else self._interval):
+        while not self._stopped.wait(min(WATCHED_INTERVAL, self._interval) if any(watched) else self._interval):
             watched = [self._beat(board) for board in self._boards]
         for board in self._posted:
             with suppress(JmsClientError):  # then the status ends with its time
@@ -83,11 +83,11 @@ class Heartbeat:
         """True: somebody looks, or has asked for something."""
         try:
             requests = board.read(REQUESTS)
-            for notice in sorted(requests, key=lambda one: -one.age):
-                if notice.name != WATCHED and notice.name not in self._answers:
-                    self._answers[notice.name] = self._answer(notice.text)
-            beat = Beat(status=status_of(self._worker_run), interval=self._interval, answers=dict(self._answers))
-            board.post(HEARTBEATS, self._run_id, json.dumps(beat), REMEMBERED + self._interval)
+            for notice in sorted(requests, key=lambda request: -request.age):
+                if notice.name != WATCHED and notice.name not in self._results:
+                    self._results[notice.name] = self._handle_request(notice.text)
+            beat = HeartbeatRecord(status=status_of(self._worker_run), interval=self._interval, answers=dict(self._results))
+            board.post(HEARTBEATS, self._run_id, json.dumps(beat), STATUS_TTL + self._interval)
         except JmsClientError as error:
             if board not in self._failing:
                 emit(
@@ -101,12 +101,12 @@ class Heartbeat:
         self._failing.discard(board)
         return bool(requests)
 
-    def _answer(self, text: str) -> str:
+    def _handle_request(self, text: str) -> str:
         try:
             posted: PostedRequest = json.loads(text)
             if self._run_id in posted["runs"]:
                 self._on_request(posted["request"])
-                carry_out(self._worker_run, posted["request"])
+                apply_request(self._worker_run, posted["request"])
         except (JmsClientError, ValueError, KeyError, TypeError, RecursionError) as error:
             return f"{type(error).__name__}: {error}"
         return ""

@@ -109,12 +109,12 @@ class TriggerRegistry:
         """What a trigger says in place of its worker's settings. `--concurrency` is for all triggers, whereas `--history` replaces
         the worker's history only."""
         declared = self.definitions[trigger].settings
-        said: dict[str, object] = {name: value for name, value in declared.items() if name in ("history", "concurrency")}
+        overrides: dict[str, object] = {name: value for name, value in declared.items() if name in ("history", "concurrency")}
         if declared.get("ordered") and not declared.get("order_by"):  # no variable ends an order that was asked for
-            said.setdefault("concurrency", 1)
+            overrides.setdefault("concurrency", 1)
         if "concurrency" in flags.values:
-            said.pop("concurrency", None)
-        return SettingsSource(said, lambda _: f"trigger {trigger!r}")
+            overrides.pop("concurrency", None)
+        return SettingsSource(overrides, lambda _: f"trigger {trigger!r}")
 
     def trigger(self, destination: str | Destination, settings: TriggerSettings) -> Callable[[Function], Function]:
         """Return the decorator of `Worker.trigger`."""
@@ -131,20 +131,20 @@ class TriggerRegistry:
     ) -> Callable[[Function], Function]:
         """Return the decorator of `Worker.join`."""
         spec = JoinSpec(kind=kind, destinations=tuple(map(parse_destination, destinations)), activation=activation, expires=expires)
-        addresses = ",".join(one.address for one in spec.destinations)
+        addresses = ",".join(destination.address for destination in spec.destinations)
         return self._decorator("join", f"{kind}:{addresses}", {**settings}, destination=spec.destinations[0], join=spec)
 
     def _decorator(
-        self, called: str, usual_name: str, settings: dict[str, Any], destination: Destination, join: JoinSpec | None = None
+        self, method_name: str, default_name: str, settings: dict[str, Any], destination: Destination, join: JoinSpec | None = None
     ) -> Callable[[Function], Function]:
         """Return the decorator that registers a handler.
 
         Raises ConfigurationError if the name is taken, TypeError for an unknown setting."""
         for unknown in settings.keys() - TriggerSettings.__annotations__.keys():
-            meant = ["retry"] if "retr" in unknown else get_close_matches(unknown, TriggerSettings.__annotations__, 1)
-            hint = f"; did you mean {meant[0]}=?" if meant else ""
-            raise TypeError(f"{called}() has no setting {unknown}={hint}")
-        name = settings["name"] = usual_name if settings.get("name") is None else settings["name"]
+            suggestions = ["retry"] if "retr" in unknown else get_close_matches(unknown, TriggerSettings.__annotations__, 1)
+            hint = f"; did you mean {suggestions[0]}=?" if suggestions else ""
+            raise TypeError(f"{method_name}() has no setting {unknown}={hint}")
+        name = settings["name"] = default_name if settings.get("name") is None else settings["name"]
         self._check_names([name])
         key_part("name", name)
         if not isinstance(settings.get("options"), TriggerOptions | None):

@@ -15,7 +15,7 @@ class Relays(dict[str, Relay]):
 
     def start(self, store: OutboxStore, trigger: str, transport: Transport, clock: Clock, on_failed: Callable[[], None]) -> Relay:
         """Start a trigger's relay. Raises ConfigurationError if the store is not set up."""
-        monitor = next((one.monitor for one in self.values() if one.store is store), None)
+        monitor = next((other.monitor for other in self.values() if other.store is store), None)
         relay = self[trigger] = Relay(store, transport, trigger, clock=clock, on_failed=on_failed, monitor=monitor)
         relay.start()
         return relay

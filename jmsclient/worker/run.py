@@ -38,7 +38,7 @@ from jmsclient.trigger.running import RunningTrigger
 from jmsclient.worker.async_host import HostedRun
 from jmsclient.worker.config import WorkerConfig
 from jmsclient.worker.connector import CLOSE_TIMEOUT, Connector, StoppedEarly
-from jmsclient.worker.control import answer
+from jmsclient.worker.control import handle_request
 from jmsclient.worker.control_socket import ControlSocket
 from jmsclient.worker.heartbeat import Heartbeat
 from jmsclient.worker.lifespan import AsyncLifespan
@@ -51,8 +51,8 @@ class Triggers(dict[str, RunningTrigger]):
     """The triggers that run, by name; empty while the worker does not run."""
 
     def __missing__(self, name: str) -> RunningTrigger:
-        there = f"available triggers are {', '.join(map(repr, self))}" if self else "the worker is not running"
-        raise KeyError(f"no trigger is named {name!r}: {there}; a trigger without name= is named after its destination")
+        hint = f"available triggers are {', '.join(map(repr, self))}" if self else "the worker is not running"
+        raise KeyError(f"no trigger is named {name!r}: {hint}; a trigger without name= is named after its destination")
 
 
 class WorkerRun:
@@ -157,7 +157,7 @@ class WorkerRun:
     def unblock_application(self) -> None:
         """Let `async with worker` enter its block."""
         if self._hosted is not None:
-            self._hosted.let_in()
+            self._hosted.unblock()
 
     def _open(self, settings: LayeredSettings) -> None:
         config = self._config
@@ -165,11 +165,15 @@ class WorkerRun:
         self.transport = self._connect()
         if (loop := self._enter_lifespan()) is not None:
             declarations = [replace(declaration, loop=loop) for declaration in declarations]
-        for history in {id(one.history): one.history for one in declarations if one.history is not None}.values():
+        for history in {
+            id(declared.history): declared.history for declared in declarations if declared.history is not None
+        }.values():
             if self._start_cancelled():  # each check may wait for a server that does not respond
                 raise StoppedEarly
-            self._check_history(history, strict=any(one.options.strict for one in declarations if one.history is history))
-        durable = (one.outbox and one.history is not None and one.history.durable for one in declarations)
+            self._check_history(
+                history, strict=any(declared.options.strict for declared in declarations if declared.history is history)
+            )
+        durable = (declared.outbox and declared.history is not None and declared.history.durable for declared in declarations)
         if not settings["url"] and (config.outbox is not None or any(durable)):
             raise ConfigurationError(NO_BROKER)
         if config.outbox is not None:  # the lifespan may have set it
@@ -179,7 +183,7 @@ class WorkerRun:
                 raise StoppedEarly
             self._start_trigger(declaration)
         if settings["control"] is not None:
-            self._control = ControlSocket(settings["control"], partial(answer, self))
+            self._control = ControlSocket(settings["control"], partial(handle_request, self))
             self._control.start()
         if self._clock is SYSTEM_CLOCK:  # heartbeats need real time, which a test's clock does not follow
             self._heartbeat = Heartbeat(self, config.options.heartbeat_interval, config.on_request)
@@ -206,7 +210,10 @@ class WorkerRun:
         return Declaration(
             **definition.with_settings(history=history, middleware=middleware).arguments(),
             destination_settings=destinations,
-            buffers={destinations.resolve(one): destinations.options(one) for one in self._config.definitions[name].destinations},
+            buffers={
+                destinations.resolve(destination): destinations.options(destination)
+                for destination in self._config.definitions[name].destinations
+            },
             loop=None if self._hosted is None else self._hosted.loop,
         )
 
@@ -225,7 +232,7 @@ class WorkerRun:
         self._connector = Connector(urls, self, clock=self._clock, timeout=options.request_timeout, name=self._name)
         if self.stopping:  # the request came before there was a connector to stop
             raise StoppedEarly
-        return self._connector.patiently(self.unblock_application) if self._blocking else self._connector.once()
+        return self._connector.connect_with_retries(self.unblock_application) if self._blocking else self._connector.connect_once()
 
     def _enter_lifespan(self) -> ApplicationLoop | None:
         """Enter the lifespan, and return its event loop if it is async."""
@@ -361,7 +368,7 @@ class WorkerRun:
             heartbeat.stop()
         errors = tuple(error for trigger in triggers if (error := trigger.error) is not None)
         graces = (self._default_grace if grace is None else grace, *self._requested_graces, math.inf)
-        limit = min(one for one in graces if one is not None)
+        limit = min(seconds for seconds in graces if seconds is not None)
         errors += self.relays.stop(0.0 if errors else min(STOP_TIMEOUT, began + limit - self._clock.monotonic()), self._clock)
         self.triggers = Triggers()
         with ExitStack() as closing:  # closes in reverse order, and continues after an error

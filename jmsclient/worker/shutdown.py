@@ -17,6 +17,7 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Self
 
+from jmsclient.deprecated import forward_deprecated_members
 from jmsclient.errors import in_words, printable
 from jmsclient.system.fork import around_fork
 from jmsclient.system.lifeline import VARIABLE, read_byte
@@ -25,12 +26,13 @@ from jmsclient.worker.worker import Worker, run_until_stopped
 
 INTERRUPTED = 130
 
-GENTLY, KILL = 1, 3
+GRACEFUL_STOP, KILL = 1, 3
 """The numbers of requests to end that mean a gentle stop, and a kill."""
 LIFELINE = VARIABLE
 """The variable that names the pipe from the parent. Each byte on it is the number of requests that the parent has had."""
 
 
+@forward_deprecated_members
 class Signals:
     """Counts the requests to end while its block lasts, which the main thread enters. `stop` is called with their number, in a
     signal handler or on another thread: it only sets flags and rings bells."""
@@ -39,62 +41,64 @@ class Signals:
         self._stop = stop
         self._forking = threading.local()
         self._received = 0
-        self._handed_on = 0
+        self._forwarded = 0
 
     def __enter__(self) -> Self:
-        self._before = {number: signal.signal(number, self._handle) for number in STOP_SIGNALS}
-        around_fork(before=self._hold_back, after_in_parent=self._let_through, after_in_child=self._leave_to_the_system)
+        self._previous_handlers = {number: signal.signal(number, self._handle) for number in STOP_SIGNALS}
+        around_fork(
+            before=self._block_signals, after_in_parent=self._unblock_signals, after_in_child=self._restore_default_handlers
+        )
         if lifeline := os.environ.pop(LIFELINE, None):
-            threading.Thread(target=self._follow, args=[int(lifeline)], name="jmsclient-lifeline", daemon=True).start()
+            threading.Thread(target=self._read_lifeline, args=[int(lifeline)], name="jmsclient-lifeline", daemon=True).start()
         return self
 
-    def __exit__(self, *raised: object) -> None:
-        for number, handler in self._before.items():
+    def __exit__(self, *exc_info: object) -> None:
+        for number, handler in self._previous_handlers.items():
             signal.signal(number, handler)
 
     @property
     def requests(self) -> int:
         """How often the process was asked to end. A signal that has reached both the parent and this process counts once."""
-        return max(self._received, self._handed_on)
+        return max(self._received, self._forwarded)
 
-    def tell(self) -> None:
+    def dispatch_requests(self) -> None:
         """Call `stop` if there was a request; also one that came before anybody listened."""
         if self.requests:
             self._stop(self.requests)
 
     def exit_code(self, *, clean: bool) -> int:
         """130 where the drain was cut short, else 0 after a `clean` stop and 1 after any other."""
-        return INTERRUPTED if self.requests > GENTLY else int(not clean)
+        return INTERRUPTED if self.requests > GRACEFUL_STOP else int(not clean)
 
     def _handle(self, number: int, frame: FrameType | None) -> None:
         self._received += 1
-        self.tell()
+        self.dispatch_requests()
         if self._received >= KILL:
             signal.signal(number, signal.SIG_DFL)
             kill_self(number)
 
-    def _handled(self) -> set[signal.Signals]:
-        return {number for number in self._before if signal.getsignal(number) == self._handle}
+    def _handled_signals(self) -> set[signal.Signals]:
+        return {number for number in self._previous_handlers if signal.getsignal(number) == self._handle}
 
-    def _hold_back(self) -> None:
+    def _block_signals(self) -> None:
         """Signals wait while this thread forks, for Python forgets those that a new child gets in its first moments."""
-        self._forking.held = block(self._handled())
+        self._forking.held = block(self._handled_signals())
 
-    def _let_through(self) -> None:
+    def _unblock_signals(self) -> None:
         unblock(self._forking.held)
 
-    def _leave_to_the_system(self) -> None:
+    def _restore_default_handlers(self) -> None:
         """A child that a handler forked, such as a pool's, is to end at its first signal, wherever it stands."""
-        for number in self._handled():
+        for number in self._handled_signals():
             signal.signal(number, signal.SIG_DFL)
-        self._let_through()
+        self._unblock_signals()
 
-    def _follow(self, lifeline: int) -> None:
-        said = None
-        while said != b"":
-            said = read_byte(lifeline)
-            self._handed_on = max(self._handed_on, GENTLY, *said)
-            self.tell()
+    def _read_lifeline(self, lifeline: int) -> None:
+        data = None
+        while data != b"":
+            data = read_byte(lifeline)
+            self._forwarded = max(self._forwarded, GRACEFUL_STOP, *data)
+            self.dispatch_requests()
 
 
 def _plain_line(level: int, text: str) -> str:
@@ -108,10 +112,10 @@ def run_with_signals(worker: Worker, line_of: Callable[[int, str], str] = _plain
 
     def stop(requests: int) -> None:
         if requests < KILL:
-            worker.request_stop(None if requests == GENTLY else 0.0)
+            worker.request_stop(None if requests == GRACEFUL_STOP else 0.0)
 
     with Signals(stop) as signals:
-        report = run_until_stopped(worker, signals.tell)
+        report = run_until_stopped(worker, signals.dispatch_requests)
     lines = [line_of(logging.INFO, printable(line)) for line in report.lines()]
     lines += [line_of(logging.ERROR, f"{type(error).__name__}: {in_words(error)}") for error in report.errors]
     for line in lines:

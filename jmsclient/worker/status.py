@@ -14,14 +14,14 @@ from jmsclient.events import latest_warnings
 from jmsclient.history.owner import this_process
 from jmsclient.trigger.running import RunningTrigger
 
-LONG_RUN = 10.0
+LONG_RUN_THRESHOLD = 10.0
 """Seconds from which a running handler is named, with the place where it stands."""
-MOST_RUNS = 20
-TriggerAct = Literal["suspend", "resume", "free"]
+MAX_LONG_RUNS = 20
+TriggerAction = Literal["suspend", "resume", "free"]
 
 
 class LongRun(TypedDict):
-    """A message whose handler has run for `LONG_RUN` or more. `token` names this very run."""
+    """A message whose handler has run for `LONG_RUN_THRESHOLD` or more. `token` names this very run."""
 
     id: str | None
     token: str
@@ -61,7 +61,7 @@ class ProcessStatus(TypedDict):
 class OperatorRequest(TypedDict):
     """What the operator `by` wants of a trigger; `tokens` name the long runs that `free` is about."""
 
-    act: TriggerAct
+    act: TriggerAction
     trigger: str
     tokens: list[str]
     by: str
@@ -92,12 +92,12 @@ def status_of(run: ReportingRun) -> ProcessStatus:
         owner=this_process(),
         uptime=uptime,
         connected=run.connected,
-        triggers=[_of_trigger(trigger) for trigger in list(run.triggers.values())],
+        triggers=[_trigger_status(trigger) for trigger in list(run.triggers.values())],
         warnings=[(age, text) for age, text in latest_warnings() if age <= uptime],
     )
 
 
-def carry_out(run: ReportingRun, request: OperatorRequest) -> None:
+def apply_request(run: ReportingRun, request: OperatorRequest) -> None:
     """Do what is asked, if the worker runs that trigger. May take some seconds; raises what `RunningTrigger.enable` does."""
     trigger, actor = run.triggers.get(request["trigger"]), f"user {request['by']}"
     if trigger is None:
@@ -111,21 +111,24 @@ def carry_out(run: ReportingRun, request: OperatorRequest) -> None:
         trigger.free(request["tokens"], actor)
 
 
-def _of_trigger(trigger: RunningTrigger) -> TriggerStatus:
+def _trigger_status(trigger: RunningTrigger) -> TriggerStatus:
     declaration, buffer, totals = trigger.declaration, trigger.buffer, trigger.totals
     destinations = [declaration.destination] if declaration.join is None else declaration.join.destinations
-    errors = trigger.pipeline.error_destination
+    error_destination = trigger.pipeline.error_destination
     durations = sorted(seconds for pipeline in trigger.pipelines for seconds in pipeline.durations.copy())
-    runs = [LongRun(id=work.id, token=work.token, seconds=age, where=where) for work, age, where in trigger.long_runs(LONG_RUN)]
+    runs = [
+        LongRun(id=item.id, token=item.token, seconds=age, where=location)
+        for item, age, location in trigger.long_runs(LONG_RUN_THRESHOLD)
+    ]
     return TriggerStatus(
         name=declaration.name,
-        destinations=[one.address for one in destinations],
-        error_destination=None if errors is None else errors.address,
+        destinations=[destination.address for destination in destinations],
+        error_destination=None if error_destination is None else error_destination.address,
         state=trigger.state if trigger.error is None else "failed",
         reason=trigger.reason,
         concurrency=declaration.concurrency,
         running=min(declaration.concurrency, sum(pipeline.calls for pipeline in trigger.pipelines)),
-        long_runs=sorted(runs, key=lambda run: -run["seconds"])[:MOST_RUNS],
+        long_runs=sorted(runs, key=lambda run: -run["seconds"])[:MAX_LONG_RUNS],
         median=durations[len(durations) // 2] if durations else None,
         p99=durations[len(durations) * 99 // 100] if durations else None,
         kept=buffer["buffered"] - buffer["buffered_taken"],

@@ -19,7 +19,7 @@ class StopReport:
     @property
     def clean(self) -> bool:
         """Whether all handlers finished within the grace period and nothing failed."""
-        return not self.errors and not any(one.unfinished or one.cut_short for one in self.triggers)
+        return not self.errors and not any(report.unfinished or report.cut_short for report in self.triggers)
 
     def lines(self) -> list[str]:
         """Format the report for display.
@@ -28,7 +28,7 @@ class StopReport:
             One line per trigger.
         """
         return [
-            f"{one.trigger}: {one.finished} finished, {one.released} given back, {one.discarded} discarded, "
-            f"{one.unfinished} unfinished during shutdown"
-            for one in self.triggers
+            f"{report.trigger}: {report.finished} finished, {report.released} given back, {report.discarded} discarded, "
+            f"{report.unfinished} unfinished during shutdown"
+            for report in self.triggers
         ]

@@ -59,7 +59,7 @@ class TriggerTables:
         settings = self.apply(definition).settings
         if "ordered" in values and settings["ordered"] and not settings.get("order_by"):
             shared.setdefault("concurrency", replace(values["ordered"], value=1))
-        return SettingsSource({key: one.value for key, one in shared.items()}, lambda key: shared[key].origin)
+        return SettingsSource({key: entry.value for key, entry in shared.items()}, lambda key: shared[key].origin)
 
     @contextmanager
     def citing_origins(self, definition: TriggerDefinition) -> Iterator[None]:
@@ -67,8 +67,8 @@ class TriggerTables:
         try:
             yield
         except ConfigurationError as error:
-            values = [one for key, one in self.of(definition).items() if key not in definition.settings]
-            if origins := [one.origin for one in values if f"{one.key.removeprefix('retry.')}=" in str(error)]:
+            values = [entry for key, entry in self.of(definition).items() if key not in definition.settings]
+            if origins := [entry.origin for entry in values if f"{entry.key.removeprefix('retry.')}=" in str(error)]:
                 raise ConfigurationError(f"{error} (set by {', '.join(origins)})") from error
             raise
 
@@ -77,15 +77,15 @@ class TriggerTables:
         if not self.values and not self.destinations.values:
             return definition
         values, resolve = self.of(definition), self.destinations.resolve
-        settings: dict[str, Any] = {key: one.value for key, one in values.items() if key in TriggerSettings.__annotations__}
+        settings: dict[str, Any] = {key: entry.value for key, entry in values.items() if key in TriggerSettings.__annotations__}
         settings |= definition.settings
         settings["options"] = with_defaults(settings["options"], values)
-        retry = {key.removeprefix("retry."): one for key, one in values.items() if key.startswith("retry.")}
+        retry = {key.removeprefix("retry."): entry for key, entry in values.items() if key.startswith("retry.")}
         if retry and "retry" not in settings:
             if "times" not in retry:
                 raise ConfigurationError(f"{retry.popitem()[1].origin}: also set retry.times for trigger {settings['name']!r}")
-            settings["retry"] = Retry(**{key: one.value for key, one in retry.items()})
-        if windows := [window for one in definition.destinations if (window := self.destinations.prefetch(one)) is not None]:
+            settings["retry"] = Retry(**{key: entry.value for key, entry in retry.items()})
+        if windows := [window for source in definition.destinations if (window := self.destinations.prefetch(source)) is not None]:
             settings.setdefault("prefetch", max(1, min(windows)))
         if settings.get("error_destination") is not None:
             settings["error_destination"] = resolve(settings["error_destination"])
@@ -97,11 +97,11 @@ class TriggerTables:
         """Return a warning for each table that matches no trigger. It is no error, because workers may share a file."""
         names = [name for definition in definitions for name in _names(definition)]
         warnings = {}
-        for one in self.values:
-            if not one.matches(*names):
-                similar = get_close_matches(one.pattern.lower(), names, 1)
+        for entry in self.values:
+            if not entry.matches(*names):
+                similar = get_close_matches(entry.pattern.lower(), names, 1)
                 hint = f"; did you mean {similar[0]}?" if similar else ""
-                warnings[one.pattern] = f"{one.origin} matches no trigger of this worker{hint}"
+                warnings[entry.pattern] = f"{entry.origin} matches no trigger of this worker{hint}"
         return list(warnings.values())
 
 

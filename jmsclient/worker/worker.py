@@ -371,12 +371,12 @@ class Worker:
         """Implement `isolated`. A framework's subclass may override this to adapt the environment."""
         if self.running:
             raise IllegalStateError("the worker is already running with its own URL and history: stop it first")
-        own = self._config
-        self._config = own.within(environment, self.name)
+        original = self._config
+        self._config = original.within(environment, self.name)
         try:
             yield self._config.subscriptions()
         finally:
-            self._config = own
+            self._config = original
 
 
 def config_of(worker: Worker) -> WorkerConfig:

@@ -21,7 +21,7 @@ from jmsclient.errors import (
     ResourceAllocationError,
     UnsupportedFeatureError,
 )
-from jmsclient.operations.dead_letters import look_at
+from jmsclient.operations.dead_letters import peek_messages
 from jmsclient_amqp.links.rabbitmq.link_pair import LinkPair, RefusedError
 from tests.support.waiting import TIMEOUT
 
@@ -119,11 +119,11 @@ def test_a_queue_that_exists_is_used_as_it_is_and_one_that_drops_is_named_once(c
 def test_a_look_is_refused_where_it_could_delete_messages(connection: Connection, name: str) -> None:
     queue, arguments = jmsclient.Queue(name), {"x-queue-type": "quorum", "x-delivery-limit": 0}
     ask(pair_of(connection), "PUT", path(name), {"durable": True, "arguments": arguments})
-    assert list(look_at(connection, queue, 10)) == []
+    assert list(peek_messages(connection, queue, 10)) == []
     connection.create_session().create_producer(queue).send("a")
     for _ in range(70):  # more than the sessions that a connection may have
         with pytest.raises(UnsupportedFeatureError, match="delivery limit"):
-            list(look_at(connection, queue, 10))
+            list(peek_messages(connection, queue, 10))
     assert receive(connection, name).text == "a"
 
 
@@ -151,7 +151,7 @@ def test_a_look_uses_up_one_delivery_and_no_more(connection: Connection, name: s
     connection.administration.create_queue(name, redelivery_limit=5)
     connection.create_session().create_producer(queue).send("a")
     for _ in range(5):
-        list(look_at(connection, queue, 10))
+        list(peek_messages(connection, queue, 10))
     assert receive(connection, name).text == "a"
 
 

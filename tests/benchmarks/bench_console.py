@@ -18,7 +18,7 @@ from bench_pairs import LeftOut, Ratio, Size
 from bench_trigger import flushed, redis_port
 
 from jmsclient import Connection, Worker, WorkerOptions, connect, console
-from jmsclient.operations.console.destinations import SHOWN
+from jmsclient.operations.console.destinations import MAX_OTHER_DESTINATIONS
 from jmsclient.web.server import HttpServer
 
 URL, TOKEN = "embedded:console?private=yes", "0123456789abcdef"
@@ -53,7 +53,7 @@ def shop(*, with_console: bool, servers: bool = False) -> Iterator[tuple[Connect
     with tempfile.TemporaryDirectory() as folder, connect(url) as connection, ExitStack() as stack:
         if servers:
             flushed().close()
-            for name in ("orders", *(f"airport-{number}" for number in range(SHOWN))):
+            for name in ("orders", *(f"airport-{number}" for number in range(MAX_OTHER_DESTINATIONS))):
                 connection.administration.create_queue(name)
             worker.trigger("orders", history=f"redis://127.0.0.1:{redis_port()}/0", micro_batch=16, prefetch=1000)(book)
         else:

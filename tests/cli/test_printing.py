@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from jmsclient.cli.main import complain, main
-from jmsclient.cli.output import json_of, print_table, say
-from jmsclient.cli.triggers import COUNTED
+from jmsclient.cli.main import main, print_error
+from jmsclient.cli.output import echo, format_json, print_table
+from jmsclient.cli.triggers import COUNTER_COLUMNS
 
 HOSTILE = "[red]a[/red]\x1b]0;title\x07\x9b2J\nb [link=https://example.org]c"
 SHOWN = r"[red]a[/red]\x1b]0;title\x07\x9b2J\nb [link=https://example.org]c"
@@ -17,9 +17,9 @@ SOURCES = Path(__file__).parents[2] / "jmsclient" / "cli"
 
 
 def test_lines_tables_and_complaints_show_what_steers(capsys: pytest.CaptureFixture[str]) -> None:
-    say(HOSTILE, "next")
+    echo(HOSTILE, "next")
     print_table(["name"], [[HOSTILE]])
-    complain(HOSTILE)
+    print_error(HOSTILE)
     said = capsys.readouterr()
     assert said.out.splitlines()[:2] == [SHOWN, "next"]
     assert said.out.splitlines()[3].strip() == SHOWN
@@ -34,11 +34,11 @@ def test_whatever_is_no_json_is_said_that_way(path: Path) -> None:
 
 
 def test_large_counts_of_triggers_are_not_rounded(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
-    busy = {"name": "book", "state": "enabled", "reason": None, "counters": dict.fromkeys(COUNTED, 1_234_567)}
-    monkeypatch.setattr("jmsclient.worker.control.ask", lambda *_, **__: [busy])
+    busy = {"name": "book", "state": "enabled", "reason": None, "counters": dict.fromkeys(COUNTER_COLUMNS, 1_234_567)}
+    monkeypatch.setattr("jmsclient.worker.control.send_request", lambda *_, **__: [busy])
     assert main(["triggers", "list", "--control", "socket"]) == 0
     assert "1234567" in capsys.readouterr().out
 
 
 def test_json_has_a_form_for_bytes_and_for_what_is_no_number() -> None:
-    assert json_of(['"NaN\\', float("nan"), float("-inf"), b"\xff"]) == r'["\"NaN\\", "NaN", "-Infinity", {"$bytes": "/w=="}]'
+    assert format_json(['"NaN\\', float("nan"), float("-inf"), b"\xff"]) == r'["\"NaN\\", "NaN", "-Infinity", {"$bytes": "/w=="}]'

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from jmsclient.worker.control import ask
+from jmsclient.worker.control import send_request
 from tests.support.cli import CommandLine, Running
 from tests.support.endpoints import TOKEN, TOKENS, address, get, until
 from tests.support.waiting import wait_until
@@ -94,9 +94,9 @@ def test_the_parent_spreads_the_work_and_answers_for_all(jmsclient: CommandLine)
     metrics_say("jmsclient_processes 2.0", 'jmsclient_destination_messages_current{destination="queue:///jobs"} 4.0')
     jmsclient.write("go", "")
     metrics_say('jmsclient_trigger_completed_total{trigger="jobs"} 6.0', 'jmsclient_trigger_completed_total{trigger="steps"} 6.0')
-    assert ask("control", "suspend", ["jobs"], by="ada")[0]["counters"]["completed"] == 6
+    assert send_request("control", "suspend", ["jobs"], by="ada")[0]["counters"]["completed"] == 6
     running.wait_for("is suspended: requested by ada", 2)
-    ask("control", "disable", ["steps"], by="ada")
+    send_request("control", "disable", ["steps"], by="ada")
     metrics_say('jmsclient_destination_messages_pending{destination="queue:///jobs"} 0.0')
     for queue in ("jobs", "steps"):
         jmsclient("send", queue, "waits")
@@ -105,13 +105,13 @@ def test_the_parent_spreads_the_work_and_answers_for_all(jmsclient: CommandLine)
     running.wait_for("was killed by signal 9")
     assert get(f"{url}/livez") == (200, "alive\n")
     running.wait_for(STARTED, 3)
-    wait_until(lambda: [one["state"] for one in ask("control", "list", [], by="ada")] == ["suspended", "disabled"])
+    wait_until(lambda: [one["state"] for one in send_request("control", "list", [], by="ada")] == ["suspended", "disabled"])
     metrics_say("jmsclient_process_restarts_total 1.0", 'jmsclient_trigger_completed_total{trigger="jobs"} 6.0')
     assert (running.text().count("<begun"), running.text().count("<step")) == (6, 6)
 
     Path("go").unlink()
     for verb in ("resume", "enable"):
-        ask("control", verb, [], by="ada")
+        send_request("control", verb, [], by="ada")
     running.wait_for("<begun", 8)
     running.signal(signal.SIGTERM)
     until(f"{url}/readyz", 503, "stopping")

@@ -19,10 +19,10 @@ from tests.support.shop import TOKEN, Shop
 @pytest.fixture
 def open_shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., Shop]]:
     """Makes shops whose consoles have new figures at once, and take a busy machine for no fault."""
-    monkeypatch.setattr("jmsclient.operations.console.polled.LASTS", 0.0)
-    monkeypatch.setattr("jmsclient.operations.console.polled.THRIFT", 0)
-    monkeypatch.setattr("jmsclient.operations.console.polled.SILENCE", 60.0)
-    monkeypatch.setattr("jmsclient.operations.console.dead_letter_index.PATIENCE", 30.0)
+    monkeypatch.setattr("jmsclient.operations.console.polled.MIN_TTL", 0.0)
+    monkeypatch.setattr("jmsclient.operations.console.polled.TTL_PER_CPU_SECOND", 0)
+    monkeypatch.setattr("jmsclient.operations.console.polled.RESPONSE_TIMEOUT", 60.0)
+    monkeypatch.setattr("jmsclient.operations.console.dead_letter_index.SCAN_TIMEOUT", 30.0)
     monkeypatch.setattr("jmsclient.worker.heartbeat.STOP_TIMEOUT", 30.0)
     with ExitStack() as stack:
         yield partial(Shop, stack, tmp_path)
@@ -35,7 +35,7 @@ def shop(open_shop: Callable[..., Shop]) -> Shop:
 
 @pytest.fixture
 def every_run_is_long(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("jmsclient.worker.status.LONG_RUN", 0.0)
+    monkeypatch.setattr("jmsclient.worker.status.LONG_RUN_THRESHOLD", 0.0)
 
 
 @pytest.fixture(scope="module")  # no longer: Playwright keeps an event loop running on this thread

@@ -54,7 +54,7 @@ def test_reading_takes_a_token_or_its_cookie_and_acting_the_token_from_the_own_o
     given = shop.http("api/session", BEARER | behind_a_proxy, "").headers["Set-Cookie"]
     assert given.endswith("; HttpOnly; SameSite=Strict; Secure")
     assert TOKEN not in given
-    monkeypatch.setattr("jmsclient.web.access.SESSION", -1)
+    monkeypatch.setattr("jmsclient.web.access.COOKIE_TTL", -1)
     assert shop.http("api/now", cookie_of(shop)).status == 401
 
 

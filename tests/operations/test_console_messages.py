@@ -75,7 +75,7 @@ def test_a_dead_letter_is_followed_from_its_send_to_its_second_run(open_shop: Ca
 def test_an_act_on_a_reason_touches_neither_other_reasons_nor_what_failed_since(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("jmsclient.operations.console.dead_letter_index.KEPT_BYTES", 0)
+    monkeypatch.setattr("jmsclient.operations.console.dead_letter_index.MAX_CACHED_BYTES", 0)
     shop.send("seen-1", "seen-2", fails="key")
     shop.send("other", fails="value")
     seen, _ = shop.reasons(3)

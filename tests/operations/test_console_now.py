@@ -16,9 +16,9 @@ from jmsclient import DestinationStatistics, HistoryUnavailableError, Retry, Wor
 from jmsclient.cli.main import main
 from jmsclient.events import wanted
 from jmsclient.operations.console.deployment import Deployment
-from jmsclient.operations.console.destinations import IN_TURN, STEP, Chart, DestinationFigures
-from jmsclient.operations.console.problems import problems_of
-from jmsclient.operations.console.service import service_of
+from jmsclient.operations.console.destinations import CHART_STEP, OTHERS_PER_SAMPLE, Chart, DestinationMetrics
+from jmsclient.operations.console.problems import find_problems
+from jmsclient.operations.console.service import create_service
 from jmsclient.worker.heartbeat import HEARTBEATS
 from jmsclient.worker.status import status_of
 from jmsclient.worker.worker import current_run
@@ -45,7 +45,7 @@ def test_all_workers_of_a_history_are_shown_and_steered_and_one_that_stops_leave
 
 @pytest.mark.rule("OP-10")
 def test_a_silent_worker_is_named_and_so_is_an_act_that_has_not_reached_it(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("jmsclient.operations.console.seen_process.LEAST_SILENCE", 0.0)
+    monkeypatch.setattr("jmsclient.operations.console.seen_process.MIN_HEARTBEAT_TIMEOUT", 0.0)
     status = status_of(current_run(shop.worker)) | {"run": "far", "owner": "far:7"}
     shop.history.notices.post(HEARTBEATS, "far", json.dumps({"status": status, "interval": 0.0, "answers": {}}), 600)
     shop.history.notices.post(HEARTBEATS, "rubbish", "[", 600)
@@ -133,7 +133,7 @@ def test_a_silent_history_is_named_and_hides_nothing_else(shop: Shop, monkeypatc
         shop.go_on.wait()
         raise HistoryUnavailableError("connection refused")
 
-    monkeypatch.setattr("jmsclient.operations.console.polled.SILENCE", 0.1)
+    monkeypatch.setattr("jmsclient.operations.console.polled.RESPONSE_TIMEOUT", 0.1)
     monkeypatch.setattr(shop.worker.triggers["book"].declaration.history, "in_doubt", silent)
     assert shop.problem("The history is not responding")["text"].startswith("No response for")
     now = shop.once("now", lambda now: asked and now["destinations"]["items"] and now["triggers"])
@@ -150,7 +150,7 @@ def test_a_console_listens_to_no_events_and_lets_go_of_the_store_when_its_worker
     def book(order: str) -> None: ...
 
     before = wanted("trigger", logging.DEBUG)
-    with closing(service_of(worker)) as service:
+    with closing(create_service(worker)) as service:
         assert service.now()["destinations"]["error"]
         assert not list(tmp_path.iterdir())
         with worker:
@@ -162,8 +162,8 @@ def test_a_console_listens_to_no_events_and_lets_go_of_the_store_when_its_worker
 @pytest.mark.rule("OP-9")
 def test_charts_are_kept_while_nobody_looks(open_shop: Callable[..., Shop], monkeypatch: pytest.MonkeyPatch) -> None:
     added = []
-    monkeypatch.setattr("jmsclient.operations.console.service.TICK", 0.02)
-    monkeypatch.setattr("jmsclient.operations.console.service.STEP", 0.02)
+    monkeypatch.setattr("jmsclient.operations.console.service.POLL_INTERVAL", 0.02)
+    monkeypatch.setattr("jmsclient.operations.console.service.CHART_STEP", 0.02)
     monkeypatch.setattr(Chart, "add", lambda *sample: added.append(sample) or {})
     open_shop()
     wait_until(lambda: len(added) > 4)
@@ -174,8 +174,8 @@ def test_a_chart_has_gaps_for_what_is_unknown_and_tells_that_a_queue_grows(shop:
     now, chart = shop.once("now", lambda now: len(now["destinations"]["items"]) == 2 and not now["problems"]), Chart()
 
     def titles(point: int, waiting: int, received: int) -> list[str]:
-        row.update(chart.add(DestinationStatistics(messages_current=waiting, messages_received=received), point * STEP))
-        return [one.title for one in problems_of(now, [row])]
+        row.update(chart.add(DestinationStatistics(messages_current=waiting, messages_received=received), point * CHART_STEP))
+        return [one.title for one in find_problems(now, [row])]
 
     row = now["destinations"]["items"][1]
     assert [titles(point, 100 * point, 300 * point) for point in range(5)] == [[], [], [], [], ["orders is growing"]]
@@ -216,11 +216,11 @@ def test_top_says_the_sentences_of_the_page(
 def test_the_queues_of_others_are_asked_about_in_turns_and_ours_each_time(
     monkeypatch: pytest.MonkeyPatch, meanwhile: str, turns: list[int]
 ) -> None:
-    monkeypatch.setattr("jmsclient.operations.console.destinations.LISTED_FOR", 0.0 if meanwhile == "a long time" else 600.0)
+    monkeypatch.setattr("jmsclient.operations.console.destinations.CACHE_TTL", 0.0 if meanwhile == "a long time" else 600.0)
     with closing(Deployment("shop", lambda: connect("embedded:turns?private=yes"), {})) as deployment:
-        figures, session = DestinationFigures(deployment), deployment.connection().create_session()
+        figures, session = DestinationMetrics(deployment), deployment.connection().create_session()
         figures.consumed = frozenset({"queue:///ours"})
-        names = ["ours", *(f"other-{number}" for number in range(3 * IN_TURN))]
+        names = ["ours", *(f"other-{number}" for number in range(3 * OTHERS_PER_SAMPLE))]
         for name in names:
             deployment.connection().administration.create_queue(name)
         assert {row["name"] for row in figures.sample().values()} >= set(names)
@@ -229,4 +229,4 @@ def test_the_queues_of_others_are_asked_about_in_turns_and_ours_each_time(
         if meanwhile == "an act":
             figures.expire()
         seen = [sum(row["messages_current"] for row in figures.sample().values()) for _ in turns]
-    assert seen == [1 + turn * IN_TURN for turn in turns]
+    assert seen == [1 + turn * OTHERS_PER_SAMPLE for turn in turns]

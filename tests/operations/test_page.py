@@ -275,7 +275,7 @@ def test_a_hundred_thousand_dead_letters_and_a_thousand_destinations(
         add(index, *message, **how)
 
     monkeypatch.setattr(DeadLetterIndex, "_add", slowly)
-    monkeypatch.setattr("jmsclient.operations.console.dead_letter_index.PATIENCE", 0.1)
+    monkeypatch.setattr("jmsclient.operations.console.dead_letter_index.SCAN_TIMEOUT", 0.1)
     page = visit(shop.address)
     page.get_by_label("Filter destinations").press_sequentially("987")
     sees(page, "airport-987")

@@ -23,7 +23,7 @@ from jmsclient.history.memory import MemoryHistory
 from jmsclient.message import PlainContent
 from jmsclient.message.wire import WireDetails
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue
-from jmsclient.operations.dead_letters import DeadLetterFilter, DeadLetterRetry, give_to_its_trigger
+from jmsclient.operations.dead_letters import DeadLetterFilter, DeadLetterRetry, park_for_trigger
 from jmsclient.settings import read_file
 from jmsclient.system.shell import quote_argument
 from jmsclient.transport.addresses import plain_destination
@@ -114,7 +114,7 @@ def test_a_retry_does_not_decide_a_parked_message_with_the_same_id():
     history, key = MemoryHistory(), {"trigger": "pay", "id": "17", "source": "uuid", "token": "t"}
     history.exchange([Claim(**key), Park(**key, envelope=b"payment", reason="abandoned")])
     message = Message.received(letter(BY_WORKER | {TRIGGER: "pay", "uuid": "17"}), 1)
-    assert "another run" in give_to_its_trigger(history, message, "operator")
+    assert "another run" in park_for_trigger(history, message, "operator")
     entry = history.lookup("pay", "17", source="uuid")
     assert (entry.decision, entry.copies) == (None, 0)
 

@@ -36,12 +36,12 @@ def test_a_stuck_child_is_replaced(tmp_path, timeout, hang, speed, exit_code):
     (tmp_path / "app.py").write_text(APP.format(timeout=timeout, hang=hang))
     command = ChildCommand(arguments=(sys.executable, "-m", "jmsclient", "run", "app:worker"), folder=str(tmp_path))
     slot = ProcessSlot(1, command, Assignment(triggers={"jobs": "enabled"}, urls={}, socket_prefix=str(tmp_path / "1")))
-    slot.keep_filled(now := 0.0)
+    slot.supervise(now := 0.0)
     first = slot.child
     try:
         while slot.child in (first, None):
             time.sleep(0.01)
-            slot.keep_filled(now := now + 0.01 * (speed if (tmp_path / "begun").exists() else 1))
+            slot.supervise(now := now + 0.01 * (speed if (tmp_path / "begun").exists() else 1))
         assert first.exit_code == exit_code
     finally:
         if slot.child is not None:

@@ -14,8 +14,8 @@ from jmsclient.errors import ConfigurationError, StoreError
 from jmsclient.exporters.aggregation import AddedMetrics, ProcessMetrics
 from jmsclient.supervisor.assignment import Assignment
 from jmsclient.supervisor.child import ChildCommand
-from jmsclient.supervisor.control import answer_for_all
-from jmsclient.supervisor.plan import attaching_urls, spread
+from jmsclient.supervisor.control import forward_to_children
+from jmsclient.supervisor.plan import attach_urls, distribute_triggers
 from jmsclient.supervisor.slot import ProcessSlot
 from jmsclient.web import process_vitals
 
@@ -38,7 +38,7 @@ def test_which_triggers_are_spread(
     worker = Worker()
     for name in "ab":
         worker.trigger(destination, name=name, **settings)(lambda: None)
-    assert spread(worker, 3) == ([["a"], ["b"]] if advice else [["a", "b"]] * 3)
+    assert distribute_triggers(worker, 3) == ([["a"], ["b"]] if advice else [["a", "b"]] * 3)
     assert advice in caplog.text if advice else "one process only" not in caplog.text
 
 
@@ -53,7 +53,7 @@ def test_which_triggers_are_spread(
 )
 def test_what_cannot_be_shared_is_refused(worker: Worker, why: str) -> None:
     with pytest.raises(ConfigurationError, match=why):
-        attaching_urls(worker)
+        attach_urls(worker)
 
 
 def slot_of(*arguments: str) -> ProcessSlot:
@@ -66,33 +66,33 @@ def test_pauses_grow_and_begin_anew_after_a_child_that_lasted(monkeypatch: pytes
     monkeypatch.setattr("random.random", lambda: 1.0)
     slot, now = slot_of("sh", "-c", "exit 2"), 0.0  # a code that ends the run only at the very start
     for lived, pause in [(100, 0.5), (1, 1), (1, 2), (1, 4), (1, 8), (1, 16), (1, 30), (1, 30), (60, 0.5), (1, 1)]:
-        slot.keep_filled(now)
+        slot.supervise(now)
         os.waitid(os.P_PID, slot.child.pid, os.WEXITED | os.WNOWAIT)
-        slot.keep_filled(now + lived)
+        slot.supervise(now + lived)
         now += lived + pause
-        slot.keep_filled(now - 0.01)
+        slot.supervise(now - 0.01)
         assert slot.child is None
 
 
 @pytest.mark.rule("OP-7")
 def test_a_child_that_cannot_be_started_is_suspended_for_later() -> None:
     slot = slot_of("/nowhere/python")
-    slot.keep_filled(0.0)
-    [shown] = answer_for_all([slot], {"do": "suspend", "triggers": [], "by": "ada"})["triggers"]
+    slot.supervise(0.0)
+    [shown] = forward_to_children([slot], {"do": "suspend", "triggers": [], "by": "ada"})["triggers"]
     assert (shown["state"], shown["reason"], slot.restarts) == ("suspended", "process 1 waits for its restart", 1)
 
 
 @pytest.mark.rule("OP-7")
 def test_a_silent_child_is_not_passed_over(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(process_vitals, "LASTS", -1.0)
+    monkeypatch.setattr(process_vitals, "CACHE_TTL", -1.0)
     slot = slot_of("true")
-    slot.keep_filled(0.0)
+    slot.supervise(0.0)
     slot.child.join()  # the slot has not looked since, so it has a child that does not answer
     with pytest.raises(StoreError, match="suspend has not reached process 1"):
-        answer_for_all([slot], {"do": "suspend", "triggers": [], "by": "ada"})
-    vitals = process_vitals.SupervisorVitals(SimpleNamespace(slots=[slot], stopping=False))
+        forward_to_children([slot], {"do": "suspend", "triggers": [], "by": "ada"})
+    vitals = process_vitals.SupervisorHealthSource(SimpleNamespace(slots=[slot], stopping=False))
     assert (asyncio.run(vitals.liveness()), asyncio.run(vitals.readiness())) == ("alive", "starting")
-    monkeypatch.setattr(process_vitals, "LONGEST_SILENCE", 0.0)
+    monkeypatch.setattr(process_vitals, "UNRESPONSIVE_TIMEOUT", 0.0)
     assert asyncio.run(vitals.liveness()) == "stands"
 
 

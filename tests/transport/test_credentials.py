@@ -9,13 +9,13 @@ import pytest
 import jmsclient
 from jmsclient.errors import ConfigurationError, ConnectionLostError, RequestTimeoutError
 from jmsclient.transport.reconnect import failures
-from jmsclient.web.vitals import WorkerVitals
+from jmsclient.web.vitals import WorkerHealthSource
 from tests.support.brokers.proxy import Proxy
 
 
 def wait_for_readiness(worker, text):
     deadline = time.monotonic() + 60
-    while text not in (found := asyncio.run(WorkerVitals(worker).readiness())):
+    while text not in (found := asyncio.run(WorkerHealthSource(worker).readiness())):
         assert time.monotonic() < deadline, found
         time.sleep(0.02)
 

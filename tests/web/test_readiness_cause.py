@@ -5,7 +5,7 @@ from uuid import uuid4
 
 import jmsclient
 from jmsclient.history import open_history
-from jmsclient.web.vitals import WorkerVitals
+from jmsclient.web.vitals import WorkerHealthSource
 from jmsclient.worker import health
 
 
@@ -28,7 +28,7 @@ def test_an_outage_that_holds_up_work_is_reported_with_its_cause(monkeypatch):
     with open_history("memory:") as history, jmsclient.connect(url) as connection:
         worker = jmsclient.Worker(url, history=history)
         worker.trigger("orders")(lambda: None)
-        vitals = WorkerVitals(worker)
+        vitals = WorkerHealthSource(worker)
         with worker:
             for method in ("exchange", "lookup_many"):
                 monkeypatch.setattr(history, method, refuse)

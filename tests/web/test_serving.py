@@ -24,7 +24,7 @@ async def says_yes(scope: Any, receive: Any, send: Any) -> None:
 
 @pytest.fixture
 def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[HttpServer]:
-    monkeypatch.setattr("jmsclient.web.server.PATIENCE", 0.1)
+    monkeypatch.setattr("jmsclient.web.server.IDLE_TIMEOUT", 0.1)
     one = HttpServer("0", says_yes)
     one.start()
     yield one
@@ -74,8 +74,8 @@ def test_who_does_not_ask_properly_is_shut_out_and_others_are_answered(
 
 @pytest.mark.rule("OP-1")
 def test_of_too_many_who_say_nothing_the_first_has_to_go(server: HttpServer, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("jmsclient.web.server.PATIENCE", 60.0)
-    monkeypatch.setattr("jmsclient.web.server.MOST_CONNECTIONS", 3)
+    monkeypatch.setattr("jmsclient.web.server.IDLE_TIMEOUT", 60.0)
+    monkeypatch.setattr("jmsclient.web.server.MAX_CONNECTIONS", 3)
     idle = [connected(server) for _ in range(4)]
     with idle[0] as first:
         try:

@@ -17,7 +17,7 @@ from jmsclient.errors import ConfigurationError, StoreError
 from jmsclient.events import Event, subscribe
 from jmsclient.options import WorkerOptions
 from jmsclient.testing import ScriptedBackend
-from jmsclient.worker.control import ask
+from jmsclient.worker.control import send_request
 from jmsclient.worker.worker import current_run
 from tests.support.waiting import wait_until
 
@@ -52,19 +52,19 @@ def test_triggers_are_seen_and_changed_and_each_change_names_who_did_it(backend:
         assert stat.S_IMODE(control.stat().st_mode) == 0o600
         backend.deliver(Q, ["1", "2"])
         wait_until(lambda: worker.triggers[Q].counters["completed"] == 2)
-        shown = ask(control, "list", [], by="ada")
+        shown = send_request(control, "list", [], by="ada")
         assert [(one["name"], one["destination"], one["state"], one["running"], one["reason"]) for one in shown] == [
             (Q, Q, "enabled", True, None),
             ("bill", OTHER, "enabled", True, None),
         ]
         assert shown[0]["counters"]["new"] == 2
 
-        assert [(one["name"], one["state"]) for one in ask(control, "suspend", [Q], by="ada")] == [(Q, "suspended")]
+        assert [(one["name"], one["state"]) for one in send_request(control, "suspend", [Q], by="ada")] == [(Q, "suspended")]
         assert (worker.triggers[Q].state, worker.triggers["bill"].state) == ("suspended", "enabled")
-        (one,) = ask(control, "resume", [Q], by="ada")
+        (one,) = send_request(control, "resume", [Q], by="ada")
         assert (one["state"], one["reason"]) == ("enabled", None)
-        assert [one["state"] for one in ask(control, "disable", [], by="bob", grace=0.0)] == ["disabled"] * 2
-        assert [one["state"] for one in ask(control, "enable", ["bill"], by="bob")] == ["enabled"]
+        assert [one["state"] for one in send_request(control, "disable", [], by="bob", grace=0.0)] == ["disabled"] * 2
+        assert [one["state"] for one in send_request(control, "enable", ["bill"], by="bob")] == ["enabled"]
         assert (worker.triggers[Q].state, worker.triggers["bill"].state) == ("disabled", "enabled")
     unsubscribe()
     assert not control.exists()
@@ -81,23 +81,23 @@ def test_triggers_are_seen_and_changed_and_each_change_names_who_did_it(backend:
 def test_what_the_worker_cannot_do_is_said(backend: ScriptedBackend, control: Path) -> None:
     with worker_on(backend, control):
         with pytest.raises(ConfigurationError, match="has no trigger 'nobody'; available triggers: 'queue:///orders', 'bill'"):
-            ask(control, "suspend", [Q, "nobody"], by="ada")
+            send_request(control, "suspend", [Q, "nobody"], by="ada")
         with pytest.raises(
             ConfigurationError, match="unknown command 'explode'; expected one of list, suspend, resume, disable, enable"
         ):
-            ask(control, "explode", [Q], by="ada")
+            send_request(control, "explode", [Q], by="ada")
         with pytest.raises(ConfigurationError, match="grace"):
-            ask(control, "disable", [Q], by="ada", grace=-1.0)
-        assert [one["state"] for one in ask(control, "list", [], by="ada")] == ["enabled"] * 2
+            send_request(control, "disable", [Q], by="ada", grace=-1.0)
+        assert [one["state"] for one in send_request(control, "list", [], by="ada")] == ["enabled"] * 2
     with pytest.raises(StoreError, match="check that it was started with --control"):
-        ask(control, "list", [], by="ada")
+        send_request(control, "list", [], by="ada")
 
 
 def test_whoever_says_nothing_sensible_does_not_keep_others_from_being_heard(
     backend: ScriptedBackend, control: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("jmsclient.worker.control_socket.PATIENCE", 0.1)
-    monkeypatch.setattr("jmsclient.worker.control_socket.LONGEST_LINE", 100_000)
+    monkeypatch.setattr("jmsclient.worker.control_socket.SOCKET_TIMEOUT", 0.1)
+    monkeypatch.setattr("jmsclient.worker.control_socket.MAX_REQUEST_SIZE", 100_000)
 
     def says(text: bytes) -> bytes:
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as peer:
@@ -114,7 +114,7 @@ def test_whoever_says_nothing_sensible_does_not_keep_others_from_being_heard(
         huge = {"do": "disable", "triggers": [Q], "by": "ada", "grace": 10**4000}
         for request in ([], {}, {"do": "list"}, {"do": "list", "triggers": 3}, {"do": "suspend", "triggers": [Q]}, huge):
             assert "invalid request" in json.loads(says(json.dumps(request).encode() + b"\n"))["error"]
-        assert len(ask(control, "list", [], by="ada")) == 2
+        assert len(send_request(control, "list", [], by="ada")) == 2
 
 
 def test_two_workers_cannot_listen_at_one_place_and_a_killed_one_is_replaced(backend: ScriptedBackend, control: Path) -> None:
@@ -126,7 +126,7 @@ def test_two_workers_cannot_listen_at_one_place_and_a_killed_one_is_replaced(bac
         with pytest.raises(ConfigurationError, match="another worker listens on it"):
             second.start()
         assert second.triggers == {}
-        assert len(ask(control, "list", [], by="ada")) == 2
+        assert len(send_request(control, "list", [], by="ada")) == 2
     control.write_text("mine")
     with pytest.raises(ConfigurationError, match="not a socket"):
         worker_on(backend, control).start()

@@ -86,8 +86,8 @@ def test_a_long_handler_counts_as_alive(backend: ScriptedBackend, settings: dict
         backend.deliver(Q, ["1"])
         assert held.reached.wait(30.0)
         for _ in range(3):
-            assert health.stands() == []
-            wait_until(lambda: not health._asked)
+            assert health.stuck_triggers() == []
+            wait_until(lambda: not health._pinged_at)
             clock.advance(LONG)
 
 
@@ -106,8 +106,8 @@ def test_so_does_one_on_the_thread_of_a_pipeline_whose_handlers_were_quick(backe
         backend.deliver(Q, [*map(str, range(500)), "long"])
         assert held.reached.wait(30.0)
         for _ in range(3):
-            assert health.stands() == []
-            wait_until(lambda: not health._asked)
+            assert health.stuck_triggers() == []
+            wait_until(lambda: not health._pinged_at)
             clock.advance(LONG)
 
 
@@ -124,18 +124,18 @@ def test_a_pipeline_that_takes_no_turn_is_named_once_and_forgiven_when_it_goes_o
         history.held = held
         backend.deliver(Q, ["1"])
         assert held.reached.wait(30.0)
-        assert health.stands() == []  # it is asked only now
-        wait_until(lambda: len(health._asked) == 1)
+        assert health.stuck_triggers() == []  # it is asked only now
+        wait_until(lambda: len(health._pinged_at) == 1)
         clock.advance(30.0)
-        assert health.stands() == []  # the provider may take so long
-        wait_until(lambda: len(health._asked) == 1)
+        assert health.stuck_triggers() == []  # the provider may take so long
+        wait_until(lambda: len(health._pinged_at) == 1)
         clock.advance(LONG)
-        assert health.stands() == health.stands() == [Q]
+        assert health.stuck_triggers() == health.stuck_triggers() == [Q]
         assert [one.fields["trigger"] for one in heard] == [Q]
         history.held = None
         held.go_on.set()
-        wait_until(lambda: not health._asked)
-        assert health.stands() == []
+        wait_until(lambda: not health._pinged_at)
+        assert health.stuck_triggers() == []
     unsubscribe()
 
 
@@ -145,13 +145,13 @@ def test_a_disabled_trigger_and_a_worker_that_does_not_run_owe_no_sign(backend: 
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q)(lambda: None)
     health = Health(worker, clock=clock)
-    assert health.stands() == []
+    assert health.stuck_triggers() == []
     with worker:
         worker.triggers[Q].disable(0.0)
         for _ in range(2):
-            assert health.stands() == []
+            assert health.stuck_triggers() == []
             clock.advance(LONG)
-    assert health.stands() == []
+    assert health.stuck_triggers() == []
 
 
 @pytest.mark.rule("OP-2")
@@ -176,7 +176,7 @@ def test_ready_is_who_is_connected_and_subscribed(backend: ScriptedBackend) -> N
         backend.refuse_connect(ConnectionError("gone"))
         backend.lose_link()
         wait_until(lambda: health.readiness() == "disconnected")
-        assert health.stands() == []
+        assert health.stuck_triggers() == []
         backend.refuse_connect(None)
         wait_until(lambda: health.readiness() == "ready")
         worker.request_stop()
@@ -203,9 +203,9 @@ def test_each_history_is_asked_once(backend: ScriptedBackend) -> None:
     with worker:
         before = shared.asked, own.asked
         health = Health(worker)
-        health.look_at_histories()
+        health.probe_histories()
         assert (shared.asked, own.asked) == (before[0] + 1, before[1] + 1)
         own.error = HistoryUnavailableError("gone")
         with pytest.raises(HistoryUnavailableError):
-            health.look_at_histories()
+            health.probe_histories()
         own.error = None

@@ -155,7 +155,7 @@ async def test_the_application_starts_and_ends_while_the_broker_is_away(backend:
 @pytest.mark.rule("TR-72")
 @on_a_loop
 async def test_nor_does_a_silent_broker_keep_it_waiting(backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("jmsclient.worker.connector.SILENCE", 0.01)
+    monkeypatch.setattr("jmsclient.worker.connector.SLOW_CONNECT_THRESHOLD", 0.01)
     silent = Silent(backend, monkeypatch)
     backend.deliver(Q, "a")
     async with worker_of(backend.url):
@@ -168,7 +168,7 @@ async def test_nor_does_a_silent_broker_keep_it_waiting(backend: ScriptedBackend
 async def test_a_cancelled_start_leaves_nothing_open(
     backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch, at_once: bool
 ) -> None:
-    monkeypatch.setattr("jmsclient.worker.connector.SILENCE", 600)
+    monkeypatch.setattr("jmsclient.worker.connector.SLOW_CONNECT_THRESHOLD", 600)
     silent, worker = Silent(backend, monkeypatch), worker_of(backend.url)
     entering = asyncio.create_task(worker.__aenter__())
     await (asyncio.sleep(0) if at_once else async_wait_until(silent.reached.is_set))
@@ -184,7 +184,7 @@ async def test_a_cancelled_start_leaves_nothing_open(
 async def test_what_waiting_does_not_mend_raises_at_the_start_or_is_told_later(
     backend: ScriptedBackend, events: list[Event], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("jmsclient.worker.connector.SILENCE", 600)
+    monkeypatch.setattr("jmsclient.worker.connector.SLOW_CONNECT_THRESHOLD", 600)
     worker = worker_of(backend.url + AGAIN)
     backend.refuse_connect(ConfigurationError("wrong password"))
     with pytest.raises(ConfigurationError, match="wrong password"):

@@ -14,7 +14,7 @@ import pytest
 from jmsclient import ConfigurationError, Worker, connect
 from jmsclient.cli.config import masked_url
 from jmsclient.cli.main import main
-from jmsclient.cli.setting_options import given_flags
+from jmsclient.cli.setting_options import flags_source
 from jmsclient.testing import Jms
 from jmsclient.transport.registry import parse_places
 from jmsclient.worker.worker import config_of
@@ -71,7 +71,7 @@ def test_flag_then_module_then_environment_then_file(
     monkeypatch: pytest.MonkeyPatch, given: dict[str, str], module: dict[str, Any], flag: int | None, value: int, origin: str
 ) -> None:
     worker = with_trigger(Worker("embedded:settings?private=yes"), **module)
-    config_of(worker).flags = given_flags({"concurrency": flag})
+    config_of(worker).flags = flags_source({"concurrency": flag})
     arrange(monkeypatch, given)
     with worker:
         assert worker.triggers["orders"].declaration.concurrency == value

@@ -22,19 +22,19 @@ from jmsclient.history.contract import NO_LIMIT
 from jmsclient.message import Message
 from jmsclient.operations.console.dead_letter_index import DeadLetterIndex, identify
 from jmsclient.operations.console.deployment import Deployment
-from jmsclient.operations.console.destinations import PAUSES
+from jmsclient.operations.console.destinations import PAUSE_KINDS
 from jmsclient.operations.console.keys import MessageKey
 from jmsclient.operations.console.processes import WorkerProcesses
-from jmsclient.operations.console.text import Json, as_text, many, short
-from jmsclient.operations.dead_letter_queue import TOGETHER, DeadLetterQueue
-from jmsclient.operations.dead_letters import DeadLetterRetry, give_to_its_trigger
+from jmsclient.operations.console.text import Json, as_text, pluralize, short_name
+from jmsclient.operations.dead_letter_queue import TRANSACTION_SIZE, DeadLetterQueue
+from jmsclient.operations.dead_letters import DeadLetterRetry, park_for_trigger
 from jmsclient.operations.trace import TraceStep
 from jmsclient.trigger.execution.dead_letters import TRIGGER, dead_letter_id
 from jmsclient.trigger.state.parked_sends import SEND_AGAIN, send_again
-from jmsclient.worker.status import OperatorRequest, TriggerAct
+from jmsclient.worker.status import OperatorRequest, TriggerAction
 
-GONE = "it was already handled, or no longer exists"
-ON_MESSAGES = {
+ALREADY_HANDLED = "it was already handled, or no longer exists"
+MESSAGE_ACTIONS = {
     "new": "will run again",
     "duplicate": "marked as done",
     "send": "will send again",
@@ -42,10 +42,10 @@ ON_MESSAGES = {
     "drop": "dropped",
 }
 _DEAD_LETTER_EVENTS = {"retry": "put_back", "drop": "dropped"}
-ON_TRIGGERS: dict[str, TriggerAct] = {"suspend": "suspend", "resume_trigger": "resume", "free": "free"}
-DONE = {
-    **ON_MESSAGES,
-    **{f"{verb}_{kind}": f"{kind} {verb}d" for verb in ("pause", "resume") for kind in PAUSES},
+TRIGGER_ACTIONS: dict[str, TriggerAction] = {"suspend": "suspend", "resume_trigger": "resume", "free": "free"}
+RESULT_TEXTS = {
+    **MESSAGE_ACTIONS,
+    **{f"{verb}_{kind}": f"{kind} {verb}d" for verb in ("pause", "resume") for kind in PAUSE_KINDS},
     "suspend": "suspended",
     "resume_trigger": "resumed",
     "free": "stuck handlers freed",
@@ -53,7 +53,7 @@ DONE = {
     "look": "received and requeued",
 }
 """Every act, with what is said when it is done."""
-NAMED = 5000
+MAX_LISTED_KEYS = 5000
 """Things that an answer names at most."""
 
 
@@ -62,37 +62,37 @@ def settle_dead_letters(
 ) -> dict[MessageKey, str | None]:
     """Put these back in somebody's name, or without one drop them. Returns for each why that was not done, or None."""
     wanted = dict.fromkeys(keys)
-    found: dict[MessageKey, str | None] = {}
-    why_not = GONE
+    problems: dict[MessageKey, str | None] = {}
+    default_problem = ALREADY_HANDLED
     try:
         with DeadLetterQueue(deployment.connection(), parse_destination(queue)) as letters:
-            messages = letters.find(lambda one: identify(queue, one)[0] in wanted, len(keys))
+            messages = letters.find(lambda message: identify(queue, message)[0] in wanted, len(keys))
             if retry_by is None:
-                for start in range(0, len(messages), TOGETHER):
-                    letters.drop(group := messages[start : start + TOGETHER])
-                    found |= {identify(queue, one)[0]: None for one in group}
+                for start in range(0, len(messages), TRANSACTION_SIZE):
+                    letters.drop(group := messages[start : start + TRANSACTION_SIZE])
+                    problems |= {identify(queue, message)[0]: None for message in group}
             else:
-                to_trigger, advice = partial(_to_its_trigger, deployment, retry_by), "use jmsclient dead-letters retry --to"
+                to_trigger, advice = partial(_park_in_own_history, deployment, retry_by), "use jmsclient dead-letters retry --to"
                 for result in DeadLetterRetry(letters=letters, to_trigger=to_trigger, advice=advice).run(messages):
-                    found[identify(queue, result.message)[0]] = result.problem
+                    problems[identify(queue, result.message)[0]] = result.problem
     except JmsClientError as error:
-        why_not = str(error)
-    return {key: found.get(key, why_not) for key in wanted}
+        default_problem = str(error)
+    return {key: problems.get(key, default_problem) for key in wanted}
 
 
-def _to_its_trigger(deployment: Deployment, by: str, message: Message) -> str | None:
+def _park_in_own_history(deployment: Deployment, by: str, message: Message) -> str | None:
     """What came from a topic must not go to its other subscribers again. Only the history that knows the failure may have it: in
     any other it would wait for a worker that never looks there."""
-    trigger, known = str(message.content.properties().get(TRIGGER, "")), dead_letter_id(message)
+    trigger, history_key = str(message.content.properties().get(TRIGGER, "")), dead_letter_id(message)
     for history in deployment.histories().values():
-        if history.durable and known is not None and history.lookup_many(trigger, [known])[0] is not None:
-            return give_to_its_trigger(history, message, by)
+        if history.durable and history_key is not None and history.lookup_many(trigger, [history_key])[0] is not None:
+            return park_for_trigger(history, message, by)
     return "it came from a topic, and this worker has no durable history for it; use jmsclient dead-letters retry"
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class ActRequest:
-    """An `act` of `DONE`, `on` these keys. `reason` instead means all dead letters of a group that had failed by `until`: what
+class ActionRequest:
+    """An `act` of `RESULT_TEXTS`, `on` these keys. `reason` instead means all dead letters of a group that had failed by `until`: what
     came later, nobody has seen. `tokens` are those of the runs to `free`. Raises ConfigurationError."""
 
     act: str
@@ -102,12 +102,14 @@ class ActRequest:
     tokens: list[str] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        lists = all(type(one) is list and all(type(key) is str and key for key in one) for one in (self.on, self.tokens))
-        if str(self.act) not in DONE or not lists or type(self.until) not in (int, float):
-            raise ConfigurationError(f'expected {{"act": ACT, "on": [KEY, …]}}, with one of these acts: {", ".join(DONE)}')
+        lists_are_valid = all(
+            type(values) is list and all(type(key) is str and key for key in values) for values in (self.on, self.tokens)
+        )
+        if str(self.act) not in RESULT_TEXTS or not lists_are_valid or type(self.until) not in (int, float):
+            raise ConfigurationError(f'expected {{"act": ACT, "on": [KEY, …]}}, with one of these acts: {", ".join(RESULT_TEXTS)}')
 
 
-class Acts:
+class ConsoleActions:
     """`log` has the last acts of this console, each a time and a sentence."""
 
     def __init__(self, deployment: Deployment, processes: WorkerProcesses, letters: DeadLetterIndex) -> None:
@@ -115,45 +117,50 @@ class Acts:
         self._deployment = deployment
         self._processes = processes
         self._letters = letters
-        self._steps: deque[tuple[str, TraceStep]] = deque(maxlen=NAMED)
-        self._settling = threading.Lock()  # held for a whole retry or drop, which hides from a second one what it has looked at
+        self._steps: deque[tuple[str, TraceStep]] = deque(maxlen=MAX_LISTED_KEYS)
+        self._settle_lock = threading.Lock()  # held for a whole retry or drop, which hides from a second one what it has looked at
 
-    def carry_out(self, request: ActRequest, by: str) -> Json:
+    def perform(self, request: ActionRequest, by: str) -> Json:
         """Returns the keys that are `done`, those `refused` each with why, and a `text` that says it. May wait long."""
         remarks: list[str] = []
         if request.act in ("retry", "drop"):
-            with self._settling:
-                results = self._on_dead_letters(request, by)
+            with self._settle_lock:
+                results = self._retry_or_drop(request, by)
         else:
-            results = {key: self._on_one(request, key, by, remarks) for key in dict.fromkeys(request.on)}
-        done = [key for key, why in results.items() if why is None]
-        refused = [(key, as_text(why)) for key, why in results.items() if why is not None]
-        text = f"{_subject(request.act, done)}: {DONE[request.act]}." if done else "Nothing was done."
+            results = {key: self._perform_on_key(request, key, by, remarks) for key in dict.fromkeys(request.on)}
+        done = [key for key, problem in results.items() if problem is None]
+        refused = [(key, as_text(problem)) for key, problem in results.items() if problem is not None]
+        text = f"{_subject(request.act, done)}: {RESULT_TEXTS[request.act]}." if done else "Nothing was done."
         text += f" {len(refused):,} refused: {refused[0][1]}." if refused else ""
         text += f" Not applied everywhere: {as_text('; '.join(remarks))}." if remarks else ""
         if done:
             self.log.append((time.time(), f"{text} ({by})"))
             emit("console", "console_act", f"{by} on the console: {text}", act=request.act, by=by, count=len(done))
-        return {"done": done[:NAMED], "refused": refused[:NAMED], "whole": bool(done) and not refused and not remarks, "text": text}
+        return {
+            "done": done[:MAX_LISTED_KEYS],
+            "refused": refused[:MAX_LISTED_KEYS],
+            "whole": bool(done) and not refused and not remarks,
+            "text": text,
+        }
 
     def steps_of(self, ids: Collection[str]) -> list[TraceStep]:
         """What this console lately did with a dead letter, for a timeline that no journal tells it."""
         return [step for id_, step in self._steps.copy() if id_ in ids]
 
-    def _on_one(self, request: ActRequest, key: str, by: str, remarks: list[str]) -> str | None:
+    def _perform_on_key(self, request: ActionRequest, key: str, by: str, remarks: list[str]) -> str | None:
         """None: done; else why not."""
         try:
             if request.act == SEND_AGAIN:
                 self._send_again(MessageKey.parse(key), by)
-            elif request.act in ON_MESSAGES:
+            elif request.act in MESSAGE_ACTIONS:
                 self._decide(MessageKey.parse(key), request.act, by)
-            elif request.act in ON_TRIGGERS:
-                asked = OperatorRequest(act=ON_TRIGGERS[request.act], trigger=key, tokens=request.tokens, by=by)
-                remarks += self._processes.request(asked)
+            elif request.act in TRIGGER_ACTIONS:
+                operator_request = OperatorRequest(act=TRIGGER_ACTIONS[request.act], trigger=key, tokens=request.tokens, by=by)
+                remarks += self._processes.request(operator_request)
             elif request.act == "release":
                 self._release(key)
             elif request.act == "look":
-                self._letters.take_a_look()
+                self._letters.scan_by_receiving()
             else:
                 self._pause_or_resume(request.act, key)
         except JmsClientError as error:
@@ -165,7 +172,7 @@ class Acts:
             with suppress(IllegalStateError):  # it is not parked in this history
                 history.decide(key.trigger, key.id, decision, by, source=key.part)
                 return
-        raise IllegalStateError(GONE)
+        raise IllegalStateError(ALREADY_HANDLED)
 
     def _send_again(self, key: MessageKey, by: str) -> None:
         for history in self._deployment.histories().values():
@@ -173,45 +180,49 @@ class Acts:
                 if (parked.id, parked.source) == (key.id, key.part):
                     send_again(history, parked, by)
                     return
-        raise IllegalStateError(GONE)
+        raise IllegalStateError(ALREADY_HANDLED)
 
-    def _pause_or_resume(self, act: str, destination: str) -> None:
-        administration, (verb, _, kind) = self._deployment.connection().administration, act.partition("_")
-        getattr(administration, act)(destination)
+    def _pause_or_resume(self, action: str, destination: str) -> None:
+        administration, (verb, _, kind) = self._deployment.connection().administration, action.partition("_")
+        getattr(administration, action)(destination)
         if verb == "resume" and getattr(administration.statistics(destination), f"{kind}_paused"):
             raise IllegalStateError(f"the whole broker is paused; run: jmsclient destinations resume {kind} --all")
 
     def _release(self, owner: str) -> None:
         administration = self._deployment.connection().administration
-        holder = next((one for one in administration.holders() if one.owner == owner and one.outcomes), None)
+        holder = next(
+            (candidate for candidate in administration.holders() if candidate.owner == owner and candidate.outcomes), None
+        )
         if holder is None:
-            raise IllegalStateError(GONE)
+            raise IllegalStateError(ALREADY_HANDLED)
         administration.recover_stuck(owner, holder.outcomes[0])
 
-    def _on_dead_letters(self, request: ActRequest, by: str) -> dict[str, str | None]:
-        picked = {MessageKey.parse(key) for key in request.on}
+    def _retry_or_drop(self, request: ActionRequest, by: str) -> dict[str, str | None]:
+        selected = {MessageKey.parse(key) for key in request.on}
         by_queue: dict[str, list[MessageKey]] = defaultdict(list)
-        for group in self._letters.groups_with(picked, str(request.reason)):
-            for one in group.letters:
-                if one.key in picked or (group.shown["reason"] == request.reason and one.failed <= request.until):
-                    by_queue[group.queue].append(one.key)
-        results: dict[MessageKey, str | None] = dict.fromkeys(picked, GONE)
-        begun = time.time()
+        for group in self._letters.groups_with(selected, str(request.reason)):
+            for letter in group.letters:
+                if letter.key in selected or (group.summary["reason"] == request.reason and letter.failed <= request.until):
+                    by_queue[group.queue].append(letter.key)
+        results: dict[MessageKey, str | None] = dict.fromkeys(selected, ALREADY_HANDLED)
+        started = time.time()
         for queue, keys in by_queue.items():
             results |= settle_dead_letters(self._deployment, queue, keys, retry_by=by if request.act == "retry" else None)
-        self._letters.remove({key for key, why in results.items() if why in (None, GONE)})
-        self._record(request.act, [key.id for key, why in results.items() if why is None], by, begun)
-        return {str(key): why for key, why in results.items()}
+        self._letters.remove({key for key, problem in results.items() if problem in (None, ALREADY_HANDLED)})
+        self._record(request.act, [key.id for key, problem in results.items() if problem is None], by, started)
+        return {str(key): problem for key, problem in results.items()}
 
-    def _record(self, act: str, ids: list[str], by: str, begun: float) -> None:
+    def _record(self, action: str, ids: list[str], by: str, started: float) -> None:
         """A handler may have run a message before this is said, so the event has the time at which the act began."""
-        event = _DEAD_LETTER_EVENTS[act]
-        emit_messages("console", event, f"{DONE[act]} by {by}", ids, level=logging.INFO, gone=False, by=by, begun=begun)
-        step = TraceStep(time=begun, told_by="console", what=event, details={"by": by})
+        event = _DEAD_LETTER_EVENTS[action]
+        emit_messages(
+            "console", event, f"{RESULT_TEXTS[action]} by {by}", ids, level=logging.INFO, gone=False, by=by, begun=started
+        )
+        step = TraceStep(time=started, source="console", event=event, details={"by": by})
         self._steps.extend((id_, step) for id_ in ids)
 
 
-def _subject(act: str, done: list[str]) -> str:
-    if act not in ON_MESSAGES:
-        return as_text(", ".join(map(short, done)))
-    return as_text(MessageKey.parse(done[0]).id) if len(done) == 1 else many(len(done), "message")
+def _subject(action: str, done: list[str]) -> str:
+    if action not in MESSAGE_ACTIONS:
+        return as_text(", ".join(map(short_name, done)))
+    return as_text(MessageKey.parse(done[0]).id) if len(done) == 1 else pluralize(len(done), "message")

@@ -13,16 +13,16 @@ from typing import Any
 
 from jmsclient.errors import JmsClientError, printable
 from jmsclient.message import Message
-from jmsclient.operations.browse import TIME_HEADERS, body_of, headers_of, moment, properties_of
+from jmsclient.operations.browse import TIME_HEADERS, body_of, headers_of, properties_of, valid_timestamp
 from jmsclient.operations.console.text import Json, as_text
 
-MOST_FIELDS = 200
-LONGEST_BODY = 20_000
-LONGEST_HINT = 80
-HINTED_FIELDS = 3
+MAX_FIELDS = 200
+MAX_BODY_LENGTH = 20_000
+MAX_HINT_LENGTH = 80
+MAX_HINT_FIELDS = 3
 
 
-class ShownContents:
+class ContentFormatter:
     """Without `bodies`, no body is read: not for a hint, and not for a search, which would tell what it holds."""
 
     def __init__(self, *, bodies: bool) -> None:
@@ -30,31 +30,35 @@ class ShownContents:
 
     def hint(self, message: Message) -> str:
         """A few words by which a person knows the message: its own first properties, else the beginning of its body."""
-        own = {
+        application_properties = {
             name: value
             for name, value in properties_of(message).items()
             if name != "uuid" and not name.startswith(("JMS", "_", "trace"))
         }
-        shown = own or self._body(message)
-        if isinstance(shown, Mapping):
-            shown = ", ".join(f"{name} {as_text(value, LONGEST_HINT)}" for name, value in islice(shown.items(), HINTED_FIELDS))
-        return "" if shown is None else as_text(shown, LONGEST_HINT)
+        source = application_properties or self._body(message)
+        if isinstance(source, Mapping):
+            source = ", ".join(
+                f"{name} {as_text(value, MAX_HINT_LENGTH)}" for name, value in islice(source.items(), MAX_HINT_FIELDS)
+            )
+        return "" if source is None else as_text(source, MAX_HINT_LENGTH)
 
-    def has(self, message: Message, name: str, value: str) -> bool:
+    def has_field(self, message: Message, name: str, value: str) -> bool:
         """Whether a property, or a field of the body, has this value."""
-        places = (properties_of(message), self._body(message))
-        return any(isinstance(one, Mapping) and name in one and as_text(one[name]).lower() == value.lower() for one in places)
+        sources = (properties_of(message), self._body(message))
+        return any(
+            isinstance(source, Mapping) and name in source and as_text(source[name]).lower() == value.lower() for source in sources
+        )
 
-    def whole(self, message: Message) -> Json:
+    def details(self, message: Message) -> Json:
         """`headers` and `properties` as pairs of texts; `body` as such pairs, as a text, or None where it is hidden."""
         headers: Json = {}
         with suppress(JmsClientError):
             headers = {name: value for name, value in headers_of(message).items() if value is not None}
-        sent = moment(headers.get("timestamp"))
+        sent = valid_timestamp(headers.get("timestamp"))
         for name in TIME_HEADERS:
-            if at := moment(headers.get(name)):
-                headers[name] = datetime.fromtimestamp(at, UTC).isoformat(" ", "milliseconds")
-        body = _body_shown(self._body(message)) if self._bodies else None
+            if timestamp := valid_timestamp(headers.get(name)):
+                headers[name] = datetime.fromtimestamp(timestamp, UTC).isoformat(" ", "milliseconds")
+        body = _format_body(self._body(message)) if self._bodies else None
         return {"headers": _pairs(headers), "properties": _pairs(properties_of(message)), "body": body, "sent": sent}
 
     def _body(self, message: Message) -> object:
@@ -64,14 +68,14 @@ class ShownContents:
             return f"(The body cannot be read: {error})"
 
 
-def _body_shown(body: object) -> str | list[tuple[str, str]]:
+def _format_body(body: object) -> str | list[tuple[str, str]]:
     if isinstance(body, Mapping):
         return _pairs(body)
     if isinstance(body, str):
-        return "\n".join(map(printable, body[:LONGEST_BODY].split("\n"))) + "…" * (len(body) > LONGEST_BODY)
-    return as_text(body, LONGEST_BODY)
+        return "\n".join(map(printable, body[:MAX_BODY_LENGTH].split("\n"))) + "…" * (len(body) > MAX_BODY_LENGTH)
+    return as_text(body, MAX_BODY_LENGTH)
 
 
 def _pairs(fields: Mapping[Any, Any]) -> list[tuple[str, str]]:
-    pairs = [(as_text(name), as_text(value)) for name, value in islice(fields.items(), MOST_FIELDS)]
-    return pairs if len(fields) <= MOST_FIELDS else [*pairs, ("…", f"{len(fields) - MOST_FIELDS:,} more")]
+    pairs = [(as_text(name), as_text(value)) for name, value in islice(fields.items(), MAX_FIELDS)]
+    return pairs if len(fields) <= MAX_FIELDS else [*pairs, ("…", f"{len(fields) - MAX_FIELDS:,} more")]

@@ -16,12 +16,12 @@ from jmsclient.history.contract import DocumentHistory
 from jmsclient.history.outbox import OutboxStore
 from jmsclient.history.registry import open_history, without_secrets
 from jmsclient.jms.connection import Connection, core_of
-from jmsclient.operations.console.seen_process import SeenProcess
+from jmsclient.operations.console.seen_process import ProcessSnapshot
 from jmsclient.worker import Worker
-from jmsclient.worker.status import OperatorRequest, carry_out, status_of
+from jmsclient.worker.status import OperatorRequest, apply_request, status_of
 from jmsclient.worker.worker import config_of, current_run
 
-AskProcesses = Callable[[OperatorRequest | None], tuple[list[SeenProcess], list[str]]]
+ProcessQuery = Callable[[OperatorRequest | None], tuple[list[ProcessSnapshot], list[str]]]
 """Has processes carry a request out, if there is one, and returns them, and a sentence for each that was not reached."""
 
 
@@ -36,7 +36,7 @@ class Deployment:
         self.journal = journal
         self._connect = connect
         self._histories = histories
-        self._connecting = threading.Lock()  # held while the one connection is made
+        self._connection_lock = threading.Lock()  # held while the one connection is made
         self._connection: Connection | None = None
         self._closed = False
 
@@ -47,7 +47,7 @@ class Deployment:
 
     def connection(self) -> Connection:
         """Raises what `connect` does."""
-        with self._connecting:
+        with self._connection_lock:
             connection = self._connection
             if self.active and (connection is None or core_of(connection).failure is not None):
                 self.disconnect()
@@ -65,8 +65,8 @@ class Deployment:
         """Return the stores that may hold unsent messages. Raises what `open_history` does."""
         return [history.outbox for history in self.histories().values() if history.outbox is not None]
 
-    def ask_processes(self, request: OperatorRequest | None) -> tuple[list[SeenProcess], list[str]]:
-        """See `AskProcesses`."""
+    def query_processes(self, request: OperatorRequest | None) -> tuple[list[ProcessSnapshot], list[str]]:
+        """See `ProcessQuery`."""
         return [], []
 
     def disconnect(self) -> None:
@@ -83,11 +83,11 @@ class Deployment:
 class WorkerDeployment(Deployment):
     """A worker of this process, or one that runs in `children`, and all others that share its histories."""
 
-    def __init__(self, worker: Worker, children: AskProcesses | None = None) -> None:
+    def __init__(self, worker: Worker, children: ProcessQuery | None = None) -> None:
         super().__init__(worker.name, lambda: config_of(worker).connect(), {}, config_of(worker).settings()["journal"])
         self._worker = worker
         self._children = children
-        self._opening = threading.Lock()  # held while a history is opened
+        self._history_lock = threading.Lock()  # held while a history is opened
         self._opened: dict[str, DocumentHistory] = {}
 
     @property
@@ -95,42 +95,46 @@ class WorkerDeployment(Deployment):
         return super().active and (self._children is not None or current_run(self._worker).transport is not None)
 
     def histories(self) -> dict[str, DocumentHistory]:
-        found: dict[str, DocumentHistory] = {}
-        for given, trigger in self._declared.items():
-            label = without_secrets(given) if isinstance(given, str) else type(given).__name__
+        histories: dict[str, DocumentHistory] = {}
+        for declared, trigger in self._declared.items():
+            label = without_secrets(declared) if isinstance(declared, str) else type(declared).__name__
             running = self._worker.triggers.get(trigger)
             history = None if running is None else running.declaration.history
-            found[f"{label} of {trigger}" if label in found else label] = history or self._open(given)
-        return found
+            histories[f"{label} of {trigger}" if label in histories else label] = history or self._open(declared)
+        return histories
 
     def outboxes(self) -> list[OutboxStore]:
         outbox = config_of(self._worker).outbox
         return super().outboxes() + ([] if outbox is None else [outbox.store])
 
-    def ask_processes(self, request: OperatorRequest | None) -> tuple[list[SeenProcess], list[str]]:
+    def query_processes(self, request: OperatorRequest | None) -> tuple[list[ProcessSnapshot], list[str]]:
         if self._children is not None:
             return self._children(request)
         if request is not None:
-            carry_out(current_run(self._worker), request)
-        return [SeenProcess(status_of(current_run(self._worker)), time.time())] if self._worker.triggers else [], []
+            apply_request(current_run(self._worker), request)
+        return [ProcessSnapshot(status_of(current_run(self._worker)), time.time())] if self._worker.triggers else [], []
 
     def close(self) -> None:
         super().close()
-        with self._opening:
+        with self._history_lock:
             for history in self._opened.values():
                 history.close()
 
     @cached_property
     def _declared(self) -> dict[str | DocumentHistory, str]:
         """Each history as it was given, with a trigger that has it."""
-        return {one["history"]: name for name, one in config_of(self._worker).declared().items() if one["history"] is not None}
+        return {
+            arguments["history"]: name
+            for name, arguments in config_of(self._worker).declared().items()
+            if arguments["history"] is not None
+        }
 
-    def _open(self, given: str | DocumentHistory) -> DocumentHistory:
-        if not isinstance(given, str):
-            return given
-        with self._opening:
+    def _open(self, declared: str | DocumentHistory) -> DocumentHistory:
+        if not isinstance(declared, str):
+            return declared
+        with self._history_lock:
             if self._closed:
                 raise HistoryUnavailableError("the console is closed")
-            if given not in self._opened:
-                self._opened[given] = open_history(given, namespace=self.name)
-            return self._opened[given]
+            if declared not in self._opened:
+                self._opened[declared] = open_history(declared, namespace=self.name)
+            return self._opened[declared]

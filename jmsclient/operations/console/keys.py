@@ -18,12 +18,12 @@ class MessageKey(NamedTuple):
     part: str = ""
 
     def __str__(self) -> str:
-        return ":".join(quote(one, safe="", errors="surrogatepass") for one in self)
+        return ":".join(quote(part, safe="", errors="surrogatepass") for part in self)
 
     @classmethod
     def parse(cls, text: str) -> MessageKey:
         """Raises ConfigurationError for a text that is no key."""
         try:
-            return cls(*(unquote(one, errors="surrogatepass") for one in text.split(":")))
+            return cls(*(unquote(part, errors="surrogatepass") for part in text.split(":")))
         except (TypeError, ValueError):
             raise ConfigurationError("invalid message link; search for the message by its id") from None

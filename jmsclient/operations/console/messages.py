@@ -17,25 +17,25 @@ from jmsclient.history.contract import NO_LIMIT, ParkedMessage
 from jmsclient.message import Message
 from jmsclient.message.copies import ORIGINAL_ID
 from jmsclient.operations.browse import parked_message, properties_of
-from jmsclient.operations.console.actions import Acts
-from jmsclient.operations.console.contents import ShownContents
+from jmsclient.operations.console.actions import ConsoleActions
+from jmsclient.operations.console.contents import ContentFormatter
 from jmsclient.operations.console.dead_letter_index import DeadLetterIndex, FailureGroup, ListedLetter
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.keys import MessageKey
 from jmsclient.operations.console.overview import Overview
-from jmsclient.operations.console.text import Json, as_text, short
+from jmsclient.operations.console.text import Json, as_text, short_name
 from jmsclient.operations.console.timeline import state_of, timeline_of
 from jmsclient.operations.trace import Trace
 from jmsclient.trigger.execution.dead_letters import ERROR_TEXT
 from jmsclient.trigger.state.parked_sends import outgoing_of
 
 T = TypeVar("T")
-PAGE = 100
-JOURNAL_BYTES = 32 << 20
+PAGE_SIZE = 100
+JOURNAL_TAIL_BYTES = 32 << 20
 """How much of the end of a journal is read; `jmsclient trace` reads all of it."""
-DEEPEST = 20_000
+MAX_SEARCH_DEPTH = 20_000
 """Messages of a destination up to which it is searched: a broker stands still while it lists them."""
-DOUBTS = {
+IN_DOUBT_REASONS = {
     "abandoned": "The worker stopped while handling this message. It may be partly processed.",
     "redelivered": "The message was redelivered, and no history records the earlier outcome.",
     "history_lost": "The message was redelivered, and the history may have lost its entry.",
@@ -60,111 +60,124 @@ class MessageViews:
     """A list is `{total, items}`: a page of rows, after the first `after`."""
 
     def __init__(
-        self, deployment: Deployment, overview: Overview, letters: DeadLetterIndex, acts: Acts, contents: ShownContents
+        self,
+        deployment: Deployment,
+        overview: Overview,
+        letters: DeadLetterIndex,
+        actions: ConsoleActions,
+        contents: ContentFormatter,
     ) -> None:
         self._deployment = deployment
         self._overview = overview
         self._letters = letters
-        self._acts = acts
+        self._actions = actions
         self._contents = contents
 
     def in_doubt(self, after: int) -> Json:
         """The messages that wait for a decision, the oldest first."""
         return _page(self._parked(), after, self._parked_row)
 
-    def reasons(self, *, anew: bool) -> Json:
+    def reasons(self, *, rescan: bool) -> Json:
         """See `DeadLetterIndex.reasons`."""
         self._overview.processes()
-        return self._letters.reasons(anew=anew)
+        return self._letters.reasons(rescan=rescan)
 
     def dead_letters(self, reason: str, after: int) -> Json:
         """The dead letters of one group."""
-        letters = next((one.letters for one in self._letters.groups(whole=False) if one.shown["reason"] == reason), [])
+        letters = next(
+            (group.letters for group in self._letters.groups(wait_for_scan=False) if group.summary["reason"] == reason), []
+        )
         return _page(letters, after, _dead_row)
 
     def find(self, text: str, after: int) -> Json:
         """Any message by its whole id; parked ones and dead letters also by a part of it, or by `NAME=VALUE`."""
         trace, rows = Trace([text], ()), []
-        with trace.asking("The history"):
-            rows += [self._parked_row(one) for one in self._parked() if self._matches(text, one.id, _message_of(one))]
-        with trace.asking("The broker"):
-            self.reasons(anew=self._deployment.connection().capabilities.browse)
-            letters = [one for group in self._letters.groups(whole=True) for one in group.letters]
-            rows += [_dead_row(one) for one in letters if text == one.message_id or self._matches(text, one.key.id, one.message)]
+        with trace.querying("The history"):
+            rows += [self._parked_row(item) for item in self._parked() if self._matches(text, item.id, _message_of(item))]
+        with trace.querying("The broker"):
+            self.reasons(rescan=self._deployment.connection().capabilities.browse)
+            letters = [item for group in self._letters.groups(wait_for_scan=True) for item in group.letters]
+            rows += [
+                _dead_row(item) for item in letters if text == item.message_id or self._matches(text, item.key.id, item.message)
+            ]
         if not any(text in (row["id"], row["message_id"]) for row in rows):
-            found = self.message(MessageKey("any", text))
-            trace.gaps += found["gaps"]
-            rows[:0] = [found] if found["steps"] else []
+            traced = self.message(MessageKey("any", text))
+            trace.gaps += traced["gaps"]
+            rows[:0] = [traced] if traced["steps"] else []
         return _page(rows, after, lambda row: row) | {"gaps": list(dict.fromkeys(trace.gaps))}
 
     def message(self, key: MessageKey) -> Json:
         """One message, its content where a copy is still there, and what became of it. `gaps` name what could not be asked."""
         self._overview.processes()
-        row, message = self._kept(key)
+        row, message = self._stored_message(key)
         ids = [key.id, *([message.message_id] if message and message.message_id else [])]
         trace = Trace(ids, [key.trigger] if key.trigger else sorted(self._overview.triggers))
-        self._ask_everybody(trace, broker=row is None)
+        self._query_sources(trace, broker=row is None)
         message = message or trace.message
-        content = message and self._contents.whole(message)
+        content = message and self._contents.details(message)
         if message and content:
             trace.add_sent(content["sent"], "the message", message.message_id)
         steps = trace.steps
-        if not any(one.what in ("put_back", "dropped") for one in steps):
-            steps += self._acts.steps_of(trace.names)
+        if not any(step.event in ("put_back", "dropped") for step in steps):
+            steps += self._actions.steps_of(trace.names)
         row = row or _row(key, state_of(steps), None, self._contents.hint(message) if message else "", None)
         return row | {"content": content, "steps": timeline_of(steps), "gaps": trace.gaps}
 
-    def _kept(self, key: MessageKey) -> tuple[Json | None, Message | None]:
+    def _stored_message(self, key: MessageKey) -> tuple[Json | None, Message | None]:
         """The row and the copy of a message that is still parked, or still a dead letter."""
         if key.kind == "parked":
-            for one in self._parked(key.trigger, decided=True):
-                if _key_of(one) == key:
-                    return self._parked_row(one), _message_of(one)
-        elif key.kind == "dead" and (found := self._letters.find(key)):
-            return _dead_row(found[1]) | _failure(*found), found[1].message
+            for parked in self._parked(key.trigger, decided=True):
+                if _key_of(parked) == key:
+                    return self._parked_row(parked), _message_of(parked)
+        elif key.kind == "dead" and (match := self._letters.find(key)):
+            return _dead_row(match[1]) | _failure(*match), match[1].message
         return None, None
 
-    def _ask_everybody(self, trace: Trace, *, broker: bool) -> None:
+    def _query_sources(self, trace: Trace, *, broker: bool) -> None:
         if self._deployment.journal is None:
             trace.gaps.append("Only the last state is known. Enable the journal setting to record every step.")
         else:
             try:
-                trace.read_journals([self._deployment.journal], JOURNAL_BYTES)
+                trace.read_journals([self._deployment.journal], JOURNAL_TAIL_BYTES)
             except OSError as error:
                 trace.gaps.append(f"The journal cannot be read: {error.strerror}.")
         if broker:
-            self._ask_broker(trace)
-        with trace.asking("The history"):
+            self._query_broker(trace)
+        with trace.querying("The history"):
             for history in self._deployment.histories().values():
-                trace.ask_history(history)
+                trace.query_history(history)
 
-    def _ask_broker(self, trace: Trace) -> None:
+    def _query_broker(self, trace: Trace) -> None:
         destinations = self._overview.now("", ())["destinations"]
         if destinations["error"]:
             trace.gaps.append(f"The broker is not responding: {destinations['error']}.")
-        for one in destinations["items"]:
-            depth = (one["messages_current"] or 0) + (one["messages_pending"] or 0)
-            if one["role"] != "errors" and depth > DEEPEST:
-                trace.gaps.append(f"{one['name']} has too many messages to search here; use jmsclient trace.")
-            elif one["role"] == "consumed" or (one["role"] == "other" and depth):
-                with trace.asking("The broker"):
-                    trace.ask_broker(self._deployment.connection(), [parse_destination(one["key"])])
+        for row in destinations["items"]:
+            depth = (row["messages_current"] or 0) + (row["messages_pending"] or 0)
+            if row["role"] != "errors" and depth > MAX_SEARCH_DEPTH:
+                trace.gaps.append(f"{row['name']} has too many messages to search here; use jmsclient trace.")
+            elif row["role"] == "consumed" or (row["role"] == "other" and depth):
+                with trace.querying("The broker"):
+                    trace.query_broker(self._deployment.connection(), [parse_destination(row["key"])])
 
     def _parked(self, trigger: str | None = None, *, decided: bool = False) -> list[ParkedMessage]:
-        found: dict[MessageKey, ParkedMessage] = {}
+        by_key: dict[MessageKey, ParkedMessage] = {}
         for history in self._deployment.histories().values():
-            undecided = [replace(one, decision=None) for one in history.in_doubt(trigger)]  # an abandoned run has an old decision
-            found |= {_key_of(one): one for one in (*(history.decided(trigger, limit=NO_LIMIT) if decided else ()), *undecided)}
-        return sorted(found.values(), key=lambda one: -one.age)
+            undecided = [
+                replace(parked, decision=None) for parked in history.in_doubt(trigger)
+            ]  # an abandoned run has an old decision
+            by_key |= {
+                _key_of(parked): parked for parked in (*(history.decided(trigger, limit=NO_LIMIT) if decided else ()), *undecided)
+            }
+        return sorted(by_key.values(), key=lambda parked: -parked.age)
 
-    def _parked_row(self, one: ParkedMessage) -> Json:
-        message, state = _message_of(one), "in_doubt" if one.decision is None else "decided"
+    def _parked_row(self, parked: ParkedMessage) -> Json:
+        message, state = _message_of(parked), "in_doubt" if parked.decision is None else "decided"
         hint, message_id = (self._contents.hint(message), message.message_id) if message else ("", None)
-        text = DOUBTS.get(one.reason, as_text(one.reason))
-        decision = {"text": text, "decision": one.decision, "decided_by": one.decided_by, "copies": one.copies}
-        row = _row(_key_of(one), state, time.time() - one.age, hint, message_id) | decision
-        if (outgoing := outgoing_of(one)) is not None:
-            row["outgoing"] = [as_text(short(destination.address)) for destination, _ in outgoing]
+        text = IN_DOUBT_REASONS.get(parked.reason, as_text(parked.reason))
+        decision = {"text": text, "decision": parked.decision, "decided_by": parked.decided_by, "copies": parked.copies}
+        row = _row(_key_of(parked), state, time.time() - parked.age, hint, message_id) | decision
+        if (outgoing := outgoing_of(parked)) is not None:
+            row["outgoing"] = [as_text(short_name(destination.address)) for destination, _ in outgoing]
         return row
 
     def _matches(self, text: str, id_: str, message: Message | None) -> bool:
@@ -173,16 +186,16 @@ class MessageViews:
             return True
         return message is not None and (
             text in (message.message_id, properties_of(message).get(ORIGINAL_ID))
-            or bool(sign and self._contents.has(message, name.strip(), value.strip()))
+            or bool(sign and self._contents.has_field(message, name.strip(), value.strip()))
         )
 
 
-def _page(found: Sequence[T], after: int, row: Callable[[T], Json]) -> Json:
-    return {"total": len(found), "items": [row(one) for one in found[after : after + PAGE]]}
+def _page(items: Sequence[T], after: int, row: Callable[[T], Json]) -> Json:
+    return {"total": len(items), "items": [row(item) for item in items[after : after + PAGE_SIZE]]}
 
 
 def _row(key: MessageKey, state: str, since: float | None, hint: str, message_id: str | None) -> Json:
-    names = {"key": str(key), "id": as_text(key.id), "message_id": as_text(message_id or ""), "trigger": short(key.trigger)}
+    names = {"key": str(key), "id": as_text(key.id), "message_id": as_text(message_id or ""), "trigger": short_name(key.trigger)}
     return names | {"state": state, "since": since, "hint": hint}
 
 
@@ -191,15 +204,18 @@ def _dead_row(letter: ListedLetter) -> Json:
 
 
 def _failure(group: FailureGroup, letter: ListedLetter) -> Json:
-    said = letter.message and properties_of(letter.message).get(ERROR_TEXT)
-    return {"text": group.shown["error"] + (f": {as_text(said)}" if said else ""), "traceback": group.shown["traceback"]}
+    error_text = letter.message and properties_of(letter.message).get(ERROR_TEXT)
+    return {
+        "text": group.summary["error"] + (f": {as_text(error_text)}" if error_text else ""),
+        "traceback": group.summary["traceback"],
+    }
 
 
-def _key_of(one: ParkedMessage) -> MessageKey:
-    return MessageKey("parked", one.id, one.trigger, one.source)
+def _key_of(parked: ParkedMessage) -> MessageKey:
+    return MessageKey("parked", parked.id, parked.trigger, parked.source)
 
 
-def _message_of(one: ParkedMessage) -> Message | None:
+def _message_of(parked: ParkedMessage) -> Message | None:
     with suppress(JmsClientError):  # a copy that cannot be read is listed all the same, and can be decided
-        return parked_message(one)
+        return parked_message(parked)
     return None

@@ -12,22 +12,22 @@ from jmsclient.concurrency.queries import CachedQuery, QueryRun
 from jmsclient.errors import JmsClientError
 
 T = TypeVar("T")
-LASTS = 0.9
+MIN_TTL = 0.9
 """Seconds for which an answer holds at least."""
-THRIFT = 200
+TTL_PER_CPU_SECOND = 200
 """An answer holds for this many times the processor time of the thread that asked. So that thread takes half a percent from the
 worker, which leaves room for the threads that carry the question."""
-LASTS_AT_MOST = 30.0
-SILENCE = 3.0
+MAX_TTL = 30.0
+RESPONSE_TIMEOUT = 3.0
 """Seconds after which a question that is still open makes the last answer worthless."""
 
 
-class Polled(Generic[T]):
+class PolledQuery(Generic[T]):
     """A cached query that keeps expensive results longer, and serves the previous result while a refresh is slow. Thread-safe."""
 
     def __init__(self, query: Callable[[], T]) -> None:
         self._query = query
-        self._cache = CachedQuery(self._timed, max_age=LASTS)
+        self._cache = CachedQuery(self._run_and_adjust_ttl, max_age=MIN_TTL)
         self._lock = threading.Lock()  # keeps the next two in step with the cache; never held while waiting
         self._latest: QueryRun[T] | None = None
         self._previous: Future[T] | None = None
@@ -39,20 +39,22 @@ class Polled(Generic[T]):
     def refresh(self) -> tuple[QueryRun[T], Future[T] | None]:
         """Start the query if the result is out of date. Return the latest run, and the previous result if it is recent."""
         with self._lock:
-            recent = self._cache.max_age + SILENCE  # read first, because a new run changes it
-            before, run = self._latest, self._cache.refresh()
-            if run is not before:
+            max_previous_age = self._cache.max_age + RESPONSE_TIMEOUT  # read first, because a new run changes it
+            last_run, run = self._latest, self._cache.refresh()
+            if run is not last_run:
                 self._latest = run
-                self._previous = before.future if before is not None and run.started - before.started < recent else None
+                self._previous = (
+                    last_run.future if last_run is not None and run.started - last_run.started < max_previous_age else None
+                )
             return run, self._previous
 
-    def answer(self, timeout: float) -> T | str:
+    def result_or_error(self, timeout: float) -> T | str:
         """Return the result, or a text that says why there is none. After `timeout` seconds, the previous result is used."""
         run, previous = self.refresh()
         future = run.future
-        if not run.wait(SILENCE if previous is None else timeout):
+        if not run.wait(RESPONSE_TIMEOUT if previous is None else timeout):
             waited = time.monotonic() - run.started
-            if previous is None or waited >= SILENCE:
+            if previous is None or waited >= RESPONSE_TIMEOUT:
                 return f"No response for {waited:.0f} s"
             future = previous
         try:
@@ -60,8 +62,8 @@ class Polled(Generic[T]):
         except JmsClientError as error:
             return f"{type(error).__name__}: {error}".rstrip(".")
 
-    def _timed(self) -> T:
+    def _run_and_adjust_ttl(self) -> T:
         started = time.thread_time()
         result = self._query()
-        self._cache.max_age = min(LASTS_AT_MOST, max(LASTS, THRIFT * (time.thread_time() - started)))
+        self._cache.max_age = min(MAX_TTL, max(MIN_TTL, TTL_PER_CPU_SECOND * (time.thread_time() - started)))
         return result

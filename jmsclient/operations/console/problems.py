@@ -11,13 +11,13 @@ from dataclasses import dataclass
 from itertools import pairwise
 from typing import Literal
 
-from jmsclient.operations.console.destinations import PAUSES
-from jmsclient.operations.console.text import Json, many
+from jmsclient.operations.console.destinations import PAUSE_KINDS
+from jmsclient.operations.console.text import Json, pluralize
 
-SLOWER = 3
+SLOW_RUN_FACTOR = 3
 """A long run is a problem once it takes this many times as long as 99 % of its trigger's runs."""
-OUTBOX_LATE = 60.0
-GROWS_FROM = 100
+MAX_OUTBOX_AGE = 60.0
+MIN_GROWING_DEPTH = 100
 """Messages that have to wait before a queue is said to grow."""
 _LEVEL_NAMES = {"wrong": "error", "look": "warning"}
 
@@ -38,60 +38,69 @@ class Problem:
     since: float | None = None
 
 
-def problems_of(now: Json, destinations: list[Json]) -> list[Problem]:
+def find_problems(overview: Json, destinations: list[Json]) -> list[Problem]:
     """All problems, those that are wrong first. `destinations` are the rows of all that were asked about."""
-    found = [*_of_servers(now), *_of_workers(now)]
-    for trigger in now["triggers"]:
-        waiting = sum(one["messages_current"] or 0 for one in destinations if one["name"] in trigger["destinations"])
-        found += [*_of_state(trigger), *_of_long_runs(trigger, waiting + trigger["kept"] + trigger["taken"], now["at"])]
-    found += _of_messages(now)
-    found += _of_outbox(now) if "outbox" in now else ()
-    for destination in sorted(destinations, key=lambda one: one["name"]):
-        found += _of_destination(destination)
-    return sorted(found, key=lambda one: one.level != "wrong")
+    problems = [*_server_problems(overview), *_worker_problems(overview)]
+    for trigger in overview["triggers"]:
+        waiting = sum(item["messages_current"] or 0 for item in destinations if item["name"] in trigger["destinations"])
+        problems += [
+            *_state_problems(trigger),
+            *_long_run_problems(trigger, waiting + trigger["kept"] + trigger["taken"], overview["at"]),
+        ]
+    problems += _message_problems(overview)
+    problems += _outbox_problems(overview) if "outbox" in overview else ()
+    for destination in sorted(destinations, key=lambda item: item["name"]):
+        problems += _destination_problems(destination)
+    return sorted(problems, key=lambda item: item.level != "wrong")
 
 
-def headline_of(now: Json, problems: list[Problem]) -> tuple[str, str]:
+def headline_of(overview: Json, problems: list[Problem]) -> tuple[str, str]:
     """The two lines at the top."""
-    levels: Counter[str] = Counter(one.level for one in problems)
-    alive = sum(one["state"] == "alive" for one in now["workers"])
-    rates = [one["rate"] for one in now["triggers"] if one["rate"] is not None]
-    summary = f"{many(alive, 'worker')} running." if alive else "No workers found."
+    levels: Counter[str] = Counter(item.level for item in problems)
+    alive = sum(item["state"] == "alive" for item in overview["workers"])
+    rates = [item["rate"] for item in overview["triggers"] if item["rate"] is not None]
+    summary = f"{pluralize(alive, 'worker')} running." if alive else "No workers found."
     if round(sum(rates)):
-        summary = f"{many(alive, 'worker is', 'workers are')} handling {many(round(sum(rates)), 'message')} per second."
-    counts = [many(levels[level], noun) for level, noun in _LEVEL_NAMES.items() if levels[level]]
+        summary = f"{pluralize(alive, 'worker is', 'workers are')} handling {pluralize(round(sum(rates)), 'message')} per second."
+    counts = [pluralize(levels[level], noun) for level, noun in _LEVEL_NAMES.items() if levels[level]]
     return ", ".join(counts) or "All is well", summary
 
 
-def _of_servers(now: Json) -> Iterator[Problem]:
-    if why := now["destinations"]["error"]:
-        yield Problem("broker", "wrong", "The broker is not responding", f"{why}. Processing resumes when it recovers.")
-    if why := now["history"]["error"]:
-        yield Problem("history", "wrong", "The history is not responding", f"{why}. Triggers that need it resume when it recovers.")
-    elif why := now["workers_error"]:
-        nobody = not any(one["state"] == "alive" for one in now["workers"])
-        yield Problem("unseen", "wrong" if nobody else "look", "The worker list is incomplete", f"{why[0].upper()}{why[1:]}.")
+def _server_problems(overview: Json) -> Iterator[Problem]:
+    if error := overview["destinations"]["error"]:
+        yield Problem("broker", "wrong", "The broker is not responding", f"{error}. Processing resumes when it recovers.")
+    if error := overview["history"]["error"]:
+        yield Problem(
+            "history", "wrong", "The history is not responding", f"{error}. Triggers that need it resume when it recovers."
+        )
+    elif error := overview["workers_error"]:
+        no_workers = not any(worker["state"] == "alive" for worker in overview["workers"])
+        yield Problem(
+            "unseen", "wrong" if no_workers else "look", "The worker list is incomplete", f"{error[0].upper()}{error[1:]}."
+        )
 
 
-def _of_workers(now: Json) -> Iterator[Problem]:
-    workers = now["workers"]
-    if not now["workers_error"] and not any(one["state"] == "alive" for one in workers):
+def _worker_problems(overview: Json) -> Iterator[Problem]:
+    workers = overview["workers"]
+    if not overview["workers_error"] and not any(worker["state"] == "alive" for worker in workers):
         yield Problem("nobody", "wrong", "No worker is running", "Messages wait until one is started.")
-    for one in workers:
-        if one["state"] == "silent":
+    for worker in workers:
+        if worker["state"] == "silent":
             text = "It is stuck, was killed, or cannot reach the history. Its messages are redelivered when it disconnects."
-            yield Problem(f"silent:{one['key']}", "wrong", f"Worker {one['name']} is not responding", text, since=one["heard"])
-        elif one["state"] == "alive" and not one["connected"] and not now["destinations"]["error"]:
             yield Problem(
-                f"link:{one['key']}", "wrong", f"Worker {one['name']} has lost the broker", "It reconnects automatically."
+                f"silent:{worker['key']}", "wrong", f"Worker {worker['name']} is not responding", text, since=worker["heard"]
             )
-    if dead := [one for one in workers if one["state"] == "dead"]:
-        last = max(dead, key=lambda one: one["heard"])
+        elif worker["state"] == "alive" and not worker["connected"] and not overview["destinations"]["error"]:
+            yield Problem(
+                f"link:{worker['key']}", "wrong", f"Worker {worker['name']} has lost the broker", "It reconnects automatically."
+            )
+    if dead := [worker for worker in workers if worker["state"] == "dead"]:
+        last = max(dead, key=lambda worker: worker["heard"])
         text = f"The last was {last['name']}. A dead worker's unacknowledged messages are redelivered."
-        yield Problem("died", "look", f"{many(len(dead), 'worker')} died in the last ten minutes", text, since=last["heard"])
+        yield Problem("died", "look", f"{pluralize(len(dead), 'worker')} died in the last ten minutes", text, since=last["heard"])
 
 
-def _of_state(trigger: Json) -> Iterator[Problem]:
+def _state_problems(trigger: Json) -> Iterator[Problem]:
     state, reason, about = trigger["state"], trigger["reason"], f"trigger:{trigger['key']}"
     key, resume = f"state:{about}", {"act": "resume_trigger", "on": [trigger["key"]]}
     title = f"{trigger['name']} {'has' if state == 'failed' else 'is'} {state}"
@@ -109,62 +118,74 @@ def _of_state(trigger: Json) -> Iterator[Problem]:
         yield Problem(key, "look", title, "It receives no messages until it is resumed.", "Resume", act=resume, about=about)
 
 
-def _of_long_runs(trigger: Json, waiting: int, at: float) -> Iterator[Problem]:
-    runs = [run for run in trigger["long_runs"] if at - run["since"] > SLOWER * (trigger["p99"] or 0.0)]
+def _long_run_problems(trigger: Json, waiting: int, at: float) -> Iterator[Problem]:
+    runs = [run for run in trigger["long_runs"] if at - run["since"] > SLOW_RUN_FACTOR * (trigger["p99"] or 0.0)]
     if runs:
-        ((place, count),) = Counter(run["where"] for run in runs).most_common(1)
+        ((location, count),) = Counter(run["where"] for run in runs).most_common(1)
         blocked = len(runs) >= trigger["concurrency"] or (trigger["running"] >= trigger["concurrency"] and trigger["rate"] == 0)
-        title = "processing is stuck" if blocked else f"{many(len(runs), 'handler is', 'handlers are')} unusually slow"
-        text = f"{many(count, 'handler is', 'handlers are')} still in {place}. {many(waiting, 'message')} waiting."
+        title = "processing is stuck" if blocked else f"{pluralize(len(runs), 'handler is', 'handlers are')} unusually slow"
+        text = f"{pluralize(count, 'handler is', 'handlers are')} still in {location}. {pluralize(waiting, 'message')} waiting."
         about, title = f"trigger:{trigger['key']}", f"{trigger['name']}: {title}"
         level: Literal["wrong", "look"] = "wrong" if blocked else "look"
         yield Problem(f"long:{about}", level, title, text, "Show handlers", ("now", about), about=about, since=runs[0]["since"])
 
 
-def _of_messages(now: Json) -> Iterator[Problem]:
-    if count := now["counts"]["in_doubt"]:
+def _message_problems(overview: Json) -> Iterator[Problem]:
+    if count := overview["counts"]["in_doubt"]:
         title, text = (
-            f"{many(count, 'message is', 'messages are')} In Doubt",
+            f"{pluralize(count, 'message is', 'messages are')} In Doubt",
             "Processing may be incomplete. A copy is kept until you decide.",
         )
-        yield Problem("in_doubt", "wrong", title, text, "Decide", ("in-doubt",), since=now["history"]["in_doubt_since"])
-    if count := now["counts"]["dead_letter"]:
+        yield Problem("in_doubt", "wrong", title, text, "Decide", ("in-doubt",), since=overview["history"]["in_doubt_since"])
+    if count := overview["counts"]["dead_letter"]:
         text = "Failed messages are kept until you retry or drop them."
-        if most := now["commonest_reason"]:
-            text = f"The most common reason is {most['error']}" + (f" in {most['trigger']}." if most["trigger"] else ".")
-        yield Problem("dead", "look", many(count, "dead letter"), text, "See why", ("dead-letters",), since=most and most["first"])
+        if top_reason := overview["commonest_reason"]:
+            text = f"The most common reason is {top_reason['error']}" + (
+                f" in {top_reason['trigger']}." if top_reason["trigger"] else "."
+            )
+        yield Problem(
+            "dead",
+            "look",
+            pluralize(count, "dead letter"),
+            text,
+            "See why",
+            ("dead-letters",),
+            since=top_reason and top_reason["first"],
+        )
 
 
-def _of_outbox(now: Json) -> Iterator[Problem]:
-    items = now["outbox"]["items"]
-    if (why := now["outbox"]["error"]) and not now["history"]["error"]:
-        yield Problem("outbox", "wrong", "The outbox cannot be read", f"{why}.")
-    if refused := sum(one["refused"] for one in items):
+def _outbox_problems(overview: Json) -> Iterator[Problem]:
+    items = overview["outbox"]["items"]
+    if (error := overview["outbox"]["error"]) and not overview["history"]["error"]:
+        yield Problem("outbox", "wrong", "The outbox cannot be read", f"{error}.")
+    if refused := sum(backlog["refused"] for backlog in items):
         text = "Later messages with the same key are held. Run `jmsclient outbox list`, then `retry` or `drop`."
-        yield Problem("outbox:refused", "wrong", f"The broker refused {many(refused, 'outbox message')}", text)
-    if (age := max((one["age"] for one in items), default=0.0)) > OUTBOX_LATE:
+        yield Problem("outbox:refused", "wrong", f"The broker refused {pluralize(refused, 'outbox message')}", text)
+    if (age := max((backlog["age"] for backlog in items), default=0.0)) > MAX_OUTBOX_AGE:
         text = "Check that a relay runs and that the destination accepts messages."
-        yield Problem("outbox:late", "look", "Outbox messages have waited over a minute", text, since=now["at"] - age)
+        yield Problem("outbox:late", "look", "Outbox messages have waited over a minute", text, since=overview["at"] - age)
 
 
-def _of_destination(one: Json) -> Iterator[Problem]:
-    name, about = one["name"], f"destination:{one['key']}"
-    waits = many(one["messages_current"] or 0, "message waiting", "messages waiting")
-    for kind in PAUSES:
-        if one[f"{kind}_paused"]:
-            resume = {"act": f"resume_{kind}", "on": [one["key"]]}
-            yield Problem(f"{kind}:{about}", "look", f"{name}: {kind} is paused", f"{waits}.", "Resume", act=resume, about=about)
-    if one["blocked_senders"]:
-        text = f"{many(one['blocked_senders'], 'sender is', 'senders are')} blocked."
+def _destination_problems(destination: Json) -> Iterator[Problem]:
+    name, about = destination["name"], f"destination:{destination['key']}"
+    waiting = pluralize(destination["messages_current"] or 0, "message waiting", "messages waiting")
+    for kind in PAUSE_KINDS:
+        if destination[f"{kind}_paused"]:
+            resume = {"act": f"resume_{kind}", "on": [destination["key"]]}
+            yield Problem(f"{kind}:{about}", "look", f"{name}: {kind} is paused", f"{waiting}.", "Resume", act=resume, about=about)
+    if destination["blocked_senders"]:
+        text = f"{pluralize(destination['blocked_senders'], 'sender is', 'senders are')} blocked."
         yield Problem(f"full:{about}", "wrong", f"{name} is full", text, "Details", ("now", about), about=about)
-    elif one["role"] != "errors" and not one["consumption_paused"] and _grows(one["chart"]):
-        text = f"{waits}, and " + ("there are no consumers." if one["consumers_current"] == 0 else "consumers are falling behind.")
+    elif destination["role"] != "errors" and not destination["consumption_paused"] and _is_growing(destination["chart"]):
+        text = f"{waiting}, and " + (
+            "there are no consumers." if destination["consumers_current"] == 0 else "consumers are falling behind."
+        )
         yield Problem(f"grows:{about}", "look", f"{name} is growing", text, "Details", ("now", about), about=about)
 
 
-def _grows(chart: Json | None) -> bool:
+def _is_growing(chart: Json | None) -> bool:
     """More waited at each of the last points of the chart, and the present has not undone that."""
     if chart is None or None in chart["waiting"][-5:]:
         return False
     *points, present = chart["waiting"][-5:]
-    return present >= max(GROWS_FROM, points[-2]) and all(before < after for before, after in pairwise(points))
+    return present >= max(MIN_GROWING_DEPTH, points[-2]) and all(before < after for before, after in pairwise(points))

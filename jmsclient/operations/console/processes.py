@@ -14,13 +14,13 @@ from collections.abc import Iterator
 from jmsclient.errors import IllegalStateError, JmsClientError
 from jmsclient.history.notices import NoticeBoard
 from jmsclient.operations.console.deployment import Deployment
-from jmsclient.operations.console.seen_process import SeenProcess, state_after
-from jmsclient.worker.heartbeat import HEARTBEATS, REQUESTS, WATCHED, Beat, PostedRequest
+from jmsclient.operations.console.seen_process import ProcessSnapshot, process_state
+from jmsclient.worker.heartbeat import HEARTBEATS, REQUESTS, WATCHED, HeartbeatRecord, PostedRequest
 from jmsclient.worker.status import OperatorRequest
 
 REQUEST_TTL = 20.0
 """Seconds that a request waits in the history, and the console for its answers."""
-LOOK = 0.2
+POLL_INTERVAL = 0.2
 
 
 class WorkerProcesses:
@@ -30,15 +30,15 @@ class WorkerProcesses:
         self._deployment = deployment
         self._watched_at = -math.inf
 
-    def direct(self) -> tuple[dict[str, SeenProcess], list[str]]:
+    def query_directly(self) -> tuple[dict[str, ProcessSnapshot], list[str]]:
         """The processes that need no history to be asked, and a sentence for each that has not answered."""
-        seen, failures = self._deployment.ask_processes(None)
-        return {one.status["run"]: one for one in seen}, failures
+        processes, failures = self._deployment.query_processes(None)
+        return {process.status["run"]: process for process in processes}, failures
 
-    def beating(self) -> dict[str, SeenProcess]:
+    def from_heartbeats(self) -> dict[str, ProcessSnapshot]:
         """The processes that have left a heartbeat, each by its newest. Raises HistoryUnavailableError."""
-        seen = [one for board in self._boards() for one in _read(board)]
-        return {one.status["run"]: one for one in sorted(seen, key=lambda one: one.at)}
+        processes = [process for board in self._boards() for process in _read_heartbeats(board)]
+        return {process.status["run"]: process for process in sorted(processes, key=lambda process: process.at)}
 
     def watch(self) -> None:
         """Have the processes beat quickly for a while. Raises HistoryUnavailableError."""
@@ -51,11 +51,13 @@ class WorkerProcesses:
         """Have every process that runs the trigger carry this out, and wait for that. Returns a sentence for each that did not.
         Raises JmsClientError where none did."""
         trigger = request["trigger"]
-        seen, failures = self._deployment.ask_processes(request)
-        reached = {one.status["run"] for one in seen if one.runs(trigger)}
+        processes, failures = self._deployment.query_processes(request)
+        reached = {process.status["run"] for process in processes if process.runs(trigger)}
         try:
             others = {
-                run: one for run, one in self.beating().items() if run not in reached and one.state != "dead" and one.runs(trigger)
+                run: process
+                for run, process in self.from_heartbeats().items()
+                if run not in reached and process.state != "dead" and process.runs(trigger)
             }
             missed = self._post(request, others) if others else []
         except JmsClientError as error:
@@ -64,24 +66,26 @@ class WorkerProcesses:
             raise IllegalStateError("; ".join(failures + missed) or "no worker runs this trigger")
         return failures + missed
 
-    def _post(self, request: OperatorRequest, others: dict[str, SeenProcess]) -> list[str]:
-        name, end = secrets.token_hex(8), time.monotonic() + REQUEST_TTL
+    def _post(self, request: OperatorRequest, others: dict[str, ProcessSnapshot]) -> list[str]:
+        name, deadline = secrets.token_hex(8), time.monotonic() + REQUEST_TTL
         for board in self._boards():
             board.post(REQUESTS, name, json.dumps(PostedRequest(request=request, runs=list(others))), REQUEST_TTL)
-        while time.monotonic() < end and any(one.state == "alive" and name not in one.answers for one in others.values()):
-            time.sleep(LOOK)
-            others = {run: one for run, one in self.beating().items() if run in others}
-        return [f"{one.name}: {why}" for one in others.values() if (why := one.answers.get(name, "no response"))]
+        while time.monotonic() < deadline and any(
+            process.state == "alive" and name not in process.answers for process in others.values()
+        ):
+            time.sleep(POLL_INTERVAL)
+            others = {run: process for run, process in self.from_heartbeats().items() if run in others}
+        return [f"{process.name}: {error}" for process in others.values() if (error := process.answers.get(name, "no response"))]
 
     def _boards(self) -> list[NoticeBoard]:
-        return [one.notices for one in self._deployment.histories().values() if one.notices is not None]
+        return [history.notices for history in self._deployment.histories().values() if history.notices is not None]
 
 
-def _read(board: NoticeBoard) -> Iterator[SeenProcess]:
+def _read_heartbeats(board: NoticeBoard) -> Iterator[ProcessSnapshot]:
     for notice in board.read(HEARTBEATS):
         try:
-            beat: Beat = json.loads(notice.text)
-            state = state_after(beat["status"], notice.age, beat["interval"])
-            yield SeenProcess(beat["status"], time.time() - notice.age, state, beat["answers"])
+            heartbeat: HeartbeatRecord = json.loads(notice.text)
+            state = process_state(heartbeat["status"], notice.age, heartbeat["interval"])
+            yield ProcessSnapshot(heartbeat["status"], time.time() - notice.age, state, heartbeat["answers"])
         except (ValueError, KeyError, TypeError, RecursionError):
             continue  # no worker wrote this notice

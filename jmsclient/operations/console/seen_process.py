@@ -9,14 +9,14 @@ from jmsclient.history.owner import is_dead
 from jmsclient.operations.console.text import process_name
 from jmsclient.worker.status import ProcessStatus
 
-MISSED_BEATS = 3
-LEAST_SILENCE = 15.0
+MAX_MISSED_HEARTBEATS = 3
+MIN_HEARTBEAT_TIMEOUT = 15.0
 """Seconds without a heartbeat before a process is called silent, however often it promised one."""
 ProcessState = Literal["alive", "silent", "dead"]
 
 
 @dataclass(frozen=True, slots=True)
-class SeenProcess:
+class ProcessSnapshot:
     """A process as it was `at` a time of the console's clock, in seconds since 1970."""
 
     status: ProcessStatus
@@ -29,11 +29,11 @@ class SeenProcess:
         return process_name(self.status["owner"])
 
     def runs(self, trigger: str) -> bool:
-        return any(one["name"] == trigger for one in self.status["triggers"])
+        return any(status["name"] == trigger for status in self.status["triggers"])
 
 
-def state_after(status: ProcessStatus, silence: float, interval: float = 0.0) -> ProcessState:
-    """The state of a process that told this `silence` seconds ago. Only one of this machine can be known to be dead."""
+def process_state(status: ProcessStatus, age: float, interval: float = 0.0) -> ProcessState:
+    """The state of a process that told this `age` seconds ago. Only one of this machine can be known to be dead."""
     if is_dead(status["owner"]):
         return "dead"
-    return "silent" if silence > max(LEAST_SILENCE, MISSED_BEATS * interval) else "alive"
+    return "silent" if age > max(MIN_HEARTBEAT_TIMEOUT, MAX_MISSED_HEARTBEATS * interval) else "alive"

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 
-from jmsclient.operations.browse import moment
-from jmsclient.operations.console.text import Json, as_text, process_name, short
+from jmsclient.operations.browse import valid_timestamp
+from jmsclient.operations.console.text import Json, as_text, process_name, short_name
 from jmsclient.operations.trace import TraceStep
 
-MOST_STEPS = 200
+MAX_STEPS = 200
 SENTENCES = {
     "sent": ("info", "Sent."),
     "buffered": ("info", "Delivered into the buffer of {where}."),
@@ -48,52 +48,60 @@ _ALSO_IN_JOURNAL = {"last claimed": "claimed", "is processing": "claimed", "is i
 
 def timeline_of(steps: Sequence[TraceStep]) -> list[Json]:
     """The steps in order, without what a history only repeats of a journal; of very many, the first and the last."""
-    told = {(one.what, one.where) for one in steps if one.told_by == "journal"}
-    kept = [one for one in steps if moment(one.time) and (_ALSO_IN_JOURNAL.get(one.what), one.where) not in told]
-    kept.sort(key=lambda one: one.time)
-    del kept[MOST_STEPS // 2 : -MOST_STEPS // 2]
-    unended = {"level": "error", "text": "New: the handler started, but no outcome was recorded."}
-    return [_told(one) | (unended if _never_ended(one, kept[index + 1 :]) else {}) for index, one in enumerate(kept)]
+    in_journal = {(step.event, step.location) for step in steps if step.source == "journal"}
+    shown = [
+        step for step in steps if valid_timestamp(step.time) and (_ALSO_IN_JOURNAL.get(step.event), step.location) not in in_journal
+    ]
+    shown.sort(key=lambda step: step.time)
+    del shown[MAX_STEPS // 2 : -MAX_STEPS // 2]
+    unfinished = {"level": "error", "text": "New: the handler started, but no outcome was recorded."}
+    return [_describe(step) | (unfinished if _never_ended(step, shown[index + 1 :]) else {}) for index, step in enumerate(shown)]
 
 
 def state_of(steps: Sequence[TraceStep]) -> str:
     """How a message stands that is neither parked nor a dead letter."""
-    ends = {"dropped": "dropped", "put_back": "waiting", "new": "running", "is processing": "running", "is retrying": "waiting"}
+    state_after_event = {
+        "dropped": "dropped",
+        "put_back": "waiting",
+        "new": "running",
+        "is processing": "running",
+        "is retrying": "waiting",
+    }
     state = "unknown"
-    for one in sorted(steps, key=lambda one: one.time):
-        if one.what in ("completed", "is completed"):
-            state = "failed" if _failed(one) else "completed"
-        elif one.what == "buffered" or (one.told_by == "broker" and one.what != "sent"):
+    for step in sorted(steps, key=lambda step: step.time):
+        if step.event in ("completed", "is completed"):
+            state = "failed" if _failed(step) else "completed"
+        elif step.event == "buffered" or (step.source == "broker" and step.event != "sent"):
             state = "waiting" if state in ("unknown", "failed") else state
         else:
-            state = ends.get(one.what, state)
+            state = state_after_event.get(step.event, state)
     return state
 
 
 def _never_ended(step: TraceStep, later: Sequence[TraceStep]) -> bool:
     """A run began with this step, and the message was judged again without a word of that run's end."""
-    after = [one for one in later if one.where == step.where] if step.what == "new" else []
-    ended = any(one.who == step.who and one.what in ("completed", "handler_failed", "released") for one in after)
-    return not ended and any(one.what in ("resolved", "in_doubt", "new") for one in after)
+    after = [other for other in later if other.location == step.location] if step.event == "new" else []
+    ended = any(other.actor == step.actor and other.event in ("completed", "handler_failed", "released") for other in after)
+    return not ended and any(other.event in ("resolved", "in_doubt", "new") for other in after)
 
 
 def _failed(step: TraceStep) -> bool:
     return step.details.get("outcome") in ("dead_lettered", "given_up", "failed")
 
 
-def _told(step: TraceStep) -> Json:
-    level, sentence = SENTENCES.get(step.what, ("warning", "{what}."))
-    who = as_text(process_name(step.who or ""))
-    words = defaultdict(str, {name: short(as_text(value)) for name, value in step.details.items() if value is not None})
-    words.update({name: words[name].replace("_", " ") for name in ("answer", "outcome")})
-    words.update(where=short(step.where or ""), who=who, what=as_text(step.what).replace("_", " ").capitalize())
-    words["said"] = words["said"] and f"“{words['said']}”"
+def _describe(step: TraceStep) -> Json:
+    level, sentence = SENTENCES.get(step.event, ("warning", "{what}."))
+    actor = as_text(process_name(step.actor or ""))
+    fields = defaultdict(str, {name: short_name(as_text(value)) for name, value in step.details.items() if value is not None})
+    fields.update({name: fields[name].replace("_", " ") for name in ("answer", "outcome")})
+    fields.update(where=short_name(step.location or ""), who=actor, what=as_text(step.event).replace("_", " ").capitalize())
+    fields["said"] = fields["said"] and f"“{fields['said']}”"
     frames = step.details.get("at")
     return {
         "at": step.time,
-        "event": as_text(step.what),
-        "text": sentence.format_map(words).strip(),
-        "by": who or step.told_by,
+        "event": as_text(step.event),
+        "text": sentence.format_map(fields).strip(),
+        "by": actor or step.source,
         "level": "info" if _failed(step) else level,
         "detail": "\n".join(map(as_text, frames)) if isinstance(frames, list) else "",
     }

@@ -5,26 +5,26 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 
-from jmsclient.operations.console.seen_process import SeenProcess
-from jmsclient.operations.console.text import Json, as_text, short
+from jmsclient.operations.console.seen_process import ProcessSnapshot
+from jmsclient.operations.console.text import Json, as_text, short_name
 from jmsclient.worker.status import TriggerStatus
 
-STATES = ("failed", "suspended", "disabled", "enabled")
+STATE_PRECEDENCE = ("failed", "suspended", "disabled", "enabled")
 """A trigger is shown in the first of these that it has in any process."""
-RATE_OVER = (0.5, 60.0)
+RATE_WINDOW = (0.5, 60.0)
 """Seconds between two counts, least and most, of which a rate is made."""
 
 
-class TriggerFigures:
+class TriggerMetrics:
     """Remembers what each process had finished, for the rates."""
 
     def __init__(self) -> None:
         self._counted: dict[tuple[str, str], tuple[float, int, float | None]] = {}
         """Uptime, finished messages and their rate, by run and trigger."""
 
-    def of(self, alive: Sequence[SeenProcess]) -> list[Json]:
+    def rows(self, alive: Sequence[ProcessSnapshot]) -> list[Json]:
         """A row for each trigger. Its latencies are those of the slowest process."""
-        parts: dict[str, list[tuple[SeenProcess, TriggerStatus]]] = defaultdict(list)
+        parts: dict[str, list[tuple[ProcessSnapshot, TriggerStatus]]] = defaultdict(list)
         counted = {}
         for process in alive:
             for trigger in process.status["triggers"]:
@@ -32,17 +32,21 @@ class TriggerFigures:
                 key = process.status["run"], trigger["name"]
                 counted[key] = self._count(key, process.status["uptime"], trigger["finished"])
         self._counted = counted
-        return [self._row(name, parts[name]) for name in sorted(parts, key=short)]
+        return [self._row(name, parts[name]) for name in sorted(parts, key=short_name)]
 
     def _count(self, key: tuple[str, str], uptime: float, finished: int) -> tuple[float, int, float | None]:
-        before = then, had, _ = self._counted.get(key, (0.0, 0, None))
-        if uptime - then < RATE_OVER[0]:
-            return before
-        return uptime, finished, (finished - had) / (uptime - then) if uptime - then <= RATE_OVER[1] else None
+        previous = last_uptime, last_finished, _ = self._counted.get(key, (0.0, 0, None))
+        if uptime - last_uptime < RATE_WINDOW[0]:
+            return previous
+        return (
+            uptime,
+            finished,
+            (finished - last_finished) / (uptime - last_uptime) if uptime - last_uptime <= RATE_WINDOW[1] else None,
+        )
 
-    def _row(self, name: str, parts: list[tuple[SeenProcess, TriggerStatus]]) -> Json:
-        each = [trigger for _, trigger in parts]
-        worst = min(each, key=lambda one: STATES.index(one["state"]))
+    def _row(self, name: str, parts: list[tuple[ProcessSnapshot, TriggerStatus]]) -> Json:
+        statuses = [trigger for _, trigger in parts]
+        worst = min(statuses, key=lambda status: STATE_PRECEDENCE.index(status["state"]))
         rates = [self._counted[process.status["run"], name][2] for process, _ in parts]
         runs: list[Json] = [
             {
@@ -57,18 +61,18 @@ class TriggerFigures:
         ]
         return {
             "key": name,
-            "name": short(name),
-            "destinations": [short(one) for one in worst["destinations"]],
+            "name": short_name(name),
+            "destinations": [short_name(address) for address in worst["destinations"]],
             "state": worst["state"],
             "reason": worst["reason"],
-            "processes": len(each),
-            "processes_in_state": sum(one["state"] == worst["state"] for one in each),
-            "concurrency": sum(one["concurrency"] for one in each),
-            "running": sum(one["running"] for one in each),
-            "kept": sum(one["kept"] for one in each),
-            "taken": sum(one["taken"] for one in each),
-            "median": max((one["median"] for one in each if one["median"] is not None), default=None),
-            "p99": max((one["p99"] for one in each if one["p99"] is not None), default=None),
+            "processes": len(statuses),
+            "processes_in_state": sum(status["state"] == worst["state"] for status in statuses),
+            "concurrency": sum(status["concurrency"] for status in statuses),
+            "running": sum(status["running"] for status in statuses),
+            "kept": sum(status["kept"] for status in statuses),
+            "taken": sum(status["taken"] for status in statuses),
+            "median": max((status["median"] for status in statuses if status["median"] is not None), default=None),
+            "p99": max((status["p99"] for status in statuses if status["p99"] is not None), default=None),
             "rate": None if set(rates) == {None} else sum(filter(None, rates)),
             "long_runs": sorted(runs, key=lambda run: run["since"]),
         }

@@ -8,7 +8,7 @@ import pytest
 import jmsclient
 from jmsclient.destination import Topic
 from jmsclient.errors import InvalidSelectorError, MessageFormatError, RequestTimeoutError
-from jmsclient.web.vitals import WorkerVitals
+from jmsclient.web.vitals import WorkerHealthSource
 from jmsclient_amqp.primitives import NULL, binary, described, listed, text
 from tests.support.amqp.peer import ATTACH, DETACH, DISPOSITION, attach
 from tests.support.amqp.sections import content, properties
@@ -123,7 +123,7 @@ def test_a_worker_passes_an_oversized_message(request, heard, broker, setup, dea
         with worker:
             wait_until(lambda: len(handled) == 30)
             assert decision(heard).name == ("set_aside" if dead_letters else "left_on_queue")
-            readiness = asyncio.run(WorkerVitals(worker).readiness())
+            readiness = asyncio.run(WorkerHealthSource(worker).readiness())
         for word in ["ready"] if dead_letters else ["unreceivable: message ID:", queue, "max_message_bytes"]:
             assert word in readiness
         consumer = session.create_consumer(dead_letters or queue)

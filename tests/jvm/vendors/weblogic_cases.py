@@ -73,7 +73,7 @@ def test_dead_letters_keep_their_identity_and_may_outnumber_the_sessions(connect
         wait_until(lambda: len(list(session.create_browser("jms/Failed"))) == 20)
     with DeadLetterQueue(connection, Queue("jms/Failed")) as letters:
         letters.drop(letters.find(lambda one: one.body == "0", None))
-        letters.put_back(letters.find(lambda one: one.body != "1", None), Queue("jms/Orders"))
+        letters.requeue(letters.find(lambda one: one.body != "1", None), Queue("jms/Orders"))
     left, requeued = session.create_consumer("jms/Failed").receive(30), list(session.create_browser("jms/Orders"))
     assert (left.body, left.delivery_count, len(requeued)) == ("1", 1, 18)
     assert all(history_id(one.content) == identities[one.body] for one in (left, *requeued))

@@ -8,7 +8,7 @@ import pytest
 
 import jmsclient
 from jmsclient import Delivery, Message, MessageFormatError, aio
-from jmsclient.cli.message_format import line_of
+from jmsclient.cli.message_format import format_message
 from jmsclient.jms.sending.outgoing import overridden
 from jmsclient.message import text_codec
 from jmsclient.message.unreadable import UNREADABLE
@@ -74,7 +74,7 @@ def test_an_undecodable_body_is_reported_and_copied_unchanged(monkeypatch, body,
         assert (letter.content_type, letter.content_encoding) == (JSON, encoding)
         assert error in letter.properties[UNREADABLE]
         assert fields_of(letter)["body"].endswith(data(body))
-        assert JSON in line_of(letter, "text")
+        assert JSON in format_message(letter, "text")
 
 
 VALUES = {

@@ -127,7 +127,7 @@ def requeue_one_of_two(url, failed, target, topic):
         while len(found) < 2:
             assert time.monotonic() < deadline, f"{len(found)} of 2 dead letters arrived"
             found += letters.find(lambda _: True, 2 - len(found))
-        letters.put_back(found[:1], parse_destination(target))
+        letters.requeue(found[:1], parse_destination(target))
         if topic:
             letters.publish(found[1:], parse_destination(topic))
 

@@ -24,7 +24,7 @@ from jmsclient import (
 )
 from jmsclient.history import HistoryTransaction, SqlHistory, open_history
 from jmsclient.history.memory import MemoryHistory
-from jmsclient.operations.dead_letters import DeadLetterFilter, give_to_its_trigger
+from jmsclient.operations.dead_letters import DeadLetterFilter, park_for_trigger
 from jmsclient.testing import Jms
 from jmsclient.trigger.execution.dead_letters import ERROR_TYPE, KEY, REASON
 from jmsclient.worker.health import Health
@@ -331,10 +331,10 @@ def test_a_hung_thread_is_abandoned_and_never_rerun(jms, events, release, kind, 
     jms.send("in", "hangs")
     jms.send("in", "next")
     assert [(one.body, one.reason) for one in jms.in_doubt] == [("hangs", "timeout")]
-    assert Health(worker).stands() == ["t"]
+    assert Health(worker).stuck_triggers() == ["t"]
     release.set()
     wait_until(lambda: any(event.name == "handler_ended_late" for event in events))
-    assert Health(worker).stands() == []
+    assert Health(worker).stuck_triggers() == []
     assert (ran, bodies(jms.sent("out")), len(jms.in_doubt)) == (["hangs", "next"], ["next"], 1)
 
 
@@ -427,7 +427,7 @@ def test_a_dead_letter_is_found_and_replayed_by_its_key(jms):
     jms.send("in", {"id": 7})
     (letter,) = filter(DeadLetterFilter(ids=("7",)), jms.dead_letters)
     assert letter.properties[KEY] == "7"
-    assert give_to_its_trigger(history, letter, "test") is None
+    assert park_for_trigger(history, letter, "test") is None
     assert bodies(jms.sent("out")) == [{"id": 7}]
     assert history.lookup("t", "7", source="key").outcome == "done"
 
