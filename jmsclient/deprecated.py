@@ -25,6 +25,13 @@ FORWARDERS: dict[str, dict[str, str]] = {
         "on_a_loop": "jmsclient.concurrency.waits:on_event_loop",
         "wait_here": "jmsclient.concurrency.waits:run_blocking",
     },
+    # embedded broker
+    "jmsclient_embedded.pauses": {
+        "at_start": "jmsclient_embedded.pauses:paused_at_startup",
+        "refusal": "jmsclient_embedded.pauses:describe_send_pauses",
+    },
+    "jmsclient_embedded.states": {"SHOWN_AS": "jmsclient_embedded.states:STATE_NAMES"},
+    "jmsclient_embedded.states.SettlementRule": {"barred": "excluded", "__init__(barred)": "excluded"},
     # jms: connection
     "jmsclient.jms.connection.Connection": {
         "after_fork": "_core.after_fork",

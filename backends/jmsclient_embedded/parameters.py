@@ -17,14 +17,14 @@ from jmsclient.url_parameters import UrlParameters
 from jmsclient_embedded.pauses import PauseKind
 from jmsclient_embedded.settings import QueueSettings
 
-_TEMPLATE = {one.name: one for one in fields(QueueSettings) if one.name != "quota"}
-_USUAL = QueueSettings()
+_TEMPLATE_FIELDS = {setting.name: setting for setting in fields(QueueSettings) if setting.name != "quota"}
+_DEFAULT_SETTINGS = QueueSettings()
 _PAUSES = {f"{pause.value}_paused": pause for pause in PauseKind}
-_SCAN = "expiration_scan"
-ALLOWED = ("store", "private", "attach", _SCAN, *_PAUSES, *_TEMPLATE)
+_SCAN_PARAMETER = "expiration_scan"
+ALLOWED = ("store", "private", "attach", _SCAN_PARAMETER, *_PAUSES, *_TEMPLATE_FIELDS)
 _TRUE_FALSE = {"true": True, "false": False, "default": None}
 _KEYWORD_SETTINGS = ("expiration_policy", "delivery_mode_override")
-_READ_AHEAD = {one.value: one for one in DefaultReadAhead if one is not DefaultReadAhead.UNKNOWN}
+_READ_AHEAD = {option.value: option for option in DefaultReadAhead if option is not DefaultReadAhead.UNKNOWN}
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -52,24 +52,24 @@ def parse_parameters(parameters: Mapping[str, str]) -> BrokerParameters:
     if attach and store is None:
         raise ConfigurationError("attach=yes without a store: only a store is shared between processes; add store=FILE")
     return BrokerParameters(
-        store=None if store is None else _path(store),
+        store=None if store is None else _resolve_store_path(store),
         private=typed.boolean("private", default=False),
         attach=attach,
-        defaults=_template(parameters),
+        defaults=_parse_template(parameters),
         startup={pause: typed.choice(name, None, _TRUE_FALSE) for name, pause in _PAUSES.items()},
-        scan_interval=typed.number(_SCAN, 30.0, "seconds as a number >= 0", lambda value: value >= 0),
+        scan_interval=typed.number(_SCAN_PARAMETER, 30.0, "seconds as a number >= 0", lambda value: value >= 0),
     )
 
 
-def _template(parameters: Mapping[str, str]) -> QueueSettings:
-    given = {name: _setting(parameters, name) for name in _TEMPLATE if name in parameters}
-    return QueueSettings(**given) if given else _USUAL  # type: ignore[arg-type]  # checked by QueueSettings itself
+def _parse_template(parameters: Mapping[str, str]) -> QueueSettings:
+    values = {name: _parse_setting(parameters, name) for name in _TEMPLATE_FIELDS if name in parameters}
+    return QueueSettings(**values) if values else _DEFAULT_SETTINGS  # type: ignore[arg-type]  # checked by QueueSettings itself
 
 
-def _setting(parameters: Mapping[str, str], name: str) -> object:
+def _parse_setting(parameters: Mapping[str, str], name: str) -> object:
     """Convert a template parameter to the type of its `QueueSettings` field."""
     typed = UrlParameters(parameters)
-    match str(_TEMPLATE[name].type).removesuffix(" | None"):
+    match str(_TEMPLATE_FIELDS[name].type).removesuffix(" | None"):
         case "int":
             return typed.integer(name, None, "a whole number, or -1 for none")
         case "float":
@@ -86,14 +86,14 @@ def _setting(parameters: Mapping[str, str], name: str) -> object:
     return None if text.lower() == "none" else text
 
 
-def _path(text: str) -> Path:
+def _resolve_store_path(text: str) -> Path:
     """One path a file, whatever links lead to it: its lock and its socket lie beside it."""
     if not text.strip():
         raise ConfigurationError("store='': expected the path of a file, such as embedded:?store=shop.db")
     try:
-        found = Path(text).resolve()
-        if found.is_symlink():  # Python 3.13 and later follow a ring of links without complaint
+        path = Path(text).resolve()
+        if path.is_symlink():  # Python 3.13 and later follow a ring of links without complaint
             raise OSError(errno.ELOOP, os.strerror(errno.ELOOP))
-        return found
+        return path
     except (OSError, RuntimeError, ValueError) as error:  # a ring of links, a character that no path has
         raise ConfigurationError(f"store={text!r}: expected the path of a file ({error})") from error

@@ -10,7 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import Enum
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+from jmsclient.deprecated import forward_deprecated_names
 
 
 class PauseKind(Enum):
@@ -40,11 +42,11 @@ class Flags:
         return True
 
 
-def refusal(flags: Iterable[Flags]) -> str:
+def describe_send_pauses(flags: Iterable[Flags]) -> str:
     """What keeps senders out, as the beginning of a sentence: `production is paused`, `insertion is paused`, or both; empty where
     nothing does. `flags` are those of the destination and of the whole broker."""
     flags = tuple(flags)
-    paused = [name for name in ("production", "insertion") if any(getattr(one, name) for one in flags)]
+    paused = [name for name in ("production", "insertion") if any(getattr(pauses, name) for pauses in flags)]
     return f"{' and '.join(paused)} {'is' if len(paused) == 1 else 'are'} paused" if paused else ""
 
 
@@ -77,13 +79,16 @@ PAUSE_TABLE: Final = (
 """Read beside the table in rules.md; every cell has a test."""
 
 
-def at_start(server: bool | None, destination: bool | None, template: bool | None) -> bool:
+def paused_at_startup(server: bool | None, destination: bool | None, template: bool | None) -> bool:
     """One flag of a destination at start: the server's True or False wins; None ("default") asks the destination, then the
     template; else it is not paused."""
-    for said in (server, destination, template):
-        if said is not None:
-            return said
+    for value in (server, destination, template):
+        if value is not None:
+            return value
     return False
 
 
 Pause = PauseKind  # deprecated alias
+
+if not TYPE_CHECKING:
+    __getattr__ = forward_deprecated_names(__name__)

@@ -21,7 +21,7 @@ from jmsclient_embedded.parameters import BrokerParameters, parse_parameters
 from jmsclient_embedded.store.database import Store
 
 if TYPE_CHECKING:
-    from jmsclient_embedded.attach.server import Listening
+    from jmsclient_embedded.attach.server import AttachServer
 
 _Key = tuple[str, Clock]
 EXIT_TIMEOUT = 5.0
@@ -30,9 +30,9 @@ EXIT_TIMEOUT = 5.0
 _lock = threading.Lock()  # guards the five below
 _brokers: dict[_Key, Broker] = {}
 _parameters: dict[Broker, BrokerParameters] = {}
-_users: dict[Broker, int] = {}
+_user_counts: dict[Broker, int] = {}
 _ending: dict[_Key, Broker] = {}
-_listening: dict[Broker, Listening] = {}
+_servers: dict[Broker, AttachServer] = {}
 
 
 def open_broker(name: str, parameters: Mapping[str, str] | None = None, clock: Clock = SYSTEM_CLOCK) -> Broker:
@@ -40,57 +40,59 @@ def open_broker(name: str, parameters: Mapping[str, str] | None = None, clock: C
 
     `parameters` as in the URL; those of a broker that is there must be the same, or none. Raises ConfigurationError, StoreError.
     """
-    wanted = parse_parameters(parameters or {})
-    key = (name or (str(wanted.store) if wanted.store is not None else ""), clock)
+    requested = parse_parameters(parameters or {})
+    key = (name or (str(requested.store) if requested.store is not None else ""), clock)
     while True:
         with _lock:
             ending = _ending.get(key)
             if ending is None:
-                broker, listening = _get(key, name, wanted, given=bool(parameters))
+                broker, server = _get_or_create(key, name, requested, has_parameters=bool(parameters))
                 break
         _end(ending, None)
         with _lock:
             _ending.pop(key, None)
-    if listening is not None:
-        listening.start()
+    if server is not None:
+        server.start()
     return broker
 
 
-def _get(key: _Key, name: str, wanted: BrokerParameters, *, given: bool) -> tuple[Broker, Listening | None]:
+def _get_or_create(
+    key: _Key, name: str, requested: BrokerParameters, *, has_parameters: bool
+) -> tuple[Broker, AttachServer | None]:
     broker = _brokers.get(key)
-    listening = None
+    server = None
     if broker is None:
-        store = None if wanted.store is None else Store(wanted.store)
+        store = None if requested.store is None else Store(requested.store)
         try:
-            broker = Broker(name, wanted.defaults, key[1], store, wanted.startup, wanted.scan_interval)
+            broker = Broker(name, requested.defaults, key[1], store, requested.startup, requested.scan_interval)
         except BaseException:
             if store is not None:
                 store.close()
             raise
         _brokers[key] = broker
-        _parameters[broker] = wanted
-        _users[broker] = 0
+        _parameters[broker] = requested
+        _user_counts[broker] = 0
         if store is not None and not store.is_snapshot:  # a snapshot would lose the sends of an attached process
-            from jmsclient_embedded.attach.server import listening_for  # imported late because only a store needs it
+            from jmsclient_embedded.attach.server import create_attach_server  # imported late because only a store needs it
 
-            listening = listening_for(broker, wanted)
-            if listening is not None:
-                _listening[broker] = listening
-    elif given and _parameters[broker] != wanted:
+            server = create_attach_server(broker, requested)
+            if server is not None:
+                _servers[broker] = server
+    elif has_parameters and _parameters[broker] != requested:
         raise ConfigurationError(f"embedded:{name} is open in this process with other parameters; use the same, or none")
-    _users[broker] += 1
-    return broker, listening
+    _user_counts[broker] += 1
+    return broker, server
 
 
 def release_broker(broker: Broker, deadline: float | None = None) -> None:
     """A user of the broker has gone. After the last one a private broker ends, and so does one with a store, which lets go of its
     file."""
     with _lock:
-        if broker not in _users:
+        if broker not in _user_counts:
             return
-        _users[broker] -= 1
-        lives_on = broker.store is None and not _parameters[broker].private
-        if _users[broker] > 0 or lives_on:
+        _user_counts[broker] -= 1
+        stays_open = broker.store is None and not _parameters[broker].private
+        if _user_counts[broker] > 0 or stays_open:
             return
         key = _forget(broker)
         _ending[key] = broker
@@ -101,17 +103,17 @@ def release_broker(broker: Broker, deadline: float | None = None) -> None:
 
 
 def _forget(broker: Broker) -> _Key:
-    key = next(key for key, one in _brokers.items() if one is broker)
-    del _brokers[key], _users[broker], _parameters[broker]
+    key = next(key for key, candidate in _brokers.items() if candidate is broker)
+    del _brokers[key], _user_counts[broker], _parameters[broker]
     return key
 
 
 def _end(broker: Broker, deadline: float | None) -> None:
     """Who is attached goes first, so that the store hears of all that they gave back. Not under the lock."""
-    listening = _listening.get(broker)
-    if listening is not None:
-        listening.close(broker.clock.remaining(deadline))
-        _listening.pop(broker, None)
+    server = _servers.get(broker)
+    if server is not None:
+        server.close(broker.clock.remaining(deadline))
+        _servers.pop(broker, None)
     broker.close(deadline)
 
 
@@ -129,9 +131,9 @@ def _forget_after_fork() -> None:
     _lock = threading.Lock()
     for broker in [*_brokers.values(), *_ending.values()]:
         broker.disown()
-    for listening in _listening.values():
-        listening.disown()
-    for registry in (_brokers, _parameters, _users, _ending, _listening):
+    for server in _servers.values():
+        server.disown()
+    for registry in (_brokers, _parameters, _user_counts, _ending, _servers):
         registry.clear()
 
 

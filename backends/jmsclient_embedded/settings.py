@@ -19,7 +19,7 @@ PRIORITIES = 10
 ERROR_DESTINATION = "DLQ"
 REDELIVERY_LIMIT = 10
 """Redeliveries of a message on a queue that was given no limit, unless its store was made before there was one."""
-LONGEST_DELAY = 9_223_372_036.0
+MAX_DELAY = 9_223_372_036.0
 """Seconds: what a growing redelivery delay ends at where nothing else bounds it."""
 
 
@@ -59,11 +59,11 @@ class QueueSettings:
         if self.priority_override >= PRIORITIES:
             raise ConfigurationError(f"priority_override={self.priority_override!r}: expected -1 (none) or 0 to 9")
         for name in _SECONDS:
-            _seconds_or_none_of_it(name, getattr(self, name))
+            _check_seconds(name, getattr(self, name))
         if not _is_number(self.redelivery_multiplier) or not 1 <= self.redelivery_multiplier < math.inf:
             raise ConfigurationError(f"redelivery_multiplier={self.redelivery_multiplier!r}: expected a number >= 1")
         if self.redelivery_delay_maximum is not None:
-            _seconds_or_none_of_it("redelivery_delay_maximum", self.redelivery_delay_maximum, least=0.0)
+            _check_seconds("redelivery_delay_maximum", self.redelivery_delay_maximum, minimum=0.0)
         for name in ("error_destination", "quota", "unit_of_order"):
             value = getattr(self, name)
             if value is not None and not (isinstance(value, str) and value.strip()):
@@ -76,7 +76,7 @@ class QueueSettings:
                 f"delivery_mode_override={self.delivery_mode_override!r}: expected 'persistent', 'non_persistent' or None"
             )
         for name in _FLAGS:
-            if not any(getattr(self, name) is one for one in (True, False, None)):  # 1 is equal to True, and another thing
+            if not any(getattr(self, name) is allowed for allowed in (True, False, None)):  # 1 is equal to True, and another thing
                 raise ConfigurationError(f"{name}={getattr(self, name)!r}: expected True, False or None")
         if not isinstance(self.default_read_ahead, DefaultReadAhead):
             raise ConfigurationError(f"default_read_ahead={self.default_read_ahead!r}: expected a DefaultReadAhead")
@@ -84,10 +84,12 @@ class QueueSettings:
             raise ConfigurationError(
                 f"quota={self.quota!r} cannot be combined with a per-destination maximum: set only one of them"
             )
-        for what in ("bytes", "messages"):
-            low, high = getattr(self, f"{what}_threshold_low"), getattr(self, f"{what}_threshold_high")
+        for measure in ("bytes", "messages"):
+            low, high = getattr(self, f"{measure}_threshold_low"), getattr(self, f"{measure}_threshold_high")
             if low >= 0 and (high < 0 or low > high):
-                raise ConfigurationError(f"{what}_threshold_low={low}: needs a {what}_threshold_high that is at least as large")
+                raise ConfigurationError(
+                    f"{measure}_threshold_low={low}: needs a {measure}_threshold_high that is at least as large"
+                )
 
     @property
     def overrides(self) -> bool:
@@ -104,19 +106,19 @@ class QueueSettings:
         """Whether crossing a number of messages or bytes is to be told."""
         return self.bytes_threshold_high >= 0 or self.messages_threshold_high >= 0
 
-    def redelivery_delay_after(self, deliveries: int, wanted: float) -> float:
+    def redelivery_delay_after(self, deliveries: int, session_delay: float) -> float:
         """Seconds that a message waits that was given back after so many `deliveries`: a function of these settings, its own
-        count and, where the destination overrides nothing, what the session `wanted` (IF-14)."""
-        base = self.redelivery_delay if self.redelivery_delay >= 0 else wanted
+        count and, where the destination overrides nothing, what the session `session_delay` (IF-14)."""
+        base = self.redelivery_delay if self.redelivery_delay >= 0 else session_delay
         if base <= 0:
             return 0.0
-        longest = LONGEST_DELAY if self.redelivery_delay_maximum is None else self.redelivery_delay_maximum
+        max_delay = MAX_DELAY if self.redelivery_delay_maximum is None else self.redelivery_delay_maximum
         if self.redelivery_multiplier == 1:
-            return min(base, longest)
+            return min(base, max_delay)
         try:
-            return min(base * self.redelivery_multiplier ** max(0, deliveries - 1), longest)
+            return min(base * self.redelivery_multiplier ** max(0, deliveries - 1), max_delay)
         except OverflowError:
-            return longest
+            return max_delay
 
 
 _COUNTS = (
@@ -136,8 +138,8 @@ def _is_number(value: object) -> bool:
     return isinstance(value, int | float) and not isinstance(value, bool)
 
 
-def _seconds_or_none_of_it(name: str, value: float, least: float = -1.0) -> None:
-    right = _is_number(value) and (value >= 0 or value == least) and value <= LONGEST_DELAY
-    if not right:
-        none = ", or -1 for none" if least < 0 else ""
-        raise ConfigurationError(f"{name}={value!r}: expected seconds from 0 to {LONGEST_DELAY:.0f}{none}")
+def _check_seconds(name: str, value: float, minimum: float = -1.0) -> None:
+    is_valid = _is_number(value) and (value >= 0 or value == minimum) and value <= MAX_DELAY
+    if not is_valid:
+        none = ", or -1 for none" if minimum < 0 else ""
+        raise ConfigurationError(f"{name}={value!r}: expected seconds from 0 to {MAX_DELAY:.0f}{none}")

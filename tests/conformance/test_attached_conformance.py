@@ -28,7 +28,7 @@ class AttachedHarness(Harness):
 
     def lose_link(self, transport: Transport) -> None:
         assert isinstance(transport, RemoteTransport)
-        transport.link.wire.cut()
+        transport.connection.wire.abort()
 
     def error_destination(self, queue: Destination) -> Destination | None:
         return Queue("DLQ")

@@ -26,13 +26,13 @@ from itertools import pairwise
 from typing import TYPE_CHECKING
 
 from jmsclient_embedded.broker.admission import OngoingSend
-from jmsclient_embedded.queues.entry import Holder, QueueEntry
+from jmsclient_embedded.queues.entry import MessageOwner, QueueEntry
 from jmsclient_embedded.queues.queue import MessageQueue
 from jmsclient_embedded.states import CURRENT, PENDING, MessageState
 
 if TYPE_CHECKING:
     from jmsclient_embedded.broker.core import Broker
-    from jmsclient_embedded.queues.dispatch_queue import QueueLine
+    from jmsclient_embedded.queues.dispatch_queue import DispatchQueue
 
 
 def check(broker: Broker) -> None:
@@ -42,16 +42,16 @@ def check(broker: Broker) -> None:
         broker.admission.serve()  # room that steps before this one freed, under the same hold of the lock, is given at its end
         _check_broker(broker)
 
-    broker.executor.ask(look)
+    broker.executor.call(look)
 
 
 def _check_broker(broker: Broker) -> None:
-    holders = broker.dispatcher.holders
+    holders = broker.dispatcher.owners
     for number, holder in holders.items():
         assert holder.number == number, f"owner {holder.name} is listed as {number}"
-    for line in broker.dispatcher.lines.values():
+    for line in broker.dispatcher.queues.values():
         owners = [one for one in holders.values() if one.queue is line.queue]
-        assert line.queue.holders == {one.number: one for one in owners}, f"J-3 {line.queue.name}: its owners are listed wrongly"
+        assert line.queue.owners == {one.number: one for one in owners}, f"J-3 {line.queue.name}: its owners are listed wrongly"
         check_queue(line.queue, owners)
         _check_turns(line)
         _check_quota(line)
@@ -60,7 +60,7 @@ def _check_broker(broker: Broker) -> None:
         assert not timed or line in broker.dispatcher.timed, f"J-14 {line.queue.name}: nobody looks at the clock for it"
 
 
-def check_queue(queue: MessageQueue, holders: Iterable[Holder]) -> None:
+def check_queue(queue: MessageQueue, holders: Iterable[MessageOwner]) -> None:
     """Check one queue and its owners. Raises AssertionError."""
     name = queue.name
     unheld = list(queue.unheld())
@@ -76,12 +76,12 @@ def check_queue(queue: MessageQueue, holders: Iterable[Holder]) -> None:
     _check_order(queue, unheld)
     _check_units(queue, everything)
     for selection in queue.selections:
-        selected = {entry.sequence for entry in unheld if entry.state is MessageState.VISIBLE and selection.wants(entry)}
+        selected = {entry.sequence for entry in unheld if entry.state is MessageState.VISIBLE and selection.matches(entry)}
         waiting = set(selection._waiting)
         assert waiting == selected, f"J-8 {name}: {waiting} waits, but {selected} is selected"
 
 
-def _check_owner(holder: Holder) -> list[QueueEntry]:
+def _check_owner(holder: MessageOwner) -> list[QueueEntry]:
     entries = holder.entries()
     for sequence, entry in zip(holder.held, entries, strict=True):
         assert entry.sequence == sequence, f"J-3 {holder.name}: {entry} is listed as {sequence}"
@@ -131,19 +131,19 @@ def _check_units(queue: MessageQueue, everything: list[QueueEntry]) -> None:
             assert head is entry, f"J-9 {queue.name}: {entry} is not the head of its unit"
 
 
-def _check_quota(line: QueueLine) -> None:
+def _check_quota(line: DispatchQueue) -> None:
     quota, name = line.quota, line.queue.name
     if quota is None:
         return
     assert line.queue in quota.members, f"J-12 {name}: it is no member of its quota"
     if quota.waiting and not any(queue.insertion_paused for queue in quota.members):
         assert quota.messages_maximum >= 0 or quota.bytes_maximum >= 0, f"J-12 {name}: a send waits for room that is not bounded"
-    waiting = [one for one in quota.waiting if isinstance(one, OngoingSend) and not one.held_back]
+    waiting = [one for one in quota.waiting if isinstance(one, OngoingSend) and not one.is_paused]
     for one in waiting[:1] if quota.policy == "fifo" else waiting:
         content = one.contents[one.entered]
-        copies, size = len(one.route.lines_for(content, one.group.origin)), getattr(content, "size", 0)
+        copies, size = len(one.route.queues_for(content, one.broker_session.origin)), getattr(content, "size", 0)
         assert copies, f"J-12 {name}: a send waits for room that needs none"
-        assert not quota.room_for(copies, size * copies), f"J-12 {name}: there is room, and a send waits for it"
+        assert not quota.has_capacity(copies, size * copies), f"J-12 {name}: there is room, and a send waits for it"
 
 
 def _check_order(queue: MessageQueue, unheld: list[QueueEntry]) -> None:
@@ -157,26 +157,26 @@ def _check_order(queue: MessageQueue, unheld: list[QueueEntry]) -> None:
         assert all(one < other for one, other in pairwise(ready)), f"J-5 {queue.name}: new messages out of order"
 
 
-def _check_turns(line: QueueLine) -> None:
+def _check_turns(line: DispatchQueue) -> None:
     name = line.queue.name
-    assert len(set(line.wanting)) == len(line.wanting), f"J-7 {name}: a receiver stands in the turn twice"
+    assert len(set(line.ready_consumers)) == len(line.ready_consumers), f"J-7 {name}: a receiver stands in the turn twice"
     for consumer in line.consumers:
-        assert consumer.wanting or not consumer.demand, f"J-7 {name}: {consumer.holder.name} has demand and stands in no turn"
-    for consumer in line.wanting:
-        assert consumer.wanting, f"J-7 {name}: {consumer.holder.name} stands in the turn and does not know"
-        assert not consumer.closing, f"J-7 {name}: {consumer.holder.name} is closed and stands in the turn"
-        assert consumer.demand > 0, f"J-7 {name}: {consumer.holder.name} stands in the turn without demand"
+        assert consumer.has_demand or not consumer.demand, f"J-7 {name}: {consumer.owner.name} has demand and stands in no turn"
+    for consumer in line.ready_consumers:
+        assert consumer.has_demand, f"J-7 {name}: {consumer.owner.name} stands in the turn and does not know"
+        assert not consumer.closing, f"J-7 {name}: {consumer.owner.name} is closed and stands in the turn"
+        assert consumer.demand > 0, f"J-7 {name}: {consumer.owner.name} stands in the turn without demand"
 
 
-def _check_stranded(line: QueueLine, wall: float) -> None:
-    if line.consumption_paused or not line.wanting:
+def _check_stranded(line: DispatchQueue, wall: float) -> None:
+    if line.consumption_paused or not line.ready_consumers:
         return
     fresh = [entry for entry in line.queue.browse() if entry.expires_at is None or entry.expires_at > wall]
-    for consumer in line.wanting:
-        selection, number = consumer.holder.selection, consumer.holder.number
+    for consumer in line.ready_consumers:
+        selection, number = consumer.owner.selection, consumer.owner.number
         for entry in fresh:
-            may_have = number not in (entry.barred or ()) if selection is None else selection.wants(entry)
-            assert not may_have, f"J-13 {line.queue.name}: {entry} waits, and {consumer.holder.name} wants it"
+            may_have = number not in (entry.excluded_owners or ()) if selection is None else selection.matches(entry)
+            assert not may_have, f"J-13 {line.queue.name}: {entry} waits, and {consumer.owner.name} wants it"
 
 
 def _size(entries: Iterable[QueueEntry]) -> int:

@@ -1,5 +1,5 @@
 """Plain messages wait as bare contents (`MessageQueue.put`), texts that came together as one (`MessageQueue.put_texts`), and both
-are held as deliveries (`MessageQueue.take_bare`): nobody can tell them from those that were entries from the start.
+are held as deliveries (`MessageQueue.take_unwrapped`): nobody can tell them from those that were entries from the start.
 
 Four queues are driven alike, and only what comes out is compared: the checker walks over everything, and whoever looks at a message
 makes an entry of it.
@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from jmsclient.message import MessageKind, PlainContent, Texts
 from jmsclient.selector import compile_selector
 from jmsclient.transport.contract import Receiver
-from jmsclient_embedded.queues.entry import BareDelivery, Holder, QueueEntry, deliveries
+from jmsclient_embedded.queues.entry import MessageOwner, QueueEntry, UnwrappedDelivery, deliveries
 from jmsclient_embedded.queues.queue import MessageQueue
 from jmsclient_embedded.queues.selection import Selection
 from jmsclient_embedded.settings import QueueSettings
@@ -43,8 +43,8 @@ class Side:
 
     def __init__(self, how: str) -> None:
         self.queue = MessageQueue("q", QueueSettings())
-        self.owners = [Holder(self.queue, number, f"consumer-{number}") for number in (1, 2)]
-        self.queue.holders.update({one.number: one for one in self.owners})
+        self.owners = [MessageOwner(self.queue, number, f"consumer-{number}") for number in (1, 2)]
+        self.queue.owners.update({one.number: one for one in self.owners})
         self._how = how
         self._sequence = itertools.count(1)
 
@@ -62,7 +62,7 @@ class Side:
 
     def take(self, owner: int, most: int) -> tuple[list[int], list[int]]:
         holder = self.owners[owner]
-        contents = self.queue.take_bare(holder, most) if self._how == "deliveries" else []
+        contents = self.queue.take_unwrapped(holder, most) if self._how == "deliveries" else []
         bare = [one.content.header("sequence") for one in deliveries(contents, RECEIVER, holder)]
         granted, expired = self.queue.take(holder, most - len(bare), WALL) if most > len(bare) else ([], [])
         return [*bare, *(one.sequence for one in granted)], [one.sequence for one in expired]
@@ -74,20 +74,20 @@ class Side:
         one = self._held(sequence)
         return one if isinstance(one, QueueEntry) else one.tag
 
-    def _held(self, sequence: int) -> QueueEntry | BareDelivery:
+    def _held(self, sequence: int) -> QueueEntry | UnwrappedDelivery:
         return next(owner.held[sequence] for owner in self.owners if sequence in owner.held)
 
     def accept(self, sequence: int) -> None:
         one = self._held(sequence)
-        if isinstance(one, BareDelivery):
+        if isinstance(one, UnwrappedDelivery):
             owner, one.owner = one.owner, None
             assert owner is not None
-            self.queue.accept_bare(owner, [one])
+            self.queue.accept_unwrapped(owner, [one])
         else:
             self.queue.accept([one])
 
     def give_back(self, sequence: int, barred: bool) -> None:
-        self.queue.give_back([self._entry(sequence)], counted=True, now=NOW, barred=barred)
+        self.queue.requeue([self._entry(sequence)], counted=True, now=NOW, exclude_owner=barred)
 
     def browse(self) -> list[int]:
         shown = [one.sequence for one in self.queue.snapshot()]
@@ -97,7 +97,7 @@ class Side:
     def take_away(self, index: int) -> int:
         found = list(self.queue.browse())
         gone = found[index % len(found)]
-        self.queue.take_away([gone])
+        self.queue.remove([gone])
         self.queue.stats.deleted += 1  # the part of the caller
         return gone.sequence
 
@@ -182,7 +182,7 @@ def test_texts_without_a_place_go_the_long_way(special: Texts) -> None:
 
 def test_a_taken_text_is_what_was_sent() -> None:
     queue = MessageQueue("q", QueueSettings())
-    owner = Holder(queue, 1, "consumer-1")
+    owner = MessageOwner(queue, 1, "consumer-1")
     assert queue.put_texts(texts("a", "\u00e4", "c", persistent=True, priority=7, timestamp=5.0), lambda count: 11)
     granted, _ = queue.take(owner, 2, WALL)
     (last,) = queue.browse()
@@ -199,12 +199,12 @@ def test_a_taken_text_is_what_was_sent() -> None:
 
 def test_a_delivery_has_an_entry_when_somebody_asks_and_stands_for_it_before() -> None:
     queue = MessageQueue("q", QueueSettings())
-    owner = Holder(queue, 1, "consumer-1")
-    queue.holders[1] = owner
+    owner = MessageOwner(queue, 1, "consumer-1")
+    queue.owners[1] = owner
     assert queue.put_texts(texts("a", "b", "c"), lambda count: 1)
-    first, second = deliveries(queue.take_bare(owner, 2), RECEIVER, owner)
-    assert isinstance(first, BareDelivery)
-    assert isinstance(second, BareDelivery)
+    first, second = deliveries(queue.take_unwrapped(owner, 2), RECEIVER, owner)
+    assert isinstance(first, UnwrappedDelivery)
+    assert isinstance(second, UnwrappedDelivery)
     assert (first.delivery_count, first.settled, first.handed_over, first.size, first.content.body()) == (1, False, False, 1, "a")
     assert list(owner.held.values()) == [first, second]
     entry = first.tag
@@ -212,7 +212,7 @@ def test_a_delivery_has_an_entry_when_somebody_asks_and_stands_for_it_before() -
     assert (entry.sequence, entry.state, entry.owner, entry.delivery, entry.count) == (1, MessageState.RECEIVE, owner, first, 0)
     assert list(owner.held.values()) == [entry, second]
     second.owner = None
-    queue.accept_bare(owner, [second])
+    queue.accept_unwrapped(owner, [second])
     assert (second.tag.state, second.tag.owner, second.tag.delivery) == (MessageState.GONE, None, None)
     check_queue(queue, [owner])
 
@@ -220,8 +220,8 @@ def test_a_delivery_has_an_entry_when_somebody_asks_and_stands_for_it_before() -
 @pytest.mark.parametrize("how", ["selection", "returned", "expires"])
 def test_what_others_have_to_know_of_is_not_taken_bare(how: str) -> None:
     queue = MessageQueue("q", QueueSettings())
-    owner = Holder(queue, 1, "consumer-1")
-    queue.holders[1] = owner
+    owner = MessageOwner(queue, 1, "consumer-1")
+    queue.owners[1] = owner
     if how == "selection":
         assert queue.put_texts(texts("a"), lambda count: 1)
         selector = compile_selector("JMSPriority = 4")
@@ -230,11 +230,11 @@ def test_what_others_have_to_know_of_is_not_taken_bare(how: str) -> None:
     elif how == "returned":
         assert queue.put_texts(texts("a", "b"), lambda count: 1)
         granted, _ = queue.take(owner, 1, WALL)
-        queue.give_back(granted, counted=True, now=NOW)
+        queue.requeue(granted, counted=True, now=NOW)
     else:
         queue.add([QueueEntry(1, content(expiration=WALL + 5))], WALL)
         assert queue.put_texts(texts("a"), lambda count: 2)
-    assert queue.take_bare(owner, 5) == []
+    assert queue.take_unwrapped(owner, 5) == []
     assert queue.stats.visible == len(list(queue.browse()))
 
 
@@ -269,4 +269,4 @@ def test_a_browser_leaves_bare_what_waits_bare(how: str) -> None:
     side = Side(how)
     side.send(4, 3, False)
     assert [one.sequence for one in side.queue.snapshot()] == [1, 2, 3]
-    assert len(side.queue.take_bare(side.owners[0], 3)) == 3
+    assert len(side.queue.take_unwrapped(side.owners[0], 3)) == 3

@@ -15,7 +15,7 @@ from jmsclient.clock import SYSTEM_CLOCK, Wakeup
 from jmsclient.errors import RequestTimeoutError
 from jmsclient.system.wakeup import EventfdWakeup, new_wakeup, thread_wakeup
 from jmsclient.testing import ManualClock
-from jmsclient_embedded.broker.executor import StepAnswer
+from jmsclient_embedded.broker.executor import StepFuture
 from tests.support.waiting import TIMEOUT
 
 ROUNDS = 3_000
@@ -140,15 +140,15 @@ def test_with_too_many_open_files_a_lock_serves(monkeypatch: pytest.MonkeyPatch)
 
 def test_an_answer_is_not_given_by_what_was_rung_for_another() -> None:
     def waits() -> None:
-        late: StepAnswer[int] = StepAnswer(SYSTEM_CLOCK)
+        late: StepFuture[int] = StepFuture(SYSTEM_CLOCK)
         with pytest.raises(RequestTimeoutError):
             late.wait(SYSTEM_CLOCK.deadline(0.001))
-        one: StepAnswer[int] = StepAnswer(SYSTEM_CLOCK)
+        one: StepFuture[int] = StepFuture(SYSTEM_CLOCK)
         late.set_result(1)  # rings for nobody any more
         threading.Timer(0.02, lambda: one.set_result(2)).start()
         assert one.wait(SYSTEM_CLOCK.deadline(TIMEOUT)) == 2
         both = one.another()
-        third: StepAnswer[int] = StepAnswer(SYSTEM_CLOCK)
+        third: StepFuture[int] = StepFuture(SYSTEM_CLOCK)
 
         def give() -> None:
             both.set_result(3)
@@ -164,10 +164,10 @@ def test_an_answer_is_not_given_by_what_was_rung_for_another() -> None:
 def test_an_answer_that_its_own_waiter_gives_is_there_without_a_ring() -> None:
     def waits() -> None:
         woken: list[Wakeup] = []
-        one: StepAnswer[int] = StepAnswer(SYSTEM_CLOCK, woken.append)
+        one: StepFuture[int] = StepFuture(SYSTEM_CLOCK, woken.append)
         one.set_result(1)
         assert one.wait(SYSTEM_CLOCK.deadline(TIMEOUT)) == 1
-        other: StepAnswer[int] = StepAnswer(SYSTEM_CLOCK, woken.append)
+        other: StepFuture[int] = StepFuture(SYSTEM_CLOCK, woken.append)
         on_a_thread(lambda: other.set_result(2))
         assert woken == [thread_wakeup(SYSTEM_CLOCK)]
         assert other.wait(SYSTEM_CLOCK.deadline(TIMEOUT)) == 2

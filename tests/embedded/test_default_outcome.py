@@ -123,7 +123,7 @@ def test_do_1_a_consumer_that_asks_again_while_it_is_closed_hears_of_it_once(cli
     client.send("a", "b")
     receiver, sink = client.receiver(pre_settled=True, default_outcome="declared", may_close=True)
     dispatcher = client.broker.dispatcher
-    client.broker.executor.ask(lambda: [dispatcher.request(receiver.consumer, 1) for _ in range(3)])
+    client.broker.executor.call(lambda: [dispatcher.request(receiver.consumer, 1) for _ in range(3)])
     wait_until(lambda: sink.errors)
     client.session.flush(None)
     assert len(sink.errors) == 1

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Arrival, Outcome
-from jmsclient_embedded.queues.entry import BareDelivery
+from jmsclient_embedded.queues.entry import UnwrappedDelivery
 from tests.support.embedded.client import Client, Connect, hand
 
 
@@ -17,7 +17,7 @@ def _made(client: Client) -> None:
 
 def bare(arrivals: list[Arrival]) -> list[bool]:
     """Which of them have no entry."""
-    return [isinstance(one, BareDelivery) and one.entry is None for one in arrivals]
+    return [isinstance(one, UnwrappedDelivery) and one.entry is None for one in arrivals]
 
 
 def test_what_is_accepted_at_once_never_has_an_entry(client: Client) -> None:
@@ -25,7 +25,7 @@ def test_what_is_accepted_at_once_never_has_an_entry(client: Client) -> None:
     receiver, arrivals = client.take(3, hand_over=True)
     for arrival in arrivals:
         receiver.accept(arrival)
-    assert client.broker.executor.ask(lambda: client.broker.dispatcher.lines["q"].queue.stats.acknowledged) == 3
+    assert client.broker.executor.call(lambda: client.broker.dispatcher.queues["q"].queue.stats.acknowledged) == 3
     assert bare(arrivals) == [True, True, True]
     assert client.numbers() == (0, 0)
 
@@ -52,7 +52,7 @@ def test_it_goes_back_to_its_place_and_is_settled_by_its_next_delivery(client: C
     arrivals[0].settled = False
     receiver.accept(arrivals[0])  # too late: it is another delivery's
     assert client.shown() == [("visible", count), ("visible", 0), ("receive", 1)]
-    assert client.broker.settling.stale == 1
+    assert client.broker.settler.stale == 1
     again, (next_one,) = client.take(1)
     assert (next_one.content.body(), next_one.delivery_count) == ("a", count + 1)
     again.settle([next_one], ACCEPT)
@@ -93,4 +93,4 @@ def test_an_operator_takes_it_from_its_owner(client: Client) -> None:
     receiver.accept(arrivals[0])
     receiver.accept(arrivals[1])
     assert client.shown() == [("visible", 1)]
-    assert client.broker.settling.stale == 1
+    assert client.broker.settler.stale == 1

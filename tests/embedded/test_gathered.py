@@ -20,9 +20,9 @@ def test_if_39_an_accept_is_gathered_and_every_look_sees_it_done(client: Client)
     receiver, (first, second) = client.take(2, hand_over=True)
     receiver.accept(first)
     assert first.settled
-    assert len(client.broker.settling.gathered) == 1
+    assert len(client.broker.settler.batched_accepts) == 1
     assert client.shown() == [("receive", 1)]
-    assert not client.broker.settling.gathered
+    assert not client.broker.settler.batched_accepts
     receiver.accept(second)
     assert client.stats().messages_acknowledged == 2
 
@@ -36,7 +36,7 @@ def test_if_39_an_accept_comes_before_the_loss_of_the_link_that_followed_it(conn
     assert other.shown() == [("visible", 1)]
     receiver.accept(arrivals[1])  # of a dead receiver: it does nothing
     assert other.shown() == [("visible", 1)]
-    assert other.broker.settling.stale == 1
+    assert other.broker.settler.stale == 1
 
 
 def test_if_40_an_accept_that_was_struck_before_it_was_marked_is_handed_over_twice(client: Client) -> None:
@@ -66,7 +66,7 @@ def test_if_32_an_accept_makes_room_at_once_where_a_send_waits_for_it(client: Cl
     wait_until(lambda: client.stats().blocked_senders == 1)
     receiver.accept(arrival)
     sending.result()
-    assert not client.broker.settling.gathered
+    assert not client.broker.settler.batched_accepts
 
 
 def test_if_34_an_accept_lets_the_next_of_its_unit_come_at_once(client: Client) -> None:
@@ -85,9 +85,9 @@ def test_if_11_a_stored_message_is_never_gathered(connect: Connect, tmp_path: Pa
     client.send(content("kept"), content("passing", persistent=False))
     receiver, (kept, passing) = client.take(2, hand_over=True)
     receiver.accept(kept)
-    assert not client.broker.settling.gathered
+    assert not client.broker.settler.batched_accepts
     receiver.accept(passing)
-    assert len(client.broker.settling.gathered) == 1
+    assert len(client.broker.settler.batched_accepts) == 1
     client.session.flush(None)
     assert client.shown() == []
 
@@ -130,7 +130,7 @@ def test_if_34_a_commit_lets_the_next_of_its_unit_come_at_once(connect: Connect)
 
 def test_a_main_thread_that_is_far_ahead_of_the_broker_waits_for_it(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     client.send("made")
-    monkeypatch.setattr("jmsclient_embedded.broker.core.MOST_PUTS_AHEAD", 0)
+    monkeypatch.setattr("jmsclient_embedded.broker.core.MAX_PENDING_PUTS", 0)
     for number in range(20):
         client.send(str(number))
         assert client.broker.executor.backlog <= 1  # its own, which is taken off after it was answered

@@ -44,9 +44,9 @@ def test_a_put_waits_for_nobody_and_is_carried_out_by_whoever_is_inside(client: 
     holder = Holder(client)
     put(client, "a", "b")
     put(client, "c")
-    assert client.broker.dispatcher.lines["q"].queue.stats.visible == 1
+    assert client.broker.dispatcher.queues["q"].queue.stats.visible == 1
     holder.leave()
-    assert client.broker.dispatcher.lines["q"].queue.stats.visible == 4  # no further step was made
+    assert client.broker.dispatcher.queues["q"].queue.stats.visible == 4  # no further step was made
     assert client.bodies() == ["made", "a", "b", "c"]
     assert client.stats().messages_received == 4
 
@@ -59,7 +59,7 @@ def test_ra_6_several_queues_keep_the_order_in_which_messages_were_put(client: C
         put(client, body, queue=queue)
     holder.leave()
     assert (client.bodies("q"), client.bodies("r")) == (["made", "1", "2", "4", "5"], ["made", "3"])
-    sequences = [[one.sequence for one in client.broker.dispatcher.lines[queue].queue.browse()] for queue in ("q", "r")]
+    sequences = [[one.sequence for one in client.broker.dispatcher.queues[queue].queue.browse()] for queue in ("q", "r")]
     assert sequences == [[1, 3, 4, 6, 7], [2, 5]]
 
 
@@ -84,7 +84,7 @@ def test_what_was_left_is_pushed_though_the_step_failed(client: Client) -> None:
     with pytest.raises(InvalidDestinationError):
         holder.leave()
     sink.wait(2)
-    client.broker._left.append((client.broker.dispatcher.lines["q"], [content("b")]))
+    client.broker._pending_puts.append((client.broker.dispatcher.queues["q"], [content("b")]))
     with pytest.raises(InvalidDestinationError):
         in_thread(lambda: client.admin.statistics("nowhere"))
     sink.wait(3)
@@ -101,7 +101,7 @@ def test_whoever_put_something_finds_it_there(client: Client) -> None:
         found.append(client.admin.statistics("q").messages_current)
 
     looking = Background(put_and_look)
-    wait_until(lambda: client.broker._left)
+    wait_until(lambda: client.broker._pending_puts)
     holder.leave()
     looking.result()
     assert found == [2]
@@ -110,13 +110,15 @@ def test_whoever_put_something_finds_it_there(client: Client) -> None:
 def test_if_31_a_pause_that_returned_lets_nothing_in(client: Client) -> None:
     """What is put while a pause begins is there when that returns; what comes after it is refused, though somebody is inside."""
     put(client, "made")
-    line = client.broker.dispatcher.lines["q"]
-    pausing = Holder(client, lambda: client.broker.pausing.change(line.flags, [line], line.destination, PauseKind.PRODUCTION, True))
+    line = client.broker.dispatcher.queues["q"]
+    pausing = Holder(
+        client, lambda: client.broker.pause_control.change(line.flags, [line], line.destination, PauseKind.PRODUCTION, True)
+    )
     put(client, "before")
     pausing.leave()
     assert line.queue.stats.visible == 2
     holder = Holder(client)
-    assert not client.broker._leave(line, [content("after")])
+    assert not client.broker._defer_put(line, [content("after")])
     refused = Background(lambda: client.send("after"))
     holder.leave()
     with pytest.raises(DestinationPausedError):
@@ -126,29 +128,29 @@ def test_if_31_a_pause_that_returned_lets_nothing_in(client: Client) -> None:
 
 def test_what_is_put_while_its_queue_is_removed_comes_into_the_next_of_its_name(client: Client) -> None:
     client.admin.create_queue("q")
-    line = client.broker.dispatcher.lines["q"]
+    line = client.broker.dispatcher.queues["q"]
     holder = Holder(client, lambda: client.broker.catalogue.delete(line.destination, client.broker.discard_all))
     put(client, "a")
     holder.leave()
     assert client.bodies() == ["a"]
-    assert client.broker.dispatcher.lines["q"] is not line
+    assert client.broker.dispatcher.queues["q"] is not line
 
 
 def test_what_cannot_be_put_does_no_harm_to_whoever_is_inside(client: Client, caplog: pytest.LogCaptureFixture) -> None:
     put(client, "made")
-    client.broker._left.append((client.broker.dispatcher.lines["q"], [None]))  # type: ignore[list-item]
+    client.broker._pending_puts.append((client.broker.dispatcher.queues["q"], [None]))  # type: ignore[list-item]
     assert client.stats().messages_current == 1
     assert "could not be put" in caplog.text
 
 
 def test_a_put_waits_where_too_many_were_left(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("jmsclient_embedded.broker.core.MOST_PUTS_AHEAD", 2)
+    monkeypatch.setattr("jmsclient_embedded.broker.core.MAX_PENDING_PUTS", 2)
     put(client, "made")
     holder = Holder(client)
     put(client, "a")
     put(client, "b")
     third = Background(lambda: client.send("c"))
-    wait_until(lambda: len(client.broker._left) == 2)
+    wait_until(lambda: len(client.broker._pending_puts) == 2)
     assert third.running
     holder.leave()
     third.result()

@@ -235,22 +235,32 @@ class Traffic:
 
 def everything(broker: Broker) -> object:
     """All that can be seen of a broker, and what cannot, as values to compare."""
-    return broker.executor.ask(lambda: _everything(broker))
+    return broker.executor.call(lambda: _everything(broker))
 
 
 def _everything(broker: Broker) -> object:
     catalogue, topics, dispatcher = broker.catalogue, broker.topics, broker.dispatcher
     lines = {}
-    for name, line in dispatcher.lines.items():
-        held = [entry for holder in line.queue.holders.values() for entry in holder.held.values()]
+    for name, line in dispatcher.queues.items():
+        held = [entry for holder in line.queue.owners.values() for entry in holder.held.values()]
         there = [
             (one.sequence, one.content.message_id, one.state, one.count, one.priority) for one in (*line.queue.unheld(), *held)
         ]
-        owners = {number: list(holder.held) for number, holder in line.queue.holders.items()}
+        owners = {number: list(holder.held) for number, holder in line.queue.owners.items()}
         flags = (line.flags.production, line.flags.insertion, line.flags.consumption)
-        demand = sorted((consumer.holder.name, consumer.demand, consumer.wanting) for consumer in line.consumers)
+        demand = sorted((consumer.owner.name, consumer.demand, consumer.has_demand) for consumer in line.consumers)
         consumers = (line.consumers_high, line.consumers_total)
-        lines[name] = (there, owners, flags, demand, consumers, line.settings, line.queue.statistics(), id(line.quota), line.plain)
+        lines[name] = (
+            there,
+            owners,
+            flags,
+            demand,
+            consumers,
+            line.settings,
+            line.queue.statistics(),
+            id(line.quota),
+            line.is_plain,
+        )
     quotas = {
         name: (one.bytes_maximum, one.messages_maximum, one.policy, len(one.members), len(one.waiting))
         for name, one in catalogue.quotas.items()
@@ -266,8 +276,8 @@ def _everything(broker: Broker) -> object:
         )
         for name, one in topics.topics.items()
     }
-    server = (dispatcher.server.production, dispatcher.server.insertion, dispatcher.server.consumption)
-    return (lines, quotas, routes, server, list(topics.subscriptions), list(catalogue.temporary), list(dispatcher.holders))
+    server = (dispatcher.broker_pauses.production, dispatcher.broker_pauses.insertion, dispatcher.broker_pauses.consumption)
+    return (lines, quotas, routes, server, list(topics.subscriptions), list(catalogue.temporary), list(dispatcher.owners))
 
 
 def call_one(traffic: Traffic, name: str, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> None:

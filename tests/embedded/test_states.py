@@ -31,7 +31,7 @@ def test_settlement_table_has_a_row_for_each_verb_that_its_transitions_allow(ver
 
 def test_if_11_only_a_retry_always_counts() -> None:
     assert [verb for verb in Verb if SETTLEMENT[verb].counted] == [Verb.RETRY, Verb.RETRY_ELSEWHERE]
-    assert [verb for verb in Verb if SETTLEMENT[verb].barred] == [Verb.RETRY_ELSEWHERE, Verb.EXPIRE]
+    assert [verb for verb in Verb if SETTLEMENT[verb].excluded] == [Verb.RETRY_ELSEWHERE, Verb.EXPIRE]
 
 
 def test_no_message_leaves_the_application_without_an_outcome() -> None:

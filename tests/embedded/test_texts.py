@@ -51,7 +51,7 @@ def bodies(consumer: MessageConsumer, number: int) -> list[object]:
 
 def together(client: Client) -> int:
     """How many batches wait as they came."""
-    return sum(isinstance(one, Texts) for new in client.broker.dispatcher.lines["q"].queue._ready._new for one in new)
+    return sum(isinstance(one, Texts) for new in client.broker.dispatcher.queues["q"].queue._ready._new for one in new)
 
 
 def test_they_are_taken_one_by_one_in_order(client: Client, connection: Connection) -> None:
@@ -126,11 +126,11 @@ def test_if_30_overrides_reach_each_of_them(client: Client, connection: Connecti
 
 
 def test_a_queue_that_is_being_paused_holds_them_back(client: Client, connection: Connection) -> None:
-    line, producer = client.broker.dispatcher.lines["q"], opened(connection)
+    line, producer = client.broker.dispatcher.queues["q"], opened(connection)
     with client.broker.executor.lock:
         in_thread(lambda: producer.send_many(["a", "b"]))
-        client.broker.pausing.change(line.flags, [line], line.destination, PauseKind.INSERTION, True)
-    client.broker.executor.carry_out_left()
+        client.broker.pause_control.change(line.flags, [line], line.destination, PauseKind.INSERTION, True)
+    client.broker.executor.drain_pending()
     assert client.numbers() == (1, 2)
     client.admin.resume_insertion("q")
     assert client.bodies() == ["opened", "a", "b"]
@@ -176,11 +176,11 @@ def test_if_7_persistent_ones_are_stored(tmp_path: Path, persistent: bool) -> No
 
 def test_they_are_left_to_whoever_has_the_lock(client: Client, connection: Connection) -> None:
     """Between others that are put meanwhile, and where production is being paused: see test_left.py."""
-    line, producer = client.broker.dispatcher.lines["q"], opened(connection)
+    line, producer = client.broker.dispatcher.queues["q"], opened(connection)
     batches: list[list[str | bytes]] = [["a", "b"], [b"c", "d"], [b"e"], ["f"]]
     with client.broker.executor.lock:
         in_thread(lambda: [producer.send_many(some) for some in batches])
-        client.broker.pausing.change(line.flags, [line], line.destination, PauseKind.PRODUCTION, True)
+        client.broker.pause_control.change(line.flags, [line], line.destination, PauseKind.PRODUCTION, True)
         assert line.queue.stats.visible == 1
-    client.broker.executor.carry_out_left()
+    client.broker.executor.drain_pending()
     assert client.bodies() == ["opened", "a", "b", b"c", "d", b"e", "f"]

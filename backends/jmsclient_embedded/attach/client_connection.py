@@ -21,44 +21,44 @@ from jmsclient.events import logger_of
 from jmsclient_embedded.attach.frames import Frame, ProtocolError, encode
 from jmsclient_embedded.attach.values import error_from_json, from_json, to_json
 from jmsclient_embedded.attach.wire import Wire
-from jmsclient_embedded.broker.executor import StepAnswer
+from jmsclient_embedded.broker.executor import StepFuture
 
 _logger = logger_of("embedded")
-Pushed = Callable[[Frame], None]
+PushHandler = Callable[[Frame], None]
 
 
-class HolderLink:
+class ClientConnection:
     """Thread-safe. `lost` is called once, on the reading thread, where the link ends without `close`."""
 
-    def __init__(self, where: str, clock: Clock, lost: Callable[[ConnectionLostError], None]) -> None:
+    def __init__(self, peer_name: str, clock: Clock, on_lost: Callable[[ConnectionLostError], None]) -> None:
         self.clock = clock
         self.error: ConnectionLostError | None = None
         self.closed = False
         self.wire: Wire
-        self.receivers: dict[int, Pushed] = {}
+        self.push_handlers: dict[int, PushHandler] = {}
         """What is called with the frames that are pushed to a receiver, by its number; on the pushing thread."""
-        self._where = where
-        self._lost = lost
-        self._process = os.getpid()
-        self._numbers = itertools.count(1)
-        self._waiting: dict[int, tuple[StepAnswer[Any], bool]] = {}
-        self._pushes: deque[Callable[[], None]] = deque()
+        self._peer_name = peer_name
+        self._on_lost = on_lost
+        self._pid = os.getpid()
+        self._request_ids = itertools.count(1)
+        self._pending: dict[int, tuple[StepFuture[Any], bool]] = {}
+        self._push_queue: deque[Callable[[], None]] = deque()
         self._wakeup = SystemWakeup()
-        self._ending = False
-        self._why = "it was disconnected"
-        self._pusher = threading.Thread(target=self._push_all, name="jmsclient-embedded-attached-push", daemon=True)
+        self._stopping = False
+        self._close_reason = "it was disconnected"
+        self._push_thread = threading.Thread(target=self._run_pushes, name="jmsclient-embedded-attached-push", daemon=True)
 
     def start(self, wire: Wire) -> None:
         """Speak on this wire."""
         self.wire = wire
-        self._pusher.start()
+        self._push_thread.start()
         wire.start()
 
     def check_open(self) -> None:
         """Raises ConnectionLostError where the link is gone, IllegalStateError where it was closed."""
         if self.error is not None:
             raise self.error
-        if os.getpid() != self._process:
+        if os.getpid() != self._pid:
             raise ConnectionLostError(
                 "this connection was inherited through a fork and cannot be used; connect again in this process"
             )
@@ -66,34 +66,39 @@ class HolderLink:
             raise IllegalStateError("this transport is closed")
 
     @property
-    def dead(self) -> bool:
+    def is_dead(self) -> bool:
         """Whether the link is over, so that what is handed over goes nowhere."""
-        return self.error is not None or self.closed or os.getpid() != self._process
+        return self.error is not None or self.closed or os.getpid() != self._pid
 
     # -- down ------------------------------------------------------------------------------------------------------------
 
-    def tell(self, what: str, **arguments: Any) -> None:
+    def post(self, command: str, **arguments: Any) -> None:
         """Hand over; returns at once, does nothing on a dead link."""
-        self.wire.put(encode({"tell": what, "with": arguments}))
+        self.wire.put(encode({"tell": command, "with": arguments}))
 
     @waits
-    def ask(
-        self, what: str, deadline: float | None, *, pieces: Sequence[bytes] = (), in_order: bool = False, **arguments: Any
+    def call(
+        self, request_name: str, deadline: float | None, *, pieces: Sequence[bytes] = (), in_order: bool = False, **arguments: Any
     ) -> WaitSteps[Any]:
         """Ask and wait. Raises what the holder raises, RequestTimeoutError past `deadline`, ConnectionLostError when the link ends.
 
         `in_order`: return after everything that arrived before the answer has been pushed; not so on the pushing thread itself."""
         self.check_open()
-        answer: StepAnswer[Any] = StepAnswer(self.clock)
-        number = next(self._numbers)
-        self._waiting[number] = answer, in_order and threading.current_thread() is not self._pusher
+        future: StepFuture[Any] = StepFuture(self.clock)
+        request_id = next(self._request_ids)
+        self._pending[request_id] = future, in_order and threading.current_thread() is not self._push_thread
         try:
             self.check_open()  # it may have ended just now, and looked before this one waited
-            header = {"ask": what, "id": number, "left": self.clock.remaining(deadline), "with": _values(arguments)}
+            header = {
+                "ask": request_name,
+                "id": request_id,
+                "left": self.clock.remaining(deadline),
+                "with": _encode_arguments(arguments),
+            }
             self.wire.put(encode(header, pieces))
-            return (yield from answer.wait_in_steps(deadline, f"the {what} request to the process that holds the store"))
+            return (yield from future.wait_in_steps(deadline, f"the {request_name} request to the process that holds the store"))
         finally:
-            self._waiting.pop(number, None)
+            self._pending.pop(request_id, None)
 
     # -- the end ---------------------------------------------------------------------------------------------------------
 
@@ -104,74 +109,74 @@ class HolderLink:
             return
         self.closed = True
         self.wire.end(self.clock.remaining(deadline))
-        self._end_pushing()
-        if threading.current_thread() is not self._pusher:
-            self._pusher.join(self.clock.remaining(deadline))
+        self._stop_push_thread()
+        if threading.current_thread() is not self._push_thread:
+            self._push_thread.join(self.clock.remaining(deadline))
 
-    def _end_pushing(self) -> None:
-        self._ending = True
+    def _stop_push_thread(self) -> None:
+        self._stopping = True
         self._wakeup.wake()
 
-    def ended(self, error: Exception | None) -> None:
+    def on_end(self, error: Exception | None) -> None:
         """The wire has ended; on the reading thread."""
-        why = self._why if error is None else f"{type(error).__name__}: {error}"
-        lost = ConnectionLostError(f"the connection to {self._where} was lost: {why}")
+        reason = self._close_reason if error is None else f"{type(error).__name__}: {error}"
+        lost = ConnectionLostError(f"the connection to {self._peer_name} was lost: {reason}")
         expected = self.closed
         if not expected:
             self.error = lost
-        for answer, _ in list(self._waiting.values()):
-            answer.fail(lost)
-        self._end_pushing()
+        for future, _ in list(self._pending.values()):
+            future.fail(lost)
+        self._stop_push_thread()
         if not expected:
-            self._lost(lost)
+            self._on_lost(lost)
 
     # -- up --------------------------------------------------------------------------------------------------------------
 
-    def frame(self, frame: Frame) -> None:
+    def on_frame(self, frame: Frame) -> None:
         """What the holder says; on the reading thread. Raises ProtocolError."""
         header = frame.header
         try:
             if "answer" in header:
-                self._answered(header)
+                self._handle_response(header)
             elif header["push"] == "bye":
-                self._why = str(header["text"])
+                self._close_reason = str(header["text"])
             else:
-                pushed = self.receivers.get(header["receiver"])
-                if pushed is not None:
-                    self._later(lambda: pushed(frame))
+                handler = self.push_handlers.get(header["receiver"])
+                if handler is not None:
+                    self._enqueue_push(lambda: handler(frame))
         except (KeyError, TypeError) as error:
             raise ProtocolError(f"invalid frame: {error!r}") from error
 
-    def _answered(self, header: dict[str, Any]) -> None:
-        waiting = self._waiting.get(header["answer"])
-        if waiting is None:  # whoever asked has given up
+    def _handle_response(self, header: dict[str, Any]) -> None:
+        pending = self._pending.get(header["answer"])
+        if pending is None:  # whoever asked has given up
             return
-        answer, in_order = waiting
+        future, in_order = pending
         if "error" in header:
-            give = partial(answer.fail, error_from_json(header["error"]))
+            complete = partial(future.fail, error_from_json(header["error"]))
         else:
-            give = partial(answer.set_result, from_json(header["value"]))
+            complete = partial(future.set_result, from_json(header["value"]))
         if in_order:
-            self._later(give)
+            self._enqueue_push(complete)
         else:
-            give()
+            complete()
 
-    def _later(self, push: Callable[[], None]) -> None:
-        self._pushes.append(push)
+    def _enqueue_push(self, action: Callable[[], None]) -> None:
+        self._push_queue.append(action)
         self._wakeup.wake()
 
-    def _push_all(self) -> None:
+    def _run_pushes(self) -> None:
         while True:
-            while self._pushes:
-                push = self._pushes.popleft()
+            while self._push_queue:
+                action = self._push_queue.popleft()
                 try:
-                    push()
+                    action()
                 except Exception:  # a sink never raises; if it does, the others must go on
                     _logger.exception("a receiver failed to accept a delivery")
-            if self._ending:
+            if self._stopping:
                 return
             self._wakeup.wait()
 
 
-def _values(arguments: Mapping[str, Any]) -> dict[str, Any]:
+def _encode_arguments(arguments: Mapping[str, Any]) -> dict[str, Any]:
     return {name: to_json(value) for name, value in arguments.items()}

@@ -17,82 +17,84 @@ from jmsclient.clock import SystemWakeup
 from jmsclient.errors import ConnectionLostError, StoreInUseError
 from jmsclient.system.sockets import connect_privately
 from jmsclient.transport.contract import Endpoint, Transport, TransportListener
-from jmsclient_embedded.attach.client_connection import HolderLink
+from jmsclient_embedded.attach.client_connection import ClientConnection
 from jmsclient_embedded.attach.frames import Frame, FrameReader, ProtocolError, encode
-from jmsclient_embedded.attach.handshake import greeting, read_answer
+from jmsclient_embedded.attach.handshake import greeting, parse_response
 from jmsclient_embedded.attach.remote import RemoteTransport
 from jmsclient_embedded.attach.server import socket_path
 from jmsclient_embedded.attach.values import error_from_json
 from jmsclient_embedded.attach.wire import Wire
 from jmsclient_embedded.parameters import parse_parameters
 
-PATIENCE = 5.0
+RETRY_TIMEOUT = 5.0
 """Seconds that a holder that is starting or ending is waited for."""
 HELLO_TIMEOUT = 10.0
-_LOOK_INTERVAL = 0.05
+_RETRY_INTERVAL = 0.05
 _READ_BYTES = 64 * 1024
 
 
 def open_or_attach(
-    endpoint: Endpoint, listener: TransportListener, open_here: Callable[[], Transport], deadline: float | None
+    endpoint: Endpoint, listener: TransportListener, open_local: Callable[[], Transport], deadline: float | None
 ) -> Transport:
     """The store, opened in this process or reached through the one that holds it. Raises StoreInUseError where neither can be."""
     parameters = parse_parameters(endpoint.parameters)
     if not parameters.attach or parameters.store is None:
-        return open_here()
-    left = endpoint.clock.remaining(deadline)
-    end = time.monotonic() + (PATIENCE if left is None else min(PATIENCE, left))
+        return open_local()
+    remaining = endpoint.clock.remaining(deadline)
+    retry_until = time.monotonic() + (RETRY_TIMEOUT if remaining is None else min(RETRY_TIMEOUT, remaining))
     while True:
         try:
-            return open_here()
+            return open_local()
         except StoreInUseError as error:
             in_use = error
         try:
             return attach(parameters.store, endpoint, listener)
         except (FileNotFoundError, ConnectionError, BlockingIOError) as error:  # it starts, it ends, too many come at once
-            if time.monotonic() >= end:
-                raise _unreachable(in_use, parameters.store, error) from error
+            if time.monotonic() >= retry_until:
+                raise _attach_error(in_use, parameters.store, error) from error
         except OSError as error:
-            raise _unreachable(in_use, parameters.store, error) from error
-        SystemWakeup().wait(_LOOK_INTERVAL)
+            raise _attach_error(in_use, parameters.store, error) from error
+        SystemWakeup().wait(_RETRY_INTERVAL)
 
 
 def attach(store: Path, endpoint: Endpoint, listener: TransportListener) -> RemoteTransport:
     """Attach to the process that holds `store`, as `endpoint` says. Raises OSError where nobody listens there, StoreInUseError,
     ConfigurationError or IllegalStateError where the holder refuses, ConnectionLostError where it does not answer as one."""
-    connected = connect_privately(socket_path(store), HELLO_TIMEOUT)
+    sock = connect_privately(socket_path(store), HELLO_TIMEOUT)
     try:
         with contextlib.suppress(ConnectionError):  # it has turned us away already, and said why
-            connected.sendall(encode(greeting(endpoint.parameters, endpoint.client_id, os.getpid())))
+            sock.sendall(encode(greeting(endpoint.parameters, endpoint.client_id, os.getpid())))
         reader = FrameReader()
         try:
-            peer, capabilities = read_answer(_first_frame(connected, reader, store))
+            peer, capabilities = parse_response(_read_hello(sock, reader, store))
         except (ProtocolError, TimeoutError) as error:
             raise ConnectionLostError(f"the process that holds store {str(store)!r} sent an invalid handshake: {error}") from error
-        connected.settimeout(None)
+        sock.settimeout(None)
     except BaseException:
-        connected.close()
+        sock.close()
         raise
-    link = HolderLink(f"the process that holds store {str(store)!r}", endpoint.clock, listener.lost)
-    link.start(Wire(connected, "jmsclient-embedded-attached", reader=reader, on_frame=link.frame, on_end=link.ended))
-    return RemoteTransport(link, peer, capabilities)
+    connection = ClientConnection(f"the process that holds store {str(store)!r}", endpoint.clock, listener.lost)
+    connection.start(
+        Wire(sock, "jmsclient-embedded-attached", reader=reader, on_frame=connection.on_frame, on_end=connection.on_end)
+    )
+    return RemoteTransport(connection, peer, capabilities)
 
 
-def _first_frame(connected: socket.socket, reader: FrameReader, store: Path) -> dict[str, Any]:
+def _read_hello(sock: socket.socket, reader: FrameReader, store: Path) -> dict[str, Any]:
     frame: Frame | None = None
     while frame is None:
-        data = connected.recv(_READ_BYTES)
+        data = sock.recv(_READ_BYTES)
         if not data:
             raise ConnectionResetError(f"the process that holds store {str(store)!r} closed the connection")
         frame = next(reader.feed(data), None)
     if "refused" in frame.header:
         raise error_from_json(frame.header["refused"])
-    said = frame.header.get("hello")
-    if not isinstance(said, dict):
+    hello = frame.header.get("hello")
+    if not isinstance(hello, dict):
         raise ProtocolError("it sent no handshake")
-    return said
+    return hello
 
 
-def _unreachable(in_use: StoreInUseError, store: Path, error: OSError) -> StoreInUseError:
-    holder = str(in_use).partition(";")[0]
-    return StoreInUseError(f"{holder}; attaching to it at {str(socket_path(store))!r} failed: {error.strerror or error}")
+def _attach_error(in_use: StoreInUseError, store: Path, error: OSError) -> StoreInUseError:
+    in_use_text = str(in_use).partition(";")[0]
+    return StoreInUseError(f"{in_use_text}; attaching to it at {str(socket_path(store))!r} failed: {error.strerror or error}")

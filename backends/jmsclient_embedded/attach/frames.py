@@ -21,7 +21,7 @@ HELLO_LIMIT = 64 * 1024
 """Bytes of a frame at most before that."""
 _LENGTHS = struct.Struct(">II")
 _HEADER_LENGTH = 4
-_json = json.JSONEncoder(separators=(",", ":")).encode
+_dump_json = json.JSONEncoder(separators=(",", ":")).encode
 
 
 class ProtocolError(Exception):
@@ -40,11 +40,11 @@ def encode(header: dict[str, Any], pieces: Sequence[bytes] = ()) -> bytes:
     """One frame as bytes. Raises MessageFormatError where it would be longer than FRAME_LIMIT."""
     if pieces:
         header = {**header, "pieces": [len(piece) for piece in pieces]}
-    head = _json(header).encode("ascii")
-    length = _HEADER_LENGTH + len(head) + sum(map(len, pieces))
+    encoded_header = _dump_json(header).encode("ascii")
+    length = _HEADER_LENGTH + len(encoded_header) + sum(map(len, pieces))
     if length > FRAME_LIMIT:
         raise MessageFormatError(f"a frame of {length} bytes exceeds the limit of {FRAME_LIMIT} for a store's socket")
-    return b"".join((_LENGTHS.pack(length, len(head)), head, *pieces))
+    return b"".join((_LENGTHS.pack(length, len(encoded_header)), encoded_header, *pieces))
 
 
 class FrameReader:
@@ -63,22 +63,22 @@ class FrameReader:
         """The frames that `data` completes. Raises ProtocolError; then nothing more can be read."""
         self._data += data
         while len(self._data) >= _LENGTHS.size:
-            length, head = _LENGTHS.unpack_from(self._data)
+            length, header_size = _LENGTHS.unpack_from(self._data)
             if length > self.limit:
                 raise ProtocolError(f"a frame of {length} bytes exceeds the limit of {self.limit}")
-            if head > length - _HEADER_LENGTH:
-                raise ProtocolError(f"a header of {head} bytes in a frame of {length}")
+            if header_size > length - _HEADER_LENGTH:
+                raise ProtocolError(f"a header of {header_size} bytes in a frame of {length}")
             end = _HEADER_LENGTH + length
             if len(self._data) < end:
                 return
             frame = bytes(self._data[_LENGTHS.size : end])
             del self._data[:end]
-            yield _split(frame, head)
+            yield _parse_frame(frame, header_size)
 
 
-def _split(frame: bytes, head: int) -> Frame:
+def _parse_frame(frame: bytes, offset: int) -> Frame:
     try:
-        header = json.loads(frame[:head].decode("utf-8"))
+        header = json.loads(frame[:offset].decode("utf-8"))
     except (ValueError, RecursionError) as error:
         raise ProtocolError(f"the frame header is not valid JSON: {error}") from error
     if not isinstance(header, dict):
@@ -86,10 +86,10 @@ def _split(frame: bytes, head: int) -> Frame:
     lengths = header.get("pieces", [])
     if not isinstance(lengths, list) or not all(type(length) is int and length >= 0 for length in lengths):
         raise ProtocolError("pieces: expected a list of lengths")
-    if sum(lengths) != len(frame) - head:
-        raise ProtocolError(f"the frame declares pieces of {sum(lengths)} bytes, but contains {len(frame) - head}")
+    if sum(lengths) != len(frame) - offset:
+        raise ProtocolError(f"the frame declares pieces of {sum(lengths)} bytes, but contains {len(frame) - offset}")
     pieces = []
     for length in lengths:
-        pieces.append(frame[head : head + length])
-        head += length
+        pieces.append(frame[offset : offset + length])
+        offset += length
     return Frame(header, pieces)

@@ -11,35 +11,35 @@ from collections.abc import Callable
 from typing import Any
 
 from jmsclient.transport.administration import CALLS, Administration
-from jmsclient_embedded.attach.client_connection import HolderLink
+from jmsclient_embedded.attach.client_connection import ClientConnection
 
 TIMEOUT = 120.0
 """Seconds that a call may take: a move of very many messages takes its time."""
 
 
-def _asked(name: str) -> Callable[..., Any]:
-    promised = getattr(Administration, name)
-    signature = inspect.signature(promised)
+def _proxy_method(name: str) -> Callable[..., Any]:
+    method = getattr(Administration, name)
+    signature = inspect.signature(method)
 
-    @functools.wraps(promised, updated=())  # without the mark of an abstract method
-    def call(self: _Asking, *positional: Any, **named: Any) -> Any:
+    @functools.wraps(method, updated=())  # without the mark of an abstract method
+    def call(self: _AdministrationProxy, *positional: Any, **named: Any) -> Any:
         signature.bind(self, *positional, **named)  # a wrong call is a TypeError here, not there
-        deadline = self.link.clock.deadline(TIMEOUT)
-        return self.link.ask("administration", deadline, method=name, positional=list(positional), named=named)
+        deadline = self.connection.clock.deadline(TIMEOUT)
+        return self.connection.call("administration", deadline, method=name, positional=list(positional), named=named)
 
     return call
 
 
-class _Asking:
-    def __init__(self, link: HolderLink) -> None:
-        self.link = link
+class _AdministrationProxy:
+    def __init__(self, connection: ClientConnection) -> None:
+        self.connection = connection
 
 
-_calls = {name: _asked(name) for name in sorted(CALLS)}
-_made = type("RemoteAdministration", (_Asking, Administration), _calls)
+_methods = {name: _proxy_method(name) for name in sorted(CALLS)}
+_RemoteAdministration = type("RemoteAdministration", (_AdministrationProxy, Administration), _methods)
 
 
-def remote_administration(link: HolderLink) -> Administration:
-    """The administration of the broker at the other end of `link`. Thread-safe."""
-    administration: Administration = _made(link)
+def remote_administration(connection: ClientConnection) -> Administration:
+    """The administration of the broker at the other end of `connection`. Thread-safe."""
+    administration: Administration = _RemoteAdministration(connection)
     return administration

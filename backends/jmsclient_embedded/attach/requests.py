@@ -12,19 +12,19 @@ from jmsclient.message import envelope
 from jmsclient.transport.administration import CALLS
 from jmsclient.transport.contract import ReceiverSpec, Sender, Transport, TransportSession
 from jmsclient_embedded.attach.frames import Frame
-from jmsclient_embedded.attach.server_receiver import ServedReceiver
+from jmsclient_embedded.attach.server_receiver import ServerReceiver
 from jmsclient_embedded.attach.values import from_json, plain_content
 
 
-class Asked:
+class RequestHandler:
     """Thread-safe as the transport is: sessions, senders and receivers are dicts by the numbers that the client gave them."""
 
     def __init__(
         self,
         transport: Transport,
         clock: Clock,
-        receivers: dict[int, ServedReceiver],
-        new_receiver: Callable[[int], ServedReceiver],
+        receivers: dict[int, ServerReceiver],
+        new_receiver: Callable[[int], ServerReceiver],
     ) -> None:
         self._transport = transport
         self._clock = clock
@@ -33,16 +33,16 @@ class Asked:
         self._sessions: dict[int, TransportSession] = {}
         self._senders: dict[int, tuple[int, Sender]] = {}
 
-    def do(self, frame: Frame) -> Any:
+    def handle(self, frame: Frame) -> Any:
         """Make the call on the transport; returns or raises what that does."""
         header = frame.header
-        left = header.get("left")
-        deadline = self._clock.deadline(None if left is None else float(left))
+        remaining = header.get("left")
+        deadline = self._clock.deadline(None if remaining is None else float(remaining))
         arguments = {name: from_json(value) for name, value in header.get("with", {}).items()}
         if frame.pieces:
             arguments["pieces"] = frame.pieces
         name = header["ask"]
-        if name not in QUESTIONS:
+        if name not in REQUEST_NAMES:
             raise UnsupportedFeatureError(f"{name!r}: the process that holds the store does not support this request")
         return getattr(self, name)(deadline, **arguments)
 
@@ -52,13 +52,13 @@ class Asked:
         self._sessions[session] = self._transport.open_session(transacted=transacted, deadline=deadline)
 
     def close_session(self, deadline: float | None, *, session: int) -> None:
-        found = self._sessions.get(session)
-        if found is None:
+        transport_session = self._sessions.get(session)
+        if transport_session is None:
             return
-        found.close(deadline)
+        transport_session.close(deadline)
         del self._sessions[session]
-        for number, served in list(self._receivers.items()):
-            if served.session == session:
+        for number, server_receiver in list(self._receivers.items()):
+            if server_receiver.session == session:
                 del self._receivers[number]
         for number, (owner, _) in list(self._senders.items()):
             if owner == session:
@@ -85,10 +85,10 @@ class Asked:
     # -- receivers -------------------------------------------------------------------------------------------------------
 
     def open_receiver(self, deadline: float | None, *, session: int, receiver: int, spec: ReceiverSpec) -> dict[str, Any]:
-        served = self._new_receiver(receiver)
-        served.session = session
-        served.receiver = opened = self._session(session).open_receiver(spec, served, deadline)
-        self._receivers[receiver] = served
+        server_receiver = self._new_receiver(receiver)
+        server_receiver.session = session
+        server_receiver.receiver = opened = self._session(session).open_receiver(spec, server_receiver, deadline)
+        self._receivers[receiver] = server_receiver
         return {
             "default_read_ahead": opened.default_read_ahead,
             "error_destination": opened.error_destination,
@@ -102,20 +102,20 @@ class Asked:
         return self._receiver(receiver).refuse(first, number, deadline)
 
     def close_receiver(self, deadline: float | None, *, receiver: int) -> None:
-        served = self._receivers.get(receiver)
-        if served is None:
+        server_receiver = self._receivers.get(receiver)
+        if server_receiver is None:
             return
-        served.receiver.close(deadline)
-        served.closed_by_client = True
-        if not served.unsettled:
+        server_receiver.receiver.close(deadline)
+        server_receiver.closed_by_client = True
+        if not server_receiver.unsettled:
             self._receivers.pop(receiver, None)
 
     def handing_over(self, deadline: float | None, *, receiver: int, tags: list[int]) -> None:
-        served = self._receivers.get(receiver)
-        if served is None:
+        server_receiver = self._receivers.get(receiver)
+        if server_receiver is None:
             return
-        arrivals = served.find(tags)
-        served.receiver.handing_over(arrivals)
+        arrivals = server_receiver.find(tags)
+        server_receiver.receiver.handing_over(arrivals)
         for arrival in arrivals:
             arrival.handed_over = True
 
@@ -125,18 +125,18 @@ class Asked:
         self._senders[sender] = session, self._session(session).open_sender(destination, deadline)
 
     def close_sender(self, deadline: float | None, *, sender: int) -> None:
-        found = self._senders.pop(sender, None)
-        if found is not None:
-            found[1].close(deadline)
+        record = self._senders.pop(sender, None)
+        if record is not None:
+            record[1].close(deadline)
 
     def send(
         self, deadline: float | None, *, sender: int, room: float | None, confirm: float | None, pieces: list[bytes]
     ) -> list[str]:
-        found = self._senders.get(sender)
-        if found is None:
+        record = self._senders.get(sender)
+        if record is None:
             raise IllegalStateError("this sender is closed")
         messages = [plain_content(envelope.decode(piece)) for piece in pieces]
-        receipts = found[1].send(messages, room_deadline=self._clock.deadline(room), confirm_timeout=confirm)
+        receipts = record[1].send(messages, room_deadline=self._clock.deadline(room), confirm_timeout=confirm)
         return [receipt.message_id for receipt in receipts]
 
     # -- administration --------------------------------------------------------------------------------------------------
@@ -149,16 +149,16 @@ class Asked:
     # -- by number -------------------------------------------------------------------------------------------------------
 
     def _session(self, number: int) -> TransportSession:
-        found = self._sessions.get(number)
-        if found is None:
+        session = self._sessions.get(number)
+        if session is None:
             raise IllegalStateError("this session is closed")
-        return found
+        return session
 
-    def _receiver(self, number: int) -> ServedReceiver:
-        found = self._receivers.get(number)
-        if found is None:
+    def _receiver(self, number: int) -> ServerReceiver:
+        receiver = self._receivers.get(number)
+        if receiver is None:
             raise IllegalStateError("this receiver is closed")
-        return found
+        return receiver
 
 
-QUESTIONS = frozenset(name for name in vars(Asked) if not name.startswith("_") and name != "do")
+REQUEST_NAMES = frozenset(name for name in vars(RequestHandler) if not name.startswith("_") and name != "handle")

@@ -20,8 +20,8 @@ from jmsclient.events import emit
 from jmsclient.system.sockets import PrivateListener
 from jmsclient.transport.contract import Transport
 from jmsclient_embedded.attach.frames import encode
-from jmsclient_embedded.attach.handshake import answer, check_greeting
-from jmsclient_embedded.attach.server_connection import Client, Lose, Welcome
+from jmsclient_embedded.attach.handshake import build_response, check_greeting
+from jmsclient_embedded.attach.server_connection import GreetingHandler, LoseTransport, ServerConnection
 from jmsclient_embedded.attach.values import error_to_json
 from jmsclient_embedded.broker.core import Broker
 from jmsclient_embedded.local.transport import EmbeddedTransport
@@ -40,34 +40,36 @@ def socket_path(store: Path) -> Path:
     return store.with_name(store.name + ".sock")
 
 
-def listening_for(broker: Broker, parameters: BrokerParameters) -> Listening | None:
+def create_attach_server(broker: Broker, parameters: BrokerParameters) -> AttachServer | None:
     """The socket of a broker, to be started; None where there is no store."""
     if parameters.store is None:
         return None
 
-    def welcome(said: dict[str, Any]) -> tuple[Transport, Lose, dict[str, Any]]:
-        check_greeting(said, parameters)
-        process = said.get("process")
+    def on_greeting(header: dict[str, Any]) -> tuple[Transport, LoseTransport, dict[str, Any]]:
+        check_greeting(header, parameters)
+        process = header.get("process")
         process = process if type(process) is int else None  # nobody relies on it, so nobody is refused for it
-        transport = EmbeddedTransport(broker, _AttachedListener(), _keep, client_id=said.get("client_id"), process=process)
-        return transport, transport.lose, answer(transport.peer, transport.capabilities)
+        transport = EmbeddedTransport(
+            broker, _AttachedListener(), _keep_broker_open, client_id=header.get("client_id"), process=process
+        )
+        return transport, transport.lose, build_response(transport.peer, transport.capabilities)
 
-    return Listening(parameters.store, broker.name or "default", broker.clock, welcome)
+    return AttachServer(parameters.store, broker.name or "default", broker.clock, on_greeting)
 
 
-class Listening:
-    """An open store's socket. `welcome` says who may attach. Thread-safe."""
+class AttachServer:
+    """An open store's socket. `on_greeting` says who may attach. Thread-safe."""
 
-    def __init__(self, store: Path, name: str, clock: Clock, welcome: Welcome) -> None:
+    def __init__(self, store: Path, name: str, clock: Clock, on_greeting: GreetingHandler) -> None:
         self.path = socket_path(store)
         self._store = store
         self._name = f"jmsclient-embedded-{name}"
         self._clock = clock
-        self._welcome = welcome
+        self._on_greeting = on_greeting
         self._lock = threading.Lock()  # guards `_clients`, `_closing` and the file
-        self._clients: dict[Client, float] = {}
+        self._clients: dict[ServerConnection, float] = {}
         self._closing = False
-        self._made = 0
+        self._client_count = 0
         self._listener: PrivateListener | None = None
         self._thread = threading.Thread(target=self._run, name=f"{self._name}-socket", daemon=True)
 
@@ -77,7 +79,7 @@ class Listening:
             with self._lock:
                 if self._closing:
                     return
-                self._listener = PrivateListener(self.path, _BACKLOG, self._tell_trouble)
+                self._listener = PrivateListener(self.path, _BACKLOG, self._report_accept_error)
         except OSError as error:
             text = f"store {str(self._store)!r} has no socket, so no other process can attach to it: {error}"
             emit("embedded", "socket_unavailable", text, level=logging.WARNING, path=str(self.path))
@@ -88,19 +90,19 @@ class Listening:
         """Remove the file, dismiss who is attached: what they hold goes back before this returns. A client that reads nothing is
         waited for `timeout` seconds at most, and never longer than DISMISS_TIMEOUT."""
         with self._lock:
-            before, self._closing = self._closing, True
-            if before or self._listener is None:
+            was_closing, self._closing = self._closing, True
+            if was_closing or self._listener is None:
                 return
             self._listener.stop()
-        limit = time.monotonic() + (DISMISS_TIMEOUT if timeout is None else min(timeout, DISMISS_TIMEOUT))
+        deadline = time.monotonic() + (DISMISS_TIMEOUT if timeout is None else min(timeout, DISMISS_TIMEOUT))
         if self._thread is not threading.current_thread():
-            self._thread.join(max(0.0, limit - time.monotonic()))
+            self._thread.join(max(0.0, deadline - time.monotonic()))
         with self._lock:
             clients = list(self._clients)
         for client in clients:
             client.dismiss(f"the process that held store {str(self._store)!r} has closed it")
         for client in clients:
-            client.end(limit)
+            client.end(deadline)
 
     def disown(self) -> None:
         """In the child of a fork: the socket and its file are the parent's."""
@@ -110,49 +112,55 @@ class Listening:
 
     def _run(self) -> None:
         assert self._listener is not None
-        self._listener.run(self._admit, self._cut_silent)
+        self._listener.run(self._admit, self._disconnect_overdue)
 
-    def _tell_trouble(self, error: Exception) -> None:
+    def _report_accept_error(self, error: Exception) -> None:
         text = f"store {str(self._store)!r}: an attaching process could not be accepted: {error}"
         emit("embedded", "client_not_accepted", text, level=logging.WARNING)
 
-    def _admit(self, connected: socket.socket) -> None:
-        self._made += 1
+    def _admit(self, sock: socket.socket) -> None:
+        self._client_count += 1
         with self._lock:
-            crowded = len(self._clients) >= MAX_CLIENTS
-        if crowded:
-            _turn_away(connected, f"{MAX_CLIENTS} processes are attached to store {str(self._store)!r} already; try again later")
+            is_full = len(self._clients) >= MAX_CLIENTS
+        if is_full:
+            _refuse(sock, f"{MAX_CLIENTS} processes are attached to store {str(self._store)!r} already; try again later")
             return
-        client = Client(connected, f"{self._name}-client-{self._made}", self._clock, welcome=self._welcome, gone=self._gone)
+        client = ServerConnection(
+            sock,
+            f"{self._name}-client-{self._client_count}",
+            self._clock,
+            on_greeting=self._on_greeting,
+            on_closed=self._remove_client,
+        )
         with self._lock:
             self._clients[client] = time.monotonic() + HELLO_TIMEOUT
         try:
             client.wire.start()
         except RuntimeError:
-            self._gone(client)
-            client.wire.cut()
-            connected.close()
+            self._remove_client(client)
+            client.wire.abort()
+            sock.close()
             raise
 
-    def _cut_silent(self) -> float | None:
+    def _disconnect_overdue(self) -> float | None:
         """Cut off who has not said hello in time; seconds until the next is due."""
         now = time.monotonic()
         waits = []
         with self._lock:
-            silent = [(client, due) for client, due in self._clients.items() if not client.greeted]
-        for client, due in silent:
+            ungreeted = [(client, due) for client, due in self._clients.items() if not client.greeted]
+        for client, due in ungreeted:
             if due <= now:
-                client.wire.cut()
+                client.wire.abort()
             else:
                 waits.append(due - now)
         return min(waits, default=None)
 
-    def _gone(self, client: Client) -> None:
+    def _remove_client(self, client: ServerConnection) -> None:
         with self._lock:
             self._clients.pop(client, None)
 
 
-def _keep(broker: Broker, deadline: float | None) -> None:
+def _keep_broker_open(broker: Broker, deadline: float | None) -> None:
     """Leave the broker open: its lifetime depends only on the process that opened the store."""
 
 
@@ -164,12 +172,12 @@ class _AttachedListener:
         itself."""
 
 
-def _turn_away(connected: socket.socket, text: str) -> None:
+def _refuse(sock: socket.socket, text: str) -> None:
     refusal: dict[str, Any] = {"refused": error_to_json(StoreInUseError(text))}
     try:
-        connected.settimeout(1.0)
-        connected.sendall(encode(refusal))
+        sock.settimeout(1.0)
+        sock.sendall(encode(refusal))
     except OSError:  # it left already
         pass
     finally:
-        connected.close()
+        sock.close()

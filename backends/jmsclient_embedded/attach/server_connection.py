@@ -19,8 +19,8 @@ from jmsclient.errors import JmsClientError
 from jmsclient.events import emit, logger_of
 from jmsclient.transport.contract import Transport
 from jmsclient_embedded.attach.frames import FRAME_LIMIT, HELLO_LIMIT, Frame, FrameReader, ProtocolError, encode
-from jmsclient_embedded.attach.requests import Asked
-from jmsclient_embedded.attach.server_receiver import ServedReceiver
+from jmsclient_embedded.attach.requests import RequestHandler
+from jmsclient_embedded.attach.server_receiver import ServerReceiver
 from jmsclient_embedded.attach.values import error_to_json, from_json, to_json
 from jmsclient_embedded.attach.wire import Wire
 
@@ -32,138 +32,144 @@ LOSE_TIMEOUT = 5.0
 _logger = logger_of("embedded")
 
 
-Lose = Callable[[], None]
-Welcome = Callable[[dict[str, Any]], tuple[Transport, Lose, dict[str, Any]]]
+LoseTransport = Callable[[], None]
+GreetingHandler = Callable[[dict[str, Any]], tuple[Transport, LoseTransport, dict[str, Any]]]
 """From what a client says of itself to its transport, the call that takes all of that back, and the answer. Raises JmsClientError
 where it is refused."""
 
 
-class Client:
+class ServerConnection:
     """One attached process. `gone` is called once, when everything of it has gone back. Thread-safe."""
 
     def __init__(
-        self, connected: socket.socket, name: str, clock: Clock, *, welcome: Welcome, gone: Callable[[Client], None]
+        self,
+        sock: socket.socket,
+        name: str,
+        clock: Clock,
+        *,
+        on_greeting: GreetingHandler,
+        on_closed: Callable[[ServerConnection], None],
     ) -> None:
         self.name = name
         self.greeted = False
         self._refused = False
         self._clock = clock
-        self._welcome = welcome
-        self._gone = gone
-        self._lose: Lose | None = None
-        self._lost = SystemWakeup()
-        self._asked: Asked
-        self._calls = ThreadPool(f"{name}-call")
-        self._sends = ThreadPool(f"{name}-call-send")  # they may all wait for room that only another call can make
+        self._on_greeting = on_greeting
+        self._on_closed = on_closed
+        self._lose_transport: LoseTransport | None = None
+        self._closed_signal = SystemWakeup()
+        self._handler: RequestHandler
+        self._call_pool = ThreadPool(f"{name}-call")
+        self._send_pool = ThreadPool(f"{name}-call-send")  # they may all wait for room that only another call can make
         self._tags = itertools.count(1)
-        self._receivers: dict[int, ServedReceiver] = {}
+        self._receivers: dict[int, ServerReceiver] = {}
         self._reader = FrameReader(HELLO_LIMIT)
-        self.wire = Wire(connected, name, reader=self._reader, on_frame=self._frame, on_end=self._ended)
+        self.wire = Wire(sock, name, reader=self._reader, on_frame=self._on_frame, on_end=self._on_end)
 
     def dismiss(self, text: str) -> None:
         """The holder closes the store: say so, and then no more. Does not wait."""
         self.wire.put(encode({"push": "bye", "text": text}))
         self.wire.finish()
 
-    def end(self, limit: float) -> None:
-        """After `dismiss`: until `limit` (monotonic) for what the client has not read yet; returns when everything of it has gone
+    def end(self, deadline: float) -> None:
+        """Until `deadline` for what the client has not read yet; returns when everything of it has gone
         back, LOSE_TIMEOUT seconds later at most."""
-        self.wire.flush(limit)
-        self._lost.wait(LOSE_TIMEOUT)
+        self.wire.flush(deadline)
+        self._closed_signal.wait(LOSE_TIMEOUT)
 
     # -- the reading thread --------------------------------------------------------------------------------------------
 
-    def _frame(self, frame: Frame) -> None:
+    def _on_frame(self, frame: Frame) -> None:
         try:
-            self._understand(frame)
+            self._dispatch(frame)
         except ProtocolError:
             raise
         except Exception as error:  # whatever it says, it ends this link and nothing else
             raise ProtocolError(f"{type(error).__name__}: {error}"[:300]) from error
 
-    def _understand(self, frame: Frame) -> None:
+    def _dispatch(self, frame: Frame) -> None:
         header = frame.header
         if self._refused:
             return
         if not self.greeted:
-            self._greet(header)
+            self._handle_greeting(header)
         elif "tell" in header:
-            getattr(self, _TELLS[header["tell"]])(**header["with"])
-        elif header["ask"] in _AT_ONCE:
-            self._answer(frame)
-        elif len(self._calls) + len(self._sends) >= MAX_WAITING:
+            getattr(self, _COMMANDS[header["tell"]])(**header["with"])
+        elif header["ask"] in _INLINE_REQUESTS:
+            self._respond(frame)
+        elif len(self._call_pool) + len(self._send_pool) >= MAX_WAITING:
             raise ProtocolError(f"too many pending requests (the limit is {MAX_WAITING})")
         else:
-            (self._sends if header["ask"] == "send" else self._calls).submit(lambda: self._answer(frame))
+            (self._send_pool if header["ask"] == "send" else self._call_pool).submit(lambda: self._respond(frame))
 
-    def _greet(self, hello: dict[str, Any]) -> None:
+    def _handle_greeting(self, hello: dict[str, Any]) -> None:
         if "hello" not in hello:
             raise ProtocolError("it sent no handshake")
         try:
-            transport, self._lose, answer = self._welcome(hello)
+            transport, self._lose_transport, response = self._on_greeting(hello)
         except JmsClientError as error:
             self._refused = True
             self.wire.put(encode({"refused": error_to_json(error)}))
             self.wire.finish()
             return
-        self._asked = Asked(transport, self._clock, self._receivers, self._new_receiver)
+        self._handler = RequestHandler(transport, self._clock, self._receivers, self._new_receiver)
         self._reader.limit = FRAME_LIMIT
         self.greeted = True
-        self.wire.put(encode({"hello": answer}))
+        self.wire.put(encode({"hello": response}))
 
-    def _ended(self, error: Exception | None) -> None:
+    def _on_end(self, error: Exception | None) -> None:
         if isinstance(error, ProtocolError):
             text = f"an attached process sent an invalid request and was disconnected: {error}"
             emit("embedded", "client_not_understood", text, level=logging.WARNING, client=self.name)
         try:
-            if self._lose is not None:
-                self._lose()
+            if self._lose_transport is not None:
+                self._lose_transport()
         finally:
-            self._gone(self)
-            self._lost.wake()
-            self._calls.end(CALLS_TIMEOUT)
-            self._sends.end(CALLS_TIMEOUT)
+            self._on_closed(self)
+            self._closed_signal.wake()
+            self._call_pool.end(CALLS_TIMEOUT)
+            self._send_pool.end(CALLS_TIMEOUT)
 
     # -- what a client tells: at once, in order --------------------------------------------------------------------------
 
-    def _tell_request(self, *, receiver: int, count: int) -> None:
-        served = self._receivers.get(receiver)
-        if served is not None:  # else it was closed meanwhile
-            served.receiver.request(int(count))
+    def _on_request(self, *, receiver: int, count: int) -> None:
+        server_receiver = self._receivers.get(receiver)
+        if server_receiver is not None:  # else it was closed meanwhile
+            server_receiver.receiver.request(int(count))
 
-    def _tell_settle(self, *, receiver: int, tags: list[int], outcome: Any) -> None:
-        served = self._receivers.get(receiver)
-        if served is None:
+    def _on_settle(self, *, receiver: int, tags: list[int], outcome: Any) -> None:
+        server_receiver = self._receivers.get(receiver)
+        if server_receiver is None:
             return  # its session has ended, and took everything back
-        served.receiver.settle(served.take(tags), from_json(outcome))
-        if served.closed_by_client and not served.unsettled:
+        server_receiver.receiver.settle(server_receiver.take(tags), from_json(outcome))
+        if server_receiver.closed_by_client and not server_receiver.unsettled:
             self._receivers.pop(receiver, None)  # or close_receiver has just done so
 
-    def _tell_seen(self, *, receiver: int, tags: list[int], seen: bool) -> None:
-        served = self._receivers.get(receiver)
-        for arrival in () if served is None else served.find(tags):
+    def _on_seen(self, *, receiver: int, tags: list[int], seen: bool) -> None:
+        server_receiver = self._receivers.get(receiver)
+        for arrival in () if server_receiver is None else server_receiver.find(tags):
             arrival.handed_over = bool(seen)
 
     # -- what it asks ----------------------------------------------------------------------------------------------------
 
-    def _answer(self, frame: Frame) -> None:
-        number = frame.header.get("id")
+    def _respond(self, frame: Frame) -> None:
+        request_id = frame.header.get("id")
         try:
-            value = self._asked.do(frame)
-            answer = encode({"answer": number, "value": to_json(value)})
+            value = self._handler.handle(frame)
+            response = encode({"answer": request_id, "value": to_json(value)})
         except Exception as error:  # noqa: BLE001  raised again at the client, whatever it is
             if not isinstance(error, JmsClientError):
                 _logger.warning("a call of an attached process failed: %r", error)
-            answer = encode({"answer": number, "error": error_to_json(error)})
-        self.wire.put(answer)
+            response = encode({"answer": request_id, "error": error_to_json(error)})
+        self.wire.put(response)
 
-    def _new_receiver(self, number: int) -> ServedReceiver:
-        return ServedReceiver(number, self.wire.put, lambda: next(self._tags), self._close_failed)
+    def _new_receiver(self, number: int) -> ServerReceiver:
+        return ServerReceiver(number, self.wire.put, lambda: next(self._tags), self._close_failed)
 
-    def _close_failed(self, served: ServedReceiver) -> None:
-        self._calls.submit(lambda: served.receiver.close(None))
+    def _close_failed(self, server_receiver: ServerReceiver) -> None:
+        self._call_pool.submit(lambda: server_receiver.receiver.close(None))
 
 
-_AT_ONCE = ("handing_over", "refuse")
+_INLINE_REQUESTS = ("handing_over", "refuse")
 """An application waits with a message in its hand; and no request may come in between."""
-_TELLS = {"request": "_tell_request", "settle": "_tell_settle", "seen": "_tell_seen"}
+_COMMANDS = {"request": "_on_request", "settle": "_on_settle", "seen": "_on_seen"}

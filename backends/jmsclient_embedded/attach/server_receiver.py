@@ -19,10 +19,10 @@ from jmsclient_embedded.attach.wire import Outgoing
 
 BATCH_BYTES = 1024 * 1024
 """Bytes of messages in one frame, unless one message alone is longer."""
-_Tagged = tuple[int, Arrival, bool]  # the tag, the delivery, whether it was sent settled
+_TaggedDelivery = tuple[int, Arrival, bool]  # the tag, the delivery, whether it was sent settled
 
 
-class ServedReceiver:
+class ServerReceiver:
     """A sink (see the contract). `next_tag` numbers the client's deliveries; `fail` is called where a message cannot be sent."""
 
     def __init__(
@@ -30,7 +30,7 @@ class ServedReceiver:
         number: int,
         put: Callable[[Outgoing], None],
         next_tag: Callable[[], int],
-        fail: Callable[[ServedReceiver], None],
+        fail: Callable[[ServerReceiver], None],
     ) -> None:
         self.number = number
         self.session = 0
@@ -39,7 +39,7 @@ class ServedReceiver:
         self.unsettled: dict[int, Arrival] = {}
         """The unsettled deliveries by tag; filled by whoever pushes, emptied on the client's reading thread: each step is one
         operation of the dict."""
-        self._last = 0
+        self._last_tag = 0
         self._put = put
         self._next_tag = next_tag
         self._fail = fail
@@ -50,27 +50,27 @@ class ServedReceiver:
     def delivered(self, batch: list[Arrival]) -> None:
         tagged = [(self._next_tag(), arrival, arrival.settled) for arrival in batch]
         self.unsettled.update([(tag, arrival) for tag, arrival, settled in tagged if not settled])
-        self._last = tagged[-1][0]
-        for part in _parts(tagged):
-            self._put(partial(self._frames, part))
+        self._last_tag = tagged[-1][0]
+        for part in _split_batch(tagged):
+            self._put(partial(self._encode_frames, part))
 
     def closed(self, error: Exception | None) -> None:
-        self._put(encode(self._push("closed", error=None if error is None else error_to_json(error))))
+        self._put(encode(self._push_header("closed", error=None if error is None else error_to_json(error))))
 
     def recall(self) -> None:
-        self._put(encode(self._push("recall")))
+        self._put(encode(self._push_header("recall")))
 
     # -- what the client says of it ------------------------------------------------------------------------------------
 
-    def refuse(self, first: int, number: int, deadline: float | None) -> tuple[int, int]:
-        """As `Receiver.refuse`, for what was tagged `first` or later, of which the client has `number`. How much demand ended, and
+    def refuse(self, first: int, received_count: int, deadline: float | None) -> tuple[int, int]:
+        """For what was tagged `first` or later, of which the client has `received_count`. How much demand ended, and
         the last tag of what it is to ignore, for that is on its way and has gone back."""
-        behind = self._take_from(first)
-        ended = self.receiver.refuse(behind) or 0
+        refused = self._take_from(first)
+        withdrawn = self.receiver.refuse(refused) or 0
         self.receiver.drain(deadline)  # returns when nobody is inside `delivered`
         late = self._take_from(first)
         self.receiver.settle(late, RELEASE)
-        return ended + len(behind) + len(late) - number, self._last
+        return withdrawn + len(refused) + len(late) - received_count, self._last_tag
 
     def _take_from(self, first: int) -> list[Arrival]:
         return self.take([tag for tag in tuple(self.unsettled) if tag >= first])
@@ -85,45 +85,47 @@ class ServedReceiver:
 
     # -- on the writing thread -----------------------------------------------------------------------------------------
 
-    def _push(self, what: str, **more: object) -> dict[str, object]:
-        return {"push": what, "receiver": self.number, **more}
+    def _push_header(self, kind: str, **fields: object) -> dict[str, object]:
+        return {"push": kind, "receiver": self.number, **fields}
 
-    def _frames(self, tagged: list[_Tagged]) -> bytes:
-        there = self.unsettled
-        tagged = [one for one in tagged if one[2] or one[0] in there]  # else it was refused meanwhile
+    def _encode_frames(self, tagged: list[_TaggedDelivery]) -> bytes:
+        unsettled = self.unsettled
+        tagged = [delivery for delivery in tagged if delivery[2] or delivery[0] in unsettled]  # else it was refused meanwhile
         if self._failed or not tagged:
             return b""
         try:
-            return b"".join(encode(self._push("delivered", messages=heads), pieces) for heads, pieces in _batches(tagged))
+            return b"".join(
+                encode(self._push_header("delivered", messages=headers), pieces) for headers, pieces in _encode_batches(tagged)
+            )
         except MessageFormatError as error:  # all of them stay unsettled, and go back when the session ends
             self._failed = True
             self._fail(self)
-            return encode(self._push("closed", error=error_to_json(error)))
+            return encode(self._push_header("closed", error=error_to_json(error)))
 
 
-def _parts(tagged: list[_Tagged]) -> list[list[_Tagged]]:
+def _split_batch(tagged: list[_TaggedDelivery]) -> list[list[_TaggedDelivery]]:
     """Cut a batch into pieces that are encoded one after the other, so that what is refused meanwhile is not encoded."""
     if sum(arrival.size for _, arrival, _ in tagged) <= BATCH_BYTES:
         return [tagged]
-    return [[one] for one in tagged]
+    return [[delivery] for delivery in tagged]
 
 
-def _batches(tagged: list[_Tagged]) -> Iterator[tuple[list[object], list[bytes]]]:
-    heads: list[object] = []
+def _encode_batches(tagged: list[_TaggedDelivery]) -> Iterator[tuple[list[object], list[bytes]]]:
+    headers: list[object] = []
     pieces: list[bytes] = []
     size = 0
     for tag, arrival, settled in tagged:
         piece = envelope.encode(arrival.content)
         if pieces and size + len(piece) > BATCH_BYTES:
-            yield heads, pieces
-            heads, pieces, size = [], [], 0
-        heads.append(_head(tag, arrival, settled))
+            yield headers, pieces
+            headers, pieces, size = [], [], 0
+        headers.append(_message_header(tag, arrival, settled))
         pieces.append(piece)
         size += len(piece)
-    yield heads, pieces
+    yield headers, pieces
 
 
-def _head(tag: int, arrival: Arrival, settled: bool) -> list[object]:
+def _message_header(tag: int, arrival: Arrival, settled: bool) -> list[object]:
     return [
         tag,
         arrival.delivery_count,

@@ -26,8 +26,8 @@ from jmsclient.transport.contract import Outcome, ReceiverSpec, Verb
 from jmsclient_embedded.attach.frames import ProtocolError
 
 _RECORDS = {
-    one.__name__: one
-    for one in (
+    cls.__name__: cls
+    for cls in (
         Capabilities,
         DestinationStatistics,
         ManagementResult,
@@ -38,11 +38,11 @@ _RECORDS = {
         ReceiverSpec,
     )
 }
-_CHOICES: dict[str, type[Enum]] = {one.__name__: one for one in (DefaultReadAhead, Verb)}
-_ERRORS = {name: one for name, one in vars(errors).items() if isinstance(one, type) and issubclass(one, JmsClientError)} | {
-    one.__name__: one for one in (TypeError, ValueError)
+_ENUMS: dict[str, type[Enum]] = {cls.__name__: cls for cls in (DefaultReadAhead, Verb)}
+_ERRORS = {name: cls for name, cls in vars(errors).items() if isinstance(cls, type) and issubclass(cls, JmsClientError)} | {
+    cls.__name__: cls for cls in (TypeError, ValueError)
 }
-_LATEST = 1e12
+_MAX_TIMESTAMP = 1e12
 """Seconds since 1970, in 30,000 years."""
 
 
@@ -51,7 +51,7 @@ def _is_text(value: Any) -> bool:
 
 
 def _is_time(value: Any) -> bool:
-    return type(value) in (int, float) and (0 <= value < _LATEST or value == math.inf)
+    return type(value) in (int, float) and (0 <= value < _MAX_TIMESTAMP or value == math.inf)
 
 
 def _is_priority(value: Any) -> bool:
@@ -62,7 +62,7 @@ def _is_json_type(value: Any) -> bool:
     return isinstance(value, str) and json_type(value) == value
 
 
-_HEADERS: dict[str, Callable[[Any], bool]] = {
+_HEADER_CHECKS: dict[str, Callable[[Any], bool]] = {
     **dict.fromkeys(("destination", "correlation_id", "reply_to", "type"), _is_text),
     "content_type": _is_json_type,
     **dict.fromkeys(("timestamp", "expiration", "delivery_time"), _is_time),
@@ -80,45 +80,45 @@ def to_json(value: Any) -> Any:
     if isinstance(value, Enum):
         return {"choice": [type(value).__name__, value.value]}
     if isinstance(value, list):
-        return [to_json(one) for one in value]
+        return [to_json(item) for item in value]
     if isinstance(value, tuple):
-        return {"tuple": [to_json(one) for one in value]}
+        return {"tuple": [to_json(item) for item in value]}
     if isinstance(value, Mapping):
-        return {"map": [[to_json(key), to_json(one)] for key, one in value.items()]}
+        return {"map": [[to_json(key), to_json(item)] for key, item in value.items()]}
     if is_dataclass(value) and type(value).__name__ in _RECORDS:
-        return {"record": [type(value).__name__, {one.name: to_json(getattr(value, one.name)) for one in fields(value)}]}
+        return {"record": [type(value).__name__, {field.name: to_json(getattr(value, field.name)) for field in fields(value)}]}
     raise ConfigurationError(f"a value of type {type(value).__name__} cannot be sent to the process that holds the store")
 
 
 def from_json(data: Any) -> Any:
     """The value again. Raises ProtocolError for what is none."""
     if isinstance(data, list):
-        return [from_json(one) for one in data]
+        return [from_json(item) for item in data]
     if not isinstance(data, dict):
         return data
     try:
-        ((what, inner),) = data.items()
-        return _READERS[what](inner)
+        ((kind, payload),) = data.items()
+        return _DECODERS[kind](payload)
     except ProtocolError:
         raise
     except (TypeError, ValueError, LookupError, AttributeError, ArithmeticError, RecursionError) as error:
         raise ProtocolError(f"invalid encoded value: {error!r}"[:200]) from error
 
 
-def _record(inner: Any) -> Any:
+def _decode_record(payload: Any) -> Any:
     """A record; what a newer peer has more of is left out, what an older one lacks has its default."""
-    name, given = inner
+    name, values = payload
     kind = _RECORDS[name]
-    known = {one.name for one in fields(kind)}
-    return kind(**{key: from_json(value) for key, value in given.items() if key in known})
+    known = {field.name for field in fields(kind)}
+    return kind(**{key: from_json(value) for key, value in values.items() if key in known})
 
 
-_READERS: dict[str, Callable[[Any], Any]] = {
-    "destination": lambda inner: parse_destination(str(inner)),
-    "choice": lambda inner: _CHOICES[inner[0]](inner[1]),
-    "tuple": lambda inner: tuple(from_json(list(inner))),
-    "map": lambda inner: {from_json(key): from_json(value) for key, value in inner},
-    "record": _record,
+_DECODERS: dict[str, Callable[[Any], Any]] = {
+    "destination": lambda payload: parse_destination(str(payload)),
+    "choice": lambda payload: _ENUMS[payload[0]](payload[1]),
+    "tuple": lambda payload: tuple(from_json(list(payload))),
+    "map": lambda payload: {from_json(key): from_json(value) for key, value in payload},
+    "record": _decode_record,
 }
 
 
@@ -128,7 +128,7 @@ def error_to_json(error: Exception) -> list[Any]:
     if _ERRORS.get(name) is not type(error):
         return ["JmsClientError", [f"{name}: {error}"]]
     try:
-        return [name, [to_json(one) for one in error.args]]
+        return [name, [to_json(argument) for argument in error.args]]
     except ConfigurationError:
         return [name, [str(error)]]
 
@@ -137,17 +137,17 @@ def error_from_json(data: Any) -> Exception:
     """The error again, of the same class with the same arguments. Raises ProtocolError for what is none."""
     try:
         name, arguments = data
-        error: Exception = _ERRORS[name](*[from_json(one) for one in arguments])
-    except (TypeError, ValueError, LookupError, AttributeError, RecursionError) as wrong:
-        raise ProtocolError(f"invalid encoded error: {wrong!r}"[:200]) from wrong
+        error: Exception = _ERRORS[name](*[from_json(argument) for argument in arguments])
+    except (TypeError, ValueError, LookupError, AttributeError, RecursionError) as cause:
+        raise ProtocolError(f"invalid encoded error: {cause!r}"[:200]) from cause
     return error
 
 
 def plain_content(content: Content) -> PlainContent:
     """A message as a sender takes it, from one read off an envelope. Raises MessageFormatError for what no sender would give."""
-    headers = {name: value for name in _HEADERS if (value := content.header(name)) is not None}
+    headers = {name: value for name in _HEADER_CHECKS if (value := content.header(name)) is not None}
     for name, value in headers.items():
-        if not _HEADERS[name](value):
+        if not _HEADER_CHECKS[name](value):
             raise MessageFormatError(f"header {name} of a message cannot be {value!r}"[:300])
     wire = content.wire_details()
     if wire is not None:

@@ -25,7 +25,7 @@ FLUSH_TIMEOUT = 10.0
 """Seconds that the end of a link waits for a peer that does not read."""
 JOIN_TIMEOUT = 5.0
 """Seconds that it then waits for the reading thread, which acts on the last that came."""
-_THREADS = 2
+_THREAD_COUNT = 2
 _logger = logger_of("embedded")
 
 Outgoing = bytes | Callable[[], bytes]
@@ -37,30 +37,30 @@ class Wire:
 
     def __init__(
         self,
-        connected: socket.socket,
+        sock: socket.socket,
         name: str,
         *,
         reader: FrameReader,
         on_frame: Callable[[Frame], None],
         on_end: Callable[[Exception | None], None],
     ) -> None:
-        self._socket = connected
+        self._socket = sock
         self._reader = reader
         self._on_frame = on_frame
         self._on_end = on_end
         self._outgoing: deque[Outgoing] = deque()
         self._wakeup = SystemWakeup()
-        self._ending = False
-        self._running = _THREADS
-        self._lock = threading.Lock()  # guards `_running` only
-        self._writer = threading.Thread(target=self._write_all, name=f"{name}-write", daemon=True)
-        self._readers = threading.Thread(target=self._read_all, name=f"{name}-read", daemon=True)
+        self._finishing = False
+        self._running_threads = _THREAD_COUNT
+        self._lock = threading.Lock()  # guards `_running_threads` only
+        self._write_thread = threading.Thread(target=self._write_all, name=f"{name}-write", daemon=True)
+        self._read_thread = threading.Thread(target=self._read_all, name=f"{name}-read", daemon=True)
         disown_after_fork(self)
 
     def start(self) -> None:
         """Read and write from now on."""
-        self._writer.start()
-        self._readers.start()
+        self._write_thread.start()
+        self._read_thread.start()
 
     def put(self, item: Outgoing) -> None:
         """Have it written after what was put before; a call is made by the writing thread and gives the bytes. Never blocks, never
@@ -70,22 +70,22 @@ class Wire:
 
     def finish(self) -> None:
         """Write what was put and then no more; what the other side says is still read. Any thread; does not wait."""
-        self._ending = True
+        self._finishing = True
         self._wakeup.wake()
 
     def end(self, timeout: float | None) -> None:
         """Write what was put, then close; what cannot be written within `timeout` seconds (None: FLUSH_TIMEOUT) is not. Joins the
         threads, but for the one that calls."""
         self.flush(time.monotonic() + (FLUSH_TIMEOUT if timeout is None else timeout))
-        self._join(self._readers, time.monotonic() + JOIN_TIMEOUT)
+        self._join(self._read_thread, time.monotonic() + JOIN_TIMEOUT)
 
-    def flush(self, limit: float) -> None:
-        """Write what was put, until `limit` (monotonic) at most, then cut."""
+    def flush(self, deadline: float) -> None:
+        """Write what was put, until `deadline` (monotonic) at most, then cut."""
         self.finish()
-        self._join(self._writer, limit)
-        self.cut()
+        self._join(self._write_thread, deadline)
+        self.abort()
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """Close it now, as a cable that is pulled; the threads end by themselves. Any thread."""
         self.finish()
         try:
@@ -102,22 +102,22 @@ class Wire:
     def _write_all(self) -> None:
         try:
             while True:
-                data = self._gather()
+                data = self._take_outgoing()
                 if data:
                     self._socket.sendall(data)
-                elif self._ending:
+                elif self._finishing:
                     break
                 else:
                     self._wakeup.wait()
         except OSError:  # the other side takes no more; what it has said is still read to its end
-            self._ending = True
+            self._finishing = True
         except Exception:  # a fault of ours: the other side sees that nothing more comes, and ends it
-            self._ending = True
+            self._finishing = True
             _logger.exception("outgoing data could not be encoded as a frame")
         finally:
             self._thread_ended(socket.SHUT_WR)
 
-    def _gather(self) -> bytes:
+    def _take_outgoing(self) -> bytes:
         parts: list[bytes] = []
         size = 0
         while self._outgoing and size < WRITE_BYTES:
@@ -145,8 +145,8 @@ class Wire:
 
     def _thread_ended(self, how: int) -> None:
         with self._lock:
-            self._running -= 1
-            last = not self._running
+            self._running_threads -= 1
+            last = not self._running_threads
         try:
             self._socket.shutdown(how)
         except OSError:
@@ -154,6 +154,6 @@ class Wire:
         if last:
             self._socket.close()
 
-    def _join(self, thread: threading.Thread, limit: float) -> None:
+    def _join(self, thread: threading.Thread, deadline: float) -> None:
         if thread is not threading.current_thread() and thread.ident is not None:
-            thread.join(max(0.0, limit - time.monotonic()))
+            thread.join(max(0.0, deadline - time.monotonic()))

@@ -20,11 +20,11 @@ from jmsclient.errors import (
 )
 from jmsclient.message import Content
 from jmsclient_embedded.broker.dispatcher import Dispatcher
-from jmsclient_embedded.broker.executor import StepAnswer
+from jmsclient_embedded.broker.executor import StepFuture
 from jmsclient_embedded.broker.store_writer import StoreWriter
-from jmsclient_embedded.pauses import Flags, refusal
-from jmsclient_embedded.queues.consumer import Group
-from jmsclient_embedded.queues.dispatch_queue import QueueLine
+from jmsclient_embedded.pauses import Flags, describe_send_pauses
+from jmsclient_embedded.queues.consumer import BrokerSession
+from jmsclient_embedded.queues.dispatch_queue import DispatchQueue
 from jmsclient_embedded.queues.entry import QueueEntry, new_entries
 from jmsclient_embedded.queues.quota import Quota
 from jmsclient_embedded.queues.transaction import SentPart
@@ -39,7 +39,7 @@ class Route(Protocol):
     @property
     def flags(self) -> Flags: ...
     @property
-    def above(self) -> Sequence[Flags]: ...
+    def parent_flags(self) -> Sequence[Flags]: ...
     @property
     def production_paused(self) -> bool: ...
     @property
@@ -47,7 +47,7 @@ class Route(Protocol):
     @property
     def quota(self) -> Quota | None: ...
 
-    def lines_for(self, content: Content, origin: object) -> Sequence[QueueLine]: ...
+    def queues_for(self, content: Content, origin: object) -> Sequence[DispatchQueue]: ...
 
 
 class OngoingSend:
@@ -61,28 +61,28 @@ class OngoingSend:
         route: Route,
         contents: Sequence[Content],
         columns: Sequence[Columns | None] | None,
-        group: Group,
-        answer: StepAnswer[None],
+        broker_session: BrokerSession,
+        future: StepFuture[None],
     ) -> None:
         self.entered = 0
         self.error: JmsClientError | None = None
         """Why the send ended before all its messages were there and stored."""
         self.stored = len(contents)
         """How many of those that entered are stored, or need not be."""
-        self.group = group
+        self.broker_session = broker_session
         self.route = route
-        self.answer = answer
-        self.room: StepAnswer[None] | None = None
+        self.future = future
+        self.admitted: StepFuture[None] | None = None
         """Where the send waits for room: given when it waits no more."""
         self._admission = admission
         self.contents = contents
         self._columns = columns
-        self._writes = 0
-        self._given_up = False
+        self._pending_writes = 0
+        self._cancelled = False
 
     def try_to_enter(self) -> bool:
         """Enter as many messages as there is room for, in order. True where the send need not wait any more."""
-        if self._given_up:  # struck while it was being handed over to the broker
+        if self._cancelled:  # struck while it was being handed over to the broker
             return True
         if self.route.insertion_paused:
             return False
@@ -93,9 +93,9 @@ class OngoingSend:
             return True
         return False
 
-    def give_up(self) -> None:
+    def cancel(self) -> None:
         """Wait for room no longer (T3). What entered stays, and `answer` is given when it is stored."""
-        self._given_up = True
+        self._cancelled = True
         quota = self.route.quota
         if quota is not None and self in quota.waiting:
             quota.waiting.remove(self)
@@ -106,35 +106,35 @@ class OngoingSend:
         """The send ends with `error`: its session is gone, or the room that it waited for."""
         if self.error is None:
             self.error = error
-        self.give_up()
+        self.cancel()
 
     @property
-    def held_back(self) -> bool:
+    def is_paused(self) -> bool:
         """Whether the send waits for the end of a pause, and not for room."""
         return self.route.insertion_paused
 
     def begin_write(self) -> Callable[[JmsClientError | None], None]:
         """A part of the send goes to the store. Returns what is to be called when it is written, with the error where it is not."""
         first = self.entered
-        self._writes += 1
+        self._pending_writes += 1
         return lambda error: self._end_write(first, error)
 
     def _end_write(self, first: int, error: JmsClientError | None) -> None:
-        self._writes -= 1
+        self._pending_writes -= 1
         if error is not None:
             self.stored = min(self.stored, first)
             self.fail(error)  # what waits for room is not sent: it would be there without what was to come before it
         self._finish()
 
     def _stop_waiting(self) -> None:
-        if self.room is not None:
-            self._admission.waits_no_more(self)
-            self.room.set_result()
+        if self.admitted is not None:
+            self._admission.remove_waiter(self)
+            self.admitted.set_result()
         self._finish()
 
     def _finish(self) -> None:
-        if not self._writes and (self._given_up or self.entered == len(self.contents)):
-            self.answer.set_result()
+        if not self._pending_writes and (self._cancelled or self.entered == len(self.contents)):
+            self.future.set_result()
 
 
 class Admission:
@@ -150,27 +150,26 @@ class Admission:
 
     # -- a send -----------------------------------------------------------------------------------------------------
 
-    def begin(self, sending: OngoingSend, *, may_wait: bool) -> None:
+    def begin(self, send: OngoingSend, *, may_wait: bool) -> None:
         """Begin a send. Raises DestinationPausedError; ResourceAllocationError for a message that can never fit, or where there is
         no room and it may not wait."""
-        route = sending.route
-        if sending.group.closing:
+        route = send.route
+        if send.broker_session.closing:
             raise IllegalStateError("the session is closed; nothing was sent")
         if route.production_paused:
-            raise DestinationPausedError(
-                f"{route.destination.address}: {refusal((route.flags, *route.above))}; nothing was sent; try again after a resume"
-            )
+            reason = describe_send_pauses((route.flags, *route.parent_flags))
+            raise DestinationPausedError(f"{route.destination.address}: {reason}; nothing was sent; try again after a resume")
         quota = route.quota
         if quota is not None:
-            self._check_size(route, quota, sending.contents)
-        if (quota is not None and quota.must_wait()) or not sending.try_to_enter():
+            self._check_size(route, quota, send.contents)
+        if (quota is not None and quota.must_wait()) or not send.try_to_enter():
             assert quota is not None
             if may_wait:
-                sending.room = sending.answer.another()
-                quota.waiting.append(sending)
-                self._waiting[sending] = None
-            elif sending.entered:
-                sending.give_up()
+                send.admitted = send.future.another()
+                quota.waiting.append(send)
+                self._waiting[send] = None
+            elif send.entered:
+                send.cancel()
             else:
                 raise ResourceAllocationError(
                     f"{route.destination.address}: the quota is full and the send may not wait; nothing was sent"
@@ -179,67 +178,77 @@ class Admission:
     def _check_size(self, route: Route, quota: Quota, contents: Sequence[Content]) -> None:
         for content in contents:
             size = getattr(content, "size", 0)
-            if not quota.fits_ever(size):
+            if not quota.can_ever_fit(size):
                 raise MessageTooLargeError(
                     f"{route.destination.address}: a message of {size} bytes can never fit into a quota of "
                     f"{quota.messages_maximum} messages and {quota.bytes_maximum} bytes (-1: no maximum); nothing was sent"
                 )
 
-    def enter(self, sending: OngoingSend, contents: Sequence[Content], columns: Sequence[Columns | None] | None, first: int) -> int:
+    def enter(self, send: OngoingSend, contents: Sequence[Content], columns: Sequence[Columns | None] | None, first: int) -> int:
         """T7 or T4 for `contents` from `first` on, as far as there is room; returns how many are there now."""
-        quota = sending.route.quota
-        transaction = sending.group.transaction
-        if quota is None and transaction is None and isinstance(sending.route, QueueLine):
-            self._enter_queue(sending, sending.route, contents, columns)
+        quota = send.route.quota
+        transaction = send.broker_session.transaction
+        if quota is None and transaction is None and isinstance(send.route, DispatchQueue):
+            self._enter_queue(send, send.route, contents, columns)
             return len(contents)
-        parts: dict[QueueLine, tuple[list[QueueEntry], list[Columns | None]]] = {}
+        parts: dict[DispatchQueue, tuple[list[QueueEntry], list[Columns | None]]] = {}
         copies = size = 0
         index = first
         for index in range(first, len(contents)):
             content = contents[index]
-            lines = sending.route.lines_for(content, sending.group.origin)
-            one = getattr(content, "size", 0)
-            if quota is not None and lines and not quota.room_for(copies + len(lines), size + one * len(lines)):
+            dispatch_queues = send.route.queues_for(content, send.broker_session.origin)
+            message_size = getattr(content, "size", 0)
+            if (
+                quota is not None
+                and dispatch_queues
+                and not quota.has_capacity(copies + len(dispatch_queues), size + message_size * len(dispatch_queues))
+            ):
                 break
-            copies += len(lines)
-            size += one * len(lines)
-            one_row = None if columns is None else columns[index]
-            for line in lines:
-                entries, written = parts.setdefault(line, ([], []))
-                stored = one_row is not None and line.stored
+            copies += len(dispatch_queues)
+            size += message_size * len(dispatch_queues)
+            row = None if columns is None else columns[index]
+            for dispatch_queue in dispatch_queues:
+                entries, rows = parts.setdefault(dispatch_queue, ([], []))
+                stored = row is not None and dispatch_queue.stored
                 entries.append(QueueEntry(self._dispatcher.next_sequence(), content, stored=stored))
-                written.append(one_row if stored else None)
+                rows.append(row if stored else None)
         else:
             index = len(contents)
-        for line, (entries, written) in parts.items():
-            self._put(sending, line, entries, written)
+        for dispatch_queue, (entries, rows) in parts.items():
+            self._put(send, dispatch_queue, entries, rows)
         if transaction is not None:
-            transaction.sent += [SentPart(line, *part) for line, part in parts.items()]
+            transaction.sent += [SentPart(dispatch_queue, *part) for dispatch_queue, part in parts.items()]
         return index
 
     def _enter_queue(
-        self, sending: OngoingSend, line: QueueLine, contents: Sequence[Content], columns: Sequence[Columns | None] | None
+        self,
+        send: OngoingSend,
+        dispatch_queue: DispatchQueue,
+        contents: Sequence[Content],
+        columns: Sequence[Columns | None] | None,
     ) -> None:
         """All of them into one queue that has room for any number: what nearly every stored message does."""
-        if line.stored and isinstance(columns, TextColumns) and columns.texts.untouched:
-            self._store_writer.send_texts(line, columns, self._dispatcher.reserve, sending.begin_write())
+        if dispatch_queue.stored and isinstance(columns, TextColumns) and columns.texts.untouched:
+            self._store_writer.send_texts(dispatch_queue, columns, self._dispatcher.reserve, send.begin_write())
             return
-        written = columns if columns is not None and line.stored else [None] * len(contents)
-        entries = new_entries(contents, [one is not None for one in written], self._dispatcher.sequence.__next__)
-        self._put(sending, line, entries, written)
+        rows = columns if columns is not None and dispatch_queue.stored else [None] * len(contents)
+        entries = new_entries(contents, [row is not None for row in rows], self._dispatcher.sequence.__next__)
+        self._put(send, dispatch_queue, entries, rows)
 
-    def _put(self, sending: OngoingSend, line: QueueLine, entries: list[QueueEntry], written: Sequence[Columns | None]) -> None:
-        if sending.group.transaction is not None:
-            line.queue.begin_send(entries, transacted=True)
-        elif any(one is not None for one in written):
-            self._store_writer.send(line, entries, written, sending.begin_write())
+    def _put(
+        self, send: OngoingSend, dispatch_queue: DispatchQueue, entries: list[QueueEntry], rows: Sequence[Columns | None]
+    ) -> None:
+        if send.broker_session.transaction is not None:
+            dispatch_queue.queue.begin_send(entries, transacted=True)
+        elif any(row is not None for row in rows):
+            self._store_writer.send(dispatch_queue, entries, rows, send.begin_write())
         else:
-            line.queue.add(entries, self._clock.wall())
-            self._dispatcher.shown(line)
+            dispatch_queue.queue.add(entries, self._clock.wall())
+            self._dispatcher.on_visible(dispatch_queue)
 
     # -- those that wait --------------------------------------------------------------------------------------------
 
-    def freed(self, quota: Quota) -> None:
+    def on_quota_freed(self, quota: Quota) -> None:
         """There may be room: whoever waits is served at the end of this step."""
         self.freed_quotas[quota] = None
 
@@ -249,25 +258,25 @@ class Admission:
             quota, _ = self.freed_quotas.popitem()
             quota.serve()
 
-    def blocked(self, route: Route) -> int:
+    def count_blocked(self, route: Route) -> int:
         """How many sends wait at this destination."""
         quota = route.quota
-        return 0 if quota is None else sum(isinstance(one, OngoingSend) and one.route is route for one in quota.waiting)
+        return 0 if quota is None else sum(isinstance(waiter, OngoingSend) and waiter.route is route for waiter in quota.waiting)
 
-    def forget(self, group: Group, *, lost: bool = False) -> None:
+    def fail_session_sends(self, broker_session: BrokerSession, *, lost: bool = False) -> None:
         """A session closes, or its connection is lost: its sends that wait for room fail."""
-        for sending in [one for one in self._waiting if one.group is group]:
-            kind, what = (ConnectionLostError, "connection was lost") if lost else (IllegalStateError, "session was closed")
-            sending.fail(kind(f"the {what} while the send waited for room; nothing more was sent"))
+        for send in [waiter for waiter in self._waiting if waiter.broker_session is broker_session]:
+            error_type, reason = (ConnectionLostError, "connection was lost") if lost else (IllegalStateError, "session was closed")
+            send.fail(error_type(f"the {reason} while the send waited for room; nothing more was sent"))
 
     def fail_waiters(self, route: Route, quota: Quota) -> None:
         """The destination turned to another quota: those that waited for room in this one fail (IF-31)."""
-        for one in [one for one in quota.waiting if isinstance(one, OngoingSend) and one.route is route]:
-            quota.waiting.remove(one)
-            one.fail(
+        for waiter in [waiter for waiter in quota.waiting if isinstance(waiter, OngoingSend) and waiter.route is route]:
+            quota.waiting.remove(waiter)
+            waiter.fail(
                 ResourceAllocationError(f"{route.destination.address} was given another quota while the send waited; send again")
             )
 
-    def waits_no_more(self, sending: OngoingSend) -> None:
+    def remove_waiter(self, send: OngoingSend) -> None:
         """A send has entered its destination, or given up, and waits for room no more."""
-        self._waiting.pop(sending, None)
+        self._waiting.pop(send, None)

@@ -17,7 +17,7 @@ from jmsclient.message.copy_rules import kept_by_copy
 from jmsclient.message.wire import WireDetails
 from jmsclient_embedded.broker.deferred_actions import DeferredActions
 from jmsclient_embedded.broker.store_writer import StoreWriter
-from jmsclient_embedded.queues.dispatch_queue import QueueLine
+from jmsclient_embedded.queues.dispatch_queue import DispatchQueue
 from jmsclient_embedded.queues.entry import QueueEntry
 
 ORIGINAL_DESTINATION = "JMS_jmsclient_original_destination"
@@ -25,7 +25,7 @@ REASON = "JMS_jmsclient_reason"
 DELIVERIES = "JMS_jmsclient_deliveries"
 FAILED_AT = "JMS_jmsclient_failed_at"
 EXPIRED_REASON = "expired"
-_DROPPED = "delivery_time"
+_DROPPED_HEADER = "delivery_time"
 _WORKER_PROPERTIES = ("JMS_jmsclient_trigger", "JMS_jmsclient_key")
 """Properties that choose a history entry when the message is retried, and so must not come from its sender."""
 
@@ -48,13 +48,13 @@ class DeadLetterContent(Content):
     @property
     def size(self) -> int:
         """Bytes of the body and the properties, as of any message."""
-        before: int = getattr(self._content, "size", 0)
-        return before + properties_size(self._properties) - properties_size(self._content.properties())
+        original_size: int = getattr(self._content, "size", 0)
+        return original_size + properties_size(self._properties) - properties_size(self._content.properties())
 
     def header(self, name: str) -> Any:
         if name == "expiration":
             return self._expiration
-        return None if name == _DROPPED else self._content.header(name)
+        return None if name == _DROPPED_HEADER else self._content.header(name)
 
     def properties(self) -> Mapping[str, PropertyValue]:
         return self._properties
@@ -78,12 +78,17 @@ def dead_letter(
 ) -> DeadLetterContent:
     """The copy of `content` that left `destination` (a URI) for `reason` at `time` (seconds since 1970) after `deliveries`
     hand-overs; `expiration` is what its new place says. One that failed before has these properties replaced."""
-    why: dict[str, PropertyValue] = {ORIGINAL_DESTINATION: destination, REASON: reason, DELIVERIES: deliveries, FAILED_AT: time}
-    return DeadLetterContent(content, {**why, **properties}, expiration)
+    failure_properties: dict[str, PropertyValue] = {
+        ORIGINAL_DESTINATION: destination,
+        REASON: reason,
+        DELIVERIES: deliveries,
+        FAILED_AT: time,
+    }
+    return DeadLetterContent(content, {**failure_properties, **properties}, expiration)
 
 
-class Redirecting:
-    """`line` finds a queue by name, made on first use; `shown` is told of each line that got something; `next_sequence` numbers
+class DeadLetterRouter:
+    """`get_queue` finds a queue by name, `on_visible` is told of each line that got something; `next_sequence` numbers
     a copy."""
 
     def __init__(
@@ -92,74 +97,81 @@ class Redirecting:
         clock: Clock,
         deferred: DeferredActions,
         *,
-        line: Callable[[str], QueueLine],
-        shown: Callable[[QueueLine], None],
+        get_queue: Callable[[str], DispatchQueue],
+        on_visible: Callable[[DispatchQueue], None],
         next_sequence: Callable[[], int],
     ) -> None:
         self._store_writer = store_writer
         self._clock = clock
         self._deferred = deferred
-        self._line = line
-        self._shown = shown
+        self._get_queue = get_queue
+        self._on_visible = on_visible
         self._next_sequence = next_sequence
 
-    def expired(self, line: QueueLine, entries: Sequence[QueueEntry]) -> None:
+    def handle_expired(self, dispatch_queue: DispatchQueue, entries: Sequence[QueueEntry]) -> None:
         """T16: they are discarded, logged one by one, or go to the error destination, as the queue's policy says."""
-        queue = line.queue
-        where = line.destination.address
+        queue = dispatch_queue.queue
+        address = dispatch_queue.destination.address
         target = queue.settings.error_destination if queue.settings.expiration_policy == "redirect" else None
-        text = f"of {where} expired"
+        text = f"of {address} expired"
         if queue.settings.expiration_policy == "log":
             for entry in entries:
-                one = f"message {entry.content.message_id} of {where} expired"
-                self._deferred.tell("message_expired", one, queue=queue.name, message_id=entry.content.message_id)
+                entry_text = f"message {entry.content.message_id} of {address} expired"
+                self._deferred.add_event("message_expired", entry_text, queue=queue.name, message_id=entry.content.message_id)
         if target is not None:
             queue.stats.expired -= len(entries)
-            self._redirect(line, target, entries, EXPIRED_REASON, {})
+            self._redirect(dispatch_queue, target, entries, EXPIRED_REASON, {})
             text += f" and was moved to {target!r}"
         else:
             self._store_writer.delete(entries)
-        self._deferred.tell_of(entries, "messages_expired", text, queue=queue.name)
+        self._deferred.add_messages_event(entries, "messages_expired", text, queue=queue.name)
 
     def dead_letter(
-        self, line: QueueLine, entries: Sequence[QueueEntry], reason: str, properties: Mapping[str, PropertyValue]
+        self, dispatch_queue: DispatchQueue, entries: Sequence[QueueEntry], reason: str, properties: Mapping[str, PropertyValue]
     ) -> None:
-        """T15: messages that left `line` go to its error destination, behind what is there; without one they are discarded."""
-        where, target = line.destination.address, line.queue.settings.error_destination
+        """T15: messages that left go to its error destination, behind what is there; without one they are discarded."""
+        address, target = dispatch_queue.destination.address, dispatch_queue.queue.settings.error_destination
         if target is None:
             self._store_writer.delete(entries)
-            line.queue.stats.discarded += len(entries)
-            self._tell("messages_discarded", f"of {where} discarded ({reason}; it has no error destination)", line, entries)
+            dispatch_queue.queue.stats.discarded += len(entries)
+            self._emit_warning(
+                "messages_discarded", f"of {address} discarded ({reason}; it has no error destination)", dispatch_queue, entries
+            )
             return
-        self._redirect(line, target, entries, reason, properties)
-        self._tell("messages_dead_lettered", f"of {where} moved to {target!r} ({reason})", line, entries)
+        self._redirect(dispatch_queue, target, entries, reason, properties)
+        self._emit_warning("messages_dead_lettered", f"of {address} moved to {target!r} ({reason})", dispatch_queue, entries)
 
     def _redirect(
-        self, line: QueueLine, target: str, entries: Sequence[QueueEntry], reason: str, properties: Mapping[str, PropertyValue]
+        self,
+        dispatch_queue: DispatchQueue,
+        target: str,
+        entries: Sequence[QueueEntry],
+        reason: str,
+        properties: Mapping[str, PropertyValue],
     ) -> None:
-        place, now = self._line(target), self._clock.wall()
-        time_to_live = place.settings.time_to_live_override
+        target_queue, now = self._get_queue(target), self._clock.wall()
+        time_to_live = target_queue.settings.time_to_live_override
 
         def copy(entry: QueueEntry) -> Content:
             return dead_letter(
                 entry.content,
-                destination=line.destination.address,
+                destination=dispatch_queue.destination.address,
                 reason=reason,
                 deliveries=entry.count,
                 time=now,
                 properties=properties,
-                expiration=now + time_to_live if time_to_live > 0 and place is not line else None,
+                expiration=now + time_to_live if time_to_live > 0 and target_queue is not dispatch_queue else None,
             )
 
-        line.queue.stats.moved += len(entries)
-        self.transfer(place, [(entry, copy(entry)) for entry in entries])
+        dispatch_queue.queue.stats.moved += len(entries)
+        self.transfer(target_queue, [(entry, copy(entry)) for entry in entries])
 
-    def move(self, line: QueueLine, target: QueueLine, entries: Sequence[QueueEntry]) -> None:
-        """T17: messages that were taken away from `line` go to `target` as they are, ids kept, expired ones too."""
-        line.queue.stats.moved += len(entries)
+    def move(self, dispatch_queue: DispatchQueue, target: DispatchQueue, entries: Sequence[QueueEntry]) -> None:
+        """T17: messages that were taken away from `dispatch_queue` go to `target` as they are, ids kept, expired ones too."""
+        dispatch_queue.queue.stats.moved += len(entries)
         self.transfer(target, [(entry, entry.content) for entry in entries])
 
-    def transfer(self, target: QueueLine, moving: Sequence[tuple[QueueEntry, Content]]) -> None:
+    def transfer(self, target: DispatchQueue, moving: Sequence[tuple[QueueEntry, Content]]) -> None:
         """Take them off the store where they were and put them on `target`, in one transaction."""
         self._store_writer.delete([entry for entry, _ in moving])
         for entry, content in moving:
@@ -169,7 +181,7 @@ class Redirecting:
                 self._store_writer.transfer(target, copy)
             else:
                 target.queue.add([copy], self._clock.wall())
-        self._shown(target)
+        self._on_visible(target)
 
-    def _tell(self, name: str, text: str, line: QueueLine, entries: Sequence[QueueEntry]) -> None:
-        self._deferred.tell_of(entries, name, text, level=logging.WARNING, queue=line.queue.name)
+    def _emit_warning(self, name: str, text: str, dispatch_queue: DispatchQueue, entries: Sequence[QueueEntry]) -> None:
+        self._deferred.add_messages_event(entries, name, text, level=logging.WARNING, queue=dispatch_queue.queue.name)

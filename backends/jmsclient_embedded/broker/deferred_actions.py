@@ -13,7 +13,7 @@ from jmsclient.transport.contract import Arrival
 from jmsclient_embedded.queues.consumer import BrokerConsumer
 from jmsclient_embedded.queues.entry import QueueEntry
 
-Told = tuple[str, str, int, dict[str, Any], Sequence[QueueEntry]]
+DeferredEvent = tuple[str, str, int, dict[str, Any], Sequence[QueueEntry]]
 """An event: its name, text, level, fields, and the messages that it names."""
 
 
@@ -27,19 +27,21 @@ class DeferredActions:
     """Consumers whose sinks are to give back what nobody has seen (IF-20)."""
     closures: list[tuple[BrokerConsumer, Exception]] = field(default_factory=list)
     """Consumers that the broker closes, and why."""
-    events: list[Told] = field(default_factory=list)
+    events: list[DeferredEvent] = field(default_factory=list)
     wake: bool = False
     """Something waits for a time."""
-    write: bool = False
+    wake_writer: bool = False
     """Something waits to be written."""
     wakeups: list[Wakeup] = field(default_factory=list)
     """The bells of those who wait for an answer that was given."""
 
-    def tell(self, name: str, text: str, *, level: int = logging.INFO, **fields: Any) -> None:
+    def add_event(self, name: str, text: str, *, level: int = logging.INFO, **fields: Any) -> None:
         """Have an event told."""
         self.events.append((name, text, level, fields, ()))
 
-    def tell_of(self, entries: Sequence[QueueEntry], name: str, text: str, *, level: int = logging.INFO, **fields: Any) -> None:
+    def add_messages_event(
+        self, entries: Sequence[QueueEntry], name: str, text: str, *, level: int = logging.INFO, **fields: Any
+    ) -> None:
         """Have it told what became of these messages, each by its id: see `emit_messages`."""
         self.events.append((name, text, level, fields, entries))
 
@@ -50,14 +52,14 @@ class DeferredActions:
     def take(self) -> tuple[DeferredActions | None, list[tuple[BrokerConsumer, list[Arrival]]]]:
         """All but the pushes, where there is something, and the pushes: nearly every step leaves at most one. Nothing is left."""
         pushes, self.pushes = self.pushes, []
-        if not (self.write or self.wakeups or self.wake or self.events or self.recalls or self.closures):
+        if not (self.wake_writer or self.wakeups or self.wake or self.events or self.recalls or self.closures):
             return None, pushes
-        taken = DeferredActions([], self.recalls, self.closures, self.events, self.wake, self.write, self.wakeups)
-        self.recalls, self.closures, self.events, self.wake, self.write, self.wakeups = [], [], [], False, False, []
+        taken = DeferredActions([], self.recalls, self.closures, self.events, self.wake, self.wake_writer, self.wakeups)
+        self.recalls, self.closures, self.events, self.wake, self.wake_writer, self.wakeups = [], [], [], False, False, []
         return taken, pushes
 
 
-def tell_events(events: list[Told]) -> None:
+def emit_events(events: list[DeferredEvent]) -> None:
     """Tell them. Outside the lock, so that a hundred thousand ids are written while others send and receive."""
     for name, text, level, fields, entries in events:
         if entries:

@@ -12,12 +12,12 @@ from jmsclient.transport.contract import Arrival
 from jmsclient_embedded.broker.deferred_actions import DeferredActions
 from jmsclient_embedded.pauses import Flags
 from jmsclient_embedded.queues.consumer import BrokerConsumer
-from jmsclient_embedded.queues.dispatch_queue import QueueLine
-from jmsclient_embedded.queues.entry import Holder, QueueEntry, deliveries
+from jmsclient_embedded.queues.dispatch_queue import DispatchQueue
+from jmsclient_embedded.queues.entry import MessageOwner, QueueEntry, deliveries
 from jmsclient_embedded.settings import REDELIVERY_LIMIT, QueueSettings
 from jmsclient_embedded.states import MessageState
 
-FAIR_BATCH = 64
+MAX_FAIR_BATCH = 64
 """Messages at most that one of several waiting receivers is given before the next one's turn."""
 
 
@@ -31,7 +31,7 @@ class Dispatcher:
     def __init__(
         self,
         defaults: QueueSettings,
-        server: Flags,
+        broker_pauses: Flags,
         clock: Clock,
         deferred: DeferredActions,
         default_limit: int = REDELIVERY_LIMIT,
@@ -40,36 +40,36 @@ class Dispatcher:
         self.error_destinations = frozenset((defaults.error_destination,))
         """The queues that are the error destination of another."""
         self._default_limit = default_limit
-        self.server = server
-        self.lines: dict[str, QueueLine] = {}
-        self.holders: dict[int, Holder] = {}
-        self.timed: set[QueueLine] = set()
+        self.broker_pauses = broker_pauses
+        self.queues: dict[str, DispatchQueue] = {}
+        self.owners: dict[int, MessageOwner] = {}
+        self.timed: set[DispatchQueue] = set()
         """Lines that hold something delayed, something that expires, or units of order."""
         self.sequence = itertools.count(1)
         self.numbers = itertools.count(1)
-        self.made: Callable[[QueueLine], None] = _ignore
-        self.expired: Callable[[QueueLine, list[QueueEntry]], None] = _ignore_expired
+        self.on_queue_created: Callable[[DispatchQueue], None] = _ignore
+        self.on_expired: Callable[[DispatchQueue, list[QueueEntry]], None] = _ignore_expired
         """What becomes of messages that were found expired (T16)."""
-        self.pre_settled: Callable[[BrokerConsumer, list[QueueEntry]], None] = _ignore_settled
+        self.on_pre_settled: Callable[[BrokerConsumer, list[QueueEntry]], None] = _ignore_settled
         """What becomes of messages that are pushed settled (DO-1)."""
         self._clock = clock
         self._deferred = deferred
 
-    def line(self, name: str) -> QueueLine:
+    def get_queue(self, name: str) -> DispatchQueue:
         """The line of a queue, made on first use."""
-        line = self.lines.get(name)
-        if line is None:
+        dispatch_queue = self.queues.get(name)
+        if dispatch_queue is None:
             settings = self.defaults
             if name == settings.error_destination:  # the last resort has no limits of its own, unless it is given some
                 settings = replace(settings, redelivery_limit=-1, expiration_policy="discard", time_to_live_override=-1.0)
-            line = self.lines[name] = QueueLine(name, settings, above=(self.server,))
-            self.made(line)
-        return line
+            dispatch_queue = self.queues[name] = DispatchQueue(name, settings, parent_flags=(self.broker_pauses,))
+            self.on_queue_created(dispatch_queue)
+        return dispatch_queue
 
-    def redelivery_limit(self, line: QueueLine) -> int:
+    def redelivery_limit(self, dispatch_queue: DispatchQueue) -> int:
         """How often a message of this line comes again before it goes to the error destination; -1: without an end (IF-13). Where
         nobody said so, an error destination has no limit; where it is its own, there is no other place."""
-        settings, name = line.settings, line.queue.name
+        settings, name = dispatch_queue.settings, dispatch_queue.queue.name
         if settings.error_destination == name:
             return -1
         limit = settings.redelivery_limit
@@ -96,89 +96,95 @@ class Dispatcher:
         if consumer.closing or count <= 0:
             return
         if consumer.browsing is not None:
-            self._show(consumer, count)
+            self._browse(consumer, count)
             return
         consumer.demand += count
-        if not consumer.wanting:
-            consumer.wanting = True
-            consumer.line.wanting.append(consumer)
-        self.grant(consumer.line)
+        if not consumer.has_demand:
+            consumer.has_demand = True
+            consumer.dispatch_queue.ready_consumers.append(consumer)
+        self.grant(consumer.dispatch_queue)
 
     def stop_demand(self, consumer: BrokerConsumer, idle: Callable[[], None]) -> None:
         """Take back all demand; `idle` is called when nothing is on its way any more (IF-18)."""
-        consumer.line.withdraw(consumer)
+        consumer.dispatch_queue.withdraw(consumer)
         when_idle(consumer, idle)
 
-    def shown(self, line: QueueLine) -> None:
+    def on_visible(self, dispatch_queue: DispatchQueue) -> None:
         """Something of this line changed its state: grant it, or have its time looked after."""
-        queue = line.queue
+        queue = dispatch_queue.queue
         if queue.expiring or queue.has_delayed or queue.settings.unit_of_order is not None:
-            self.timed.add(line)
+            self.timed.add(dispatch_queue)
             self._deferred.wake = True
-        self.grant(line)
+        self.grant(dispatch_queue)
 
-    def grant(self, line: QueueLine) -> None:
+    def grant(self, dispatch_queue: DispatchQueue) -> None:
         """T10: visible messages to those who want them, in turn."""
-        queue, wanting = line.queue, line.wanting
-        if not wanting or not queue.stats.visible or line.consumption_paused:
+        queue, ready_consumers = dispatch_queue.queue, dispatch_queue.ready_consumers
+        if not ready_consumers or not queue.stats.visible or dispatch_queue.consumption_paused:
             return
         wall = self._clock.wall() if queue.expiring else 0.0
-        if len(wanting) == 1:
-            self._grant_to(wanting[0], line, wall)
+        if len(ready_consumers) == 1:
+            self._grant_to(ready_consumers[0], dispatch_queue, wall)
             return
-        barred: list[BrokerConsumer] = []
-        share = turns = 0
-        while wanting and queue.stats.visible:
-            if not turns:  # a new round: equal shares of what is left
-                turns = len(wanting)
-                share = queue.stats.visible if turns == 1 else min(FAIR_BATCH, max(1, queue.stats.visible // turns))
-            turns -= 1
-            consumer = wanting.popleft()
-            granted, expired = queue.take(consumer.holder, min(consumer.demand, share), wall)
+        skipped: list[BrokerConsumer] = []
+        share = round_remaining = 0
+        while ready_consumers and queue.stats.visible:
+            if not round_remaining:  # a new round: equal shares of what is left
+                round_remaining = len(ready_consumers)
+                share = (
+                    queue.stats.visible
+                    if round_remaining == 1
+                    else min(MAX_FAIR_BATCH, max(1, queue.stats.visible // round_remaining))
+                )
+            round_remaining -= 1
+            consumer = ready_consumers.popleft()
+            granted, expired = queue.take(consumer.owner, min(consumer.demand, share), wall)
             if expired:
-                self.expired(line, expired)
+                self.on_expired(dispatch_queue, expired)
             if granted:
                 consumer.demand -= len(granted)
-                self._push(consumer, granted)
-            if barred and (expired or (granted and consumer.pre_settled is not None)):
-                wanting.extendleft(reversed(barred))  # what is gone already may have stood before something for these (IF-34)
-                barred.clear()
+                self._deliver(consumer, granted)
+            if skipped and (expired or (granted and consumer.pre_settled is not None)):
+                ready_consumers.extendleft(
+                    reversed(skipped)
+                )  # what is gone already may have stood before something for these (IF-34)
+                skipped.clear()
             if not consumer.demand:
-                consumer.wanting = False
+                consumer.has_demand = False
             elif granted or expired or not queue.stats.visible:
-                wanting.append(consumer)
+                ready_consumers.append(consumer)
             else:
-                barred.append(consumer)
-        wanting.extendleft(reversed(barred))
+                skipped.append(consumer)
+        ready_consumers.extendleft(reversed(skipped))
 
-    def _grant_to(self, consumer: BrokerConsumer, line: QueueLine, wall: float) -> None:
+    def _grant_to(self, consumer: BrokerConsumer, dispatch_queue: DispatchQueue, wall: float) -> None:
         """Grant a line's messages to the only consumer that wants any. Hot path: nobody's turn has to be kept."""
-        queue = line.queue
+        queue = dispatch_queue.queue
         while consumer.demand and queue.stats.visible:
-            if consumer.pre_settled is None and (contents := queue.take_bare(consumer.holder, consumer.demand)):
+            if consumer.pre_settled is None and (contents := queue.take_unwrapped(consumer.owner, consumer.demand)):
                 consumer.demand -= len(contents)
-                consumer.outbox += deliveries(contents, consumer.receiver, consumer.holder)
-                self._pump(consumer)
+                consumer.outbox += deliveries(contents, consumer.receiver, consumer.owner)
+                self._schedule_push(consumer)
                 continue
-            granted, expired = queue.take(consumer.holder, consumer.demand, wall)
+            granted, expired = queue.take(consumer.owner, consumer.demand, wall)
             if expired:
-                self.expired(line, expired)
+                self.on_expired(dispatch_queue, expired)
             if granted:
                 consumer.demand -= len(granted)
-                self._push(consumer, granted)
+                self._deliver(consumer, granted)
             elif not expired:
                 break
-        if not consumer.demand and consumer.wanting:
-            consumer.wanting = False
-            line.wanting.remove(consumer)
+        if not consumer.demand and consumer.has_demand:
+            consumer.has_demand = False
+            dispatch_queue.ready_consumers.remove(consumer)
 
-    def _push(self, consumer: BrokerConsumer, entries: list[QueueEntry]) -> None:
+    def _deliver(self, consumer: BrokerConsumer, entries: list[QueueEntry]) -> None:
         receiver, outbox = consumer.receiver, consumer.outbox
         settled = consumer.pre_settled
         if settled is not None and settled.error is not None:
             self._refuse(consumer, entries, settled.error)
             return
-        new, gone = Arrival.__new__, settled is not None
+        new, is_settled = Arrival.__new__, settled is not None
         for entry in entries:  # hot path: plain stores, for a call with keywords costs five times as much
             arrival = new(Arrival)
             arrival.receiver = receiver
@@ -188,30 +194,30 @@ class Dispatcher:
             arrival.persistent = entry.persistent
             arrival.size = entry.size
             arrival.expires_at = entry.expires_at
-            arrival.settled = gone
+            arrival.settled = is_settled
             arrival.count_derived = arrival.handed_over = False
             arrival.locked_until = None
             entry.delivery = arrival
             outbox.append(arrival)
         if settled is not None:
-            self.pre_settled(consumer, entries)
-        self._pump(consumer)
+            self.on_pre_settled(consumer, entries)
+        self._schedule_push(consumer)
 
     def _refuse(self, consumer: BrokerConsumer, entries: list[QueueEntry], error: Exception) -> None:
         """DO-1: a default outcome that the broker cannot apply closes the consumer; nothing stays in `receive`."""
         now = self._clock.monotonic()
-        consumer.line.queue.give_back(entries, counted=False, now=now)
+        consumer.dispatch_queue.queue.requeue(entries, counted=False, now=now)
         consumer.demand = 0
         self._deferred.closures.append((consumer, error))
 
-    def _show(self, consumer: BrokerConsumer, count: int) -> None:
+    def _browse(self, consumer: BrokerConsumer, count: int) -> None:
         """Push up to `count` of what is visible still to one that only looks: nothing changes by that (IF-11)."""
         assert consumer.browsing is not None
-        selection = consumer.holder.selection
-        seen = 0
+        selection = consumer.owner.selection
+        delivered = 0
         wall = self._clock.wall()
         for entry in consumer.browsing:
-            if entry.state is not MessageState.VISIBLE or (selection is not None and not selection.wants(entry)):
+            if entry.state is not MessageState.VISIBLE or (selection is not None and not selection.matches(entry)):
                 continue
             if entry.expires_at is not None and entry.expires_at <= wall:  # not found yet by a hand-over or a scan (IF-33)
                 continue
@@ -227,55 +233,55 @@ class Dispatcher:
                     settled=True,
                 )
             )
-            seen += 1
-            if seen == count:
+            delivered += 1
+            if delivered == count:
                 break
-        if seen:
-            self._pump(consumer)
+        if delivered:
+            self._schedule_push(consumer)
 
-    def _pump(self, consumer: BrokerConsumer) -> None:
-        if not consumer.pumping:
-            consumer.pumping = True
+    def _schedule_push(self, consumer: BrokerConsumer) -> None:
+        if not consumer.is_pushing:
+            consumer.is_pushing = True
             self._deferred.pushes.append((consumer, consumer.outbox))
             consumer.outbox = []
 
-    def pushed(self, consumer: BrokerConsumer) -> bool:
+    def on_delivered(self, consumer: BrokerConsumer) -> bool:
         """`sink.delivered` returned: push what was granted meanwhile, or be idle. True where it is idle now."""
-        consumer.pumper = None
+        consumer.push_thread_id = None
         if consumer.outbox:
             self._deferred.pushes.append((consumer, consumer.outbox))
             consumer.outbox = []
             return False
-        consumer.pumping = False
+        consumer.is_pushing = False
         return True
 
 
 def when_idle(consumer: BrokerConsumer, call: Callable[[], None]) -> None:
     """Have `call` called when nobody pushes to `consumer`: now, if so, or if it is the pushing thread that asks."""
-    if consumer.pumping and consumer.pumper != get_ident():
-        consumer.idle.append(call)
+    if consumer.is_pushing and consumer.push_thread_id != get_ident():
+        consumer.idle_callbacks.append(call)
     else:
         call()
 
 
-def undelivered(consumer: BrokerConsumer) -> list[QueueEntry]:
+def take_undelivered(consumer: BrokerConsumer) -> list[QueueEntry]:
     """Take out what was granted and not pushed and is held still. What was sent settled stays to be pushed: it is nowhere else."""
     unseen: list[QueueEntry] = []
-    left: list[Arrival] = []
+    settled: list[Arrival] = []
     for arrival in consumer.outbox:
         if arrival.settled:
-            left.append(arrival)
+            settled.append(arrival)
         elif arrival.tag.delivery is arrival:
             unseen.append(arrival.tag)
-    consumer.outbox = left
+    consumer.outbox = settled
     return unseen
 
 
-def _ignore(line: QueueLine) -> None:
+def _ignore(dispatch_queue: DispatchQueue) -> None:
     pass
 
 
-def _ignore_expired(line: QueueLine, entries: list[QueueEntry]) -> None:
+def _ignore_expired(dispatch_queue: DispatchQueue, entries: list[QueueEntry]) -> None:
     pass
 
 

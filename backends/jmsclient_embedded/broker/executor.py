@@ -24,30 +24,30 @@ from jmsclient.system.wakeup import thread_wakeup
 
 T = TypeVar("T")
 _logger = logger_of("embedded")
-_PAUSE_AFTER_FAULT = 1.0  # seconds
-_STEPS_A_TURN = 256  # steps that the broker's thread takes under one hold of the lock
+_RETRY_DELAY = 1.0  # seconds
+_MAX_STEPS_PER_LOCK = 256  # steps that the broker's thread takes under one hold of the lock
 
 
-class StepAnswer(SignalSafeFuture[T]):
+class StepFuture(SignalSafeFuture[T]):
     """What a step that someone waits for comes to. Its waiter is the thread that makes it.
 
     `defer_wake` is called under the broker's lock with a bell that is to be rung when that is free; None: it is rung at once."""
 
-    __slots__ = ("_defer_wake", "_own", "_waiter")
+    __slots__ = ("_defer_wake", "_own_wakeup", "_waiter_id")
 
     def __init__(self, clock: Clock, defer_wake: Callable[[Wakeup], None] | None = None) -> None:
         super().__init__(clock, thread_wakeup(clock))
         self._defer_wake = defer_wake
-        self._waiter, self._own = get_ident(), self.wakeup
+        self._waiter_id, self._own_wakeup = get_ident(), self.wakeup
 
-    def another(self) -> StepAnswer[T]:
+    def another(self) -> StepFuture[T]:
         """One more for the same waiter, on the same clock."""
-        made: StepAnswer[T] = StepAnswer(self._clock, self._defer_wake)
-        made.wakeup, made._waiter, made._own = self.wakeup, self._waiter, self._own
-        return made
+        future: StepFuture[T] = StepFuture(self._clock, self._defer_wake)
+        future.wakeup, future._waiter_id, future._own_wakeup = self.wakeup, self._waiter_id, self._own_wakeup
+        return future
 
     def _wake(self) -> None:
-        if self._waiter == get_ident() and self.wakeup is self._own:
+        if self._waiter_id == get_ident() and self.wakeup is self._own_wakeup:
             return  # a thread looks before it waits; a loop, which has brought its own bell, makes other steps while it waits
         if self._defer_wake is None:
             self.wakeup.wake()
@@ -55,7 +55,7 @@ class StepAnswer(SignalSafeFuture[T]):
             self._defer_wake(self.wakeup)
 
 
-def _nothing() -> None:
+def _noop() -> None:
     pass
 
 
@@ -65,7 +65,7 @@ class BrokerExecutor:
     `after` is called before each release of the lock and returns the work to do outside it. The thread calls `serve` on each
     iteration, which returns the seconds until its next call or None, and calls `ended` last. `gathered` holds work submitted
     without a step, which `carry_out` runs at the start of the next step. `left` holds similar work that the lock holder or
-    `carry_out_left` runs at once.
+    `drain_pending` runs at once.
     """
 
     def __init__(
@@ -73,28 +73,28 @@ class BrokerExecutor:
         clock: Clock,
         name: str,
         *,
-        after: Callable[[], Callable[[], None] | None],
+        after_step: Callable[[], Callable[[], None] | None],
         serve: Callable[[], float | None],
-        ended: Callable[[], None],
-        gathered: deque[Any] | None = None,
-        left: deque[Any] | None = None,
-        carry_out: Callable[[], None] = _nothing,
+        on_exit: Callable[[], None],
+        batched: deque[Any] | None = None,
+        pending: deque[Any] | None = None,
+        run_pending: Callable[[], None] = _noop,
     ) -> None:
         self.lock = threading.Lock()
-        self.left: deque[Any] = deque() if left is None else left
-        self._gathered: deque[Any] = deque() if gathered is None else gathered
-        self._carry_out = carry_out
+        self.pending: deque[Any] = deque() if pending is None else pending
+        self._batched: deque[Any] = deque() if batched is None else batched
+        self._run_pending = run_pending
         self.clock = clock
         self.wakeup = clock.wakeup()
-        self._after = after
+        self._after_step = after_step
         self._serve = serve
-        self._last = ended
+        self._on_exit = on_exit
         self._inbox: deque[Callable[[], object]] = deque()
         self._calls: deque[Callable[[], None]] = deque()
         self._ending = False
         self.ended = False
         self._thread = threading.Thread(target=self._run, name=f"jmsclient-embedded-{name}", daemon=True)
-        self._main = threading.main_thread().ident
+        self._main_thread_id = threading.main_thread().ident
 
     def start(self) -> None:
         """Start the thread; before that no step may be given."""
@@ -102,77 +102,77 @@ class BrokerExecutor:
 
     # -- from any thread -------------------------------------------------------------------------------------------
 
-    def by_caller(self) -> bool:
+    def runs_inline(self) -> bool:
         """Whether this thread carries out its steps itself, now."""
-        me = get_ident()
-        return (me != self._main and not self._inbox) or me == self._thread.ident
+        thread_id = get_ident()
+        return (thread_id != self._main_thread_id and not self._inbox) or thread_id == self._thread.ident
 
     @property
     def backlog(self) -> int:
         """Steps that were handed over and are not done."""
         return len(self._inbox)
 
-    def tell(self, step: Callable[[], object]) -> None:
+    def post(self, step: Callable[[], object]) -> None:
         """Have `step` done; returns at once. It must not raise."""
-        if self.by_caller():
+        if self.runs_inline():
             self.perform(step)
         else:
-            self._hand_over(step)
+            self._enqueue(step)
 
-    def ask(self, step: Callable[[], T], deadline: float | None = None) -> T:
+    def call(self, step: Callable[[], T], deadline: float | None = None) -> T:
         """Have `step` done and wait for what it returns or raises."""
-        if self.by_caller():
+        if self.runs_inline():
             return self.perform(step)
-        return self._asked(step).wait(deadline)
+        return self._submit(step).wait(deadline)
 
-    def ask_in_steps(self, step: Callable[[], T], deadline: float | None = None) -> WaitSteps[T]:
+    def call_in_steps(self, step: Callable[[], T], deadline: float | None = None) -> WaitSteps[T]:
         """As `ask`, for a call under `@waits`."""
-        return self.perform(step) if self.by_caller() else (yield from self._asked(step).wait_in_steps(deadline))
+        return self.perform(step) if self.runs_inline() else (yield from self._submit(step).wait_in_steps(deadline))
 
-    def _asked(self, step: Callable[[], T]) -> SignalSafeFuture[T]:
-        answer: SignalSafeFuture[T] = StepAnswer(self.clock)
+    def _submit(self, step: Callable[[], T]) -> SignalSafeFuture[T]:
+        future: SignalSafeFuture[T] = StepFuture(self.clock)
 
-        def answered() -> None:
+        def run_step() -> None:
             try:
-                answer.set_result(step())
+                future.set_result(step())
             except Exception as error:  # noqa: BLE001  raised again in the waiter
-                answer.fail(error)
+                future.fail(error)
 
-        self._hand_over(answered)
-        return answer
+        self._enqueue(run_step)
+        return future
 
-    def call(self, action: Callable[[], None]) -> None:
+    def call_soon(self, action: Callable[[], None]) -> None:
         """Have `action` called on the broker's thread, outside the lock; returns at once."""
         self._calls.append(action)
         self.wakeup.wake()
 
     def perform(self, step: Callable[[], T]) -> T:
         """Make the step on this thread, which must not be the main one."""
-        rest: Callable[[], None] | None = None
+        deferred_work: Callable[[], None] | None = None
         try:
             with self.lock:
-                if self._gathered or self.left:
-                    self._carry_out()
+                if self._batched or self.pending:
+                    self._run_pending()
                 try:
                     return step()
                 finally:
-                    rest = self._after()
+                    deferred_work = self._after_step()
         finally:
-            if rest is not None:
-                rest()
-            if self.left:
-                self.carry_out_left()
+            if deferred_work is not None:
+                deferred_work()
+            if self.pending:
+                self.drain_pending()
 
-    def carry_out_left(self) -> None:
+    def drain_pending(self) -> None:
         """Whoever left something, and whoever gave the lock back, calls this, so that one of the two finds the lock free."""
-        while self.left and self.lock.acquire(blocking=False):
+        while self.pending and self.lock.acquire(blocking=False):
             try:
-                self._carry_out()
-                rest = self._after()
+                self._run_pending()
+                deferred_work = self._after_step()
             finally:
                 self.lock.release()
-            if rest is not None:
-                rest()
+            if deferred_work is not None:
+                deferred_work()
 
     def end(self) -> None:
         """Have the thread end after it served once more; what comes later is done by its caller."""
@@ -187,37 +187,37 @@ class BrokerExecutor:
 
     # -- inside ----------------------------------------------------------------------------------------------------
 
-    def _hand_over(self, step: Callable[[], object]) -> None:
+    def _enqueue(self, step: Callable[[], object]) -> None:
         self._inbox.append(step)
         if self.ended:
-            self._empty_inbox()
+            self._drain_inbox()
         else:
             self.wakeup.wake()
 
     def _run(self) -> None:
         while True:
             ending = self._ending
-            self._empty_inbox()
+            self._drain_inbox()
             while self._calls:
                 self._call(self._calls.popleft())
-            wait = self._served()
+            wait = self._serve_safely()
             if ending:
                 break
             if not self._inbox and not self._calls:
                 self.wakeup.wait(wait)
         try:
-            self._last()
+            self._on_exit()
         finally:
             self.ended = True
-        self._empty_inbox()
+        self._drain_inbox()
 
-    def _served(self) -> float | None:
+    def _serve_safely(self) -> float | None:
         """A fault while serving is told and tried again: a thread that died of it would leave everyone waiting for ever."""
         try:
             return self._serve()
         except Exception:
             _logger.exception("the embedded broker failed to run its scheduled work and will retry")
-            return _PAUSE_AFTER_FAULT
+            return _RETRY_DELAY
 
     def _call(self, action: Callable[[], None]) -> None:
         try:
@@ -225,13 +225,13 @@ class BrokerExecutor:
         except Exception:
             _logger.exception("a call of the embedded broker failed")
 
-    def _empty_inbox(self) -> None:
+    def _drain_inbox(self) -> None:
         inbox = self._inbox
         while inbox:
             with self.lock:
-                count = min(len(inbox), _STEPS_A_TURN)  # looked at first: what was left before one of these comes before it
-                if self._gathered or self.left:
-                    self._carry_out()
+                count = min(len(inbox), _MAX_STEPS_PER_LOCK)  # looked at first: what was left before one of these comes before it
+                if self._batched or self.pending:
+                    self._run_pending()
                 for _ in range(count):
                     step = inbox[0]
                     try:
@@ -239,7 +239,7 @@ class BrokerExecutor:
                     except Exception:
                         _logger.exception("a step of the embedded broker failed")
                     inbox.popleft()  # after it is done: until then other threads' steps queue up behind it
-                rest = self._after()
-            if rest is not None:
-                rest()
-            self.carry_out_left()
+                deferred_work = self._after_step()
+            if deferred_work is not None:
+                deferred_work()
+            self.drain_pending()

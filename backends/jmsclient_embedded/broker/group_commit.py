@@ -10,13 +10,13 @@ from dataclasses import dataclass, field
 
 from jmsclient.errors import JmsClientError
 from jmsclient.message import Texts
-from jmsclient_embedded.broker.executor import StepAnswer
-from jmsclient_embedded.queues.dispatch_queue import QueueLine
+from jmsclient_embedded.broker.executor import StepFuture
+from jmsclient_embedded.queues.dispatch_queue import DispatchQueue
 from jmsclient_embedded.queues.entry import QueueEntry
 from jmsclient_embedded.queues.transaction import SentPart
 from jmsclient_embedded.store.changes import Changes
 
-RETRY_AFTER = 1.0
+RETRY_DELAY = 1.0
 """Seconds until settlements that could not be written are tried again, unless a send comes first."""
 
 
@@ -25,7 +25,7 @@ class PendingSend:
     """Messages of one send; `done`, called with None or the error, is None where no one waits (a transfer to an error
     destination)."""
 
-    line: QueueLine
+    dispatch_queue: DispatchQueue
     entries: list[QueueEntry]
     done: Callable[[JmsClientError | None], None] | None
 
@@ -36,18 +36,18 @@ class PendingSend:
 
     def end(self, wall: float) -> None:
         """T5: they are stored."""
-        self.line.queue.end_send(self.entries, wall)
+        self.dispatch_queue.queue.end_send(self.entries, wall)
 
     def fail(self) -> None:
         """T6: they are not."""
-        self.line.queue.fail_send(self.entries)
+        self.dispatch_queue.queue.fail_send(self.entries)
 
 
 @dataclass(frozen=True, slots=True)
 class PendingTexts:
     """A send of texts that stay one object, and waits to be stored."""
 
-    line: QueueLine
+    dispatch_queue: DispatchQueue
     texts: Texts
     done: Callable[[JmsClientError | None], None] | None
 
@@ -58,11 +58,11 @@ class PendingTexts:
 
     def end(self, wall: float) -> None:
         """T5: they are stored."""
-        self.line.queue.end_texts(self.texts, wall)
+        self.dispatch_queue.queue.end_texts(self.texts, wall)
 
     def fail(self) -> None:
         """T6: they are not."""
-        self.line.queue.fail_texts(self.texts)
+        self.dispatch_queue.queue.fail_texts(self.texts)
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,8 +70,8 @@ class PendingCommit:
     """A transaction that ends: all of it is written or nothing. `end` is called with whether it is."""
 
     sent: Sequence[SentPart]
-    accepted: Mapping[QueueLine, Mapping[int, QueueEntry]]
-    answer: StepAnswer[None]
+    accepted: Mapping[DispatchQueue, Mapping[int, QueueEntry]]
+    future: StepFuture[None]
     end: Callable[[bool], None]
 
     def inserted(self) -> set[int]:
@@ -90,11 +90,11 @@ class WriteBatch:
     changes: Changes = field(default_factory=Changes)
     sends: list[PendingSend | PendingTexts] = field(default_factory=list)
     commits: list[PendingCommit] = field(default_factory=list)
-    waiters: list[StepAnswer[None]] = field(default_factory=list)
+    waiters: list[StepFuture[None]] = field(default_factory=list)
 
-    def awaited(self) -> bool:
+    def has_waiters(self) -> bool:
         """Whether somebody waits for the batch, because a send or commit is in it."""
-        return bool(self.commits) or any(one.done is not None for one in self.sends)
+        return bool(self.commits) or any(send.done is not None for send in self.sends)
 
 
 class GroupCommit:
@@ -105,28 +105,28 @@ class GroupCommit:
         self.running: WriteBatch | None = None
         self._not_before = 0.0
 
-    def begin(self, now: float, *, at_once: bool) -> WriteBatch | None:
-        """The batch to write now, or None where there is nothing, or, after a failure, not yet (`at_once`: yet)."""
+    def begin(self, now: float, *, ignore_backoff: bool) -> WriteBatch | None:
+        """The batch to write now, or None where there is nothing, or, after a failure, not yet (`ignore_backoff`: yet)."""
         batch = self.next
         if not batch.changes:
             return None
-        if now < self._not_before and not at_once and not batch.awaited():
+        if now < self._not_before and not ignore_backoff and not batch.has_waiters():
             return None
         self.next, self.running = WriteBatch(), batch
         return batch
 
-    def due(self, now: float) -> float | None:
+    def seconds_until_due(self, now: float) -> float | None:
         """Seconds until `begin` gives a batch, or None."""
         return max(0.0, self._not_before - now) if self.next.changes else None
 
-    def join(self, answer: StepAnswer[None]) -> None:
+    def join(self, future: StepFuture[None]) -> None:
         """Give the answer when everything that was handed over so far is written."""
         if self.next.changes:
-            self.next.waiters.append(answer)
+            self.next.waiters.append(future)
         elif self.running is not None:
-            self.running.waiters.append(answer)
+            self.running.waiters.append(future)
         else:
-            answer.set_result()
+            future.set_result()
 
     def succeeded(self) -> None:
         """`running` is written."""
@@ -136,8 +136,8 @@ class GroupCommit:
     def failed(self, batch: WriteBatch, now: float) -> list[PendingSend | PendingTexts]:
         """Nothing of `batch` is written: its settlements and transfers wait for the next; returns the sends that fail, as its
         commits do."""
-        failed = [one for one in batch.sends if one.done is not None]
-        lost = {sequence for one in failed for sequence in one.sequences}
+        failed = [send for send in batch.sends if send.done is not None]
+        lost = {sequence for send in failed for sequence in send.sequences}
         kept = batch.changes
         for commit in batch.commits:
             lost |= commit.inserted()
@@ -145,7 +145,7 @@ class GroupCommit:
         kept.inserts = kept.without(lost)
         kept.deletes = [sequence for sequence in kept.deletes if sequence not in undone]
         self.next.changes = kept.then(self.next.changes)
-        self.next.sends[:0] = [one for one in batch.sends if one.done is None]
+        self.next.sends[:0] = [send for send in batch.sends if send.done is None]
         self.running = None
-        self._not_before = now + RETRY_AFTER
+        self._not_before = now + RETRY_DELAY
         return failed

@@ -12,35 +12,35 @@ from jmsclient.selector import Selector
 from jmsclient.transport.contract import RELEASE, Receiver, Sink
 from jmsclient.transport.default_outcome import DefaultOutcome
 from jmsclient_embedded.broker.admission import Admission
-from jmsclient_embedded.broker.dispatcher import Dispatcher, undelivered, when_idle
-from jmsclient_embedded.broker.settlement import Settling
+from jmsclient_embedded.broker.dispatcher import Dispatcher, take_undelivered, when_idle
+from jmsclient_embedded.broker.settlement import Settler
 from jmsclient_embedded.broker.transactions import Transactions
-from jmsclient_embedded.queues.consumer import BrokerConsumer, Group
-from jmsclient_embedded.queues.dispatch_queue import QueueLine
-from jmsclient_embedded.queues.entry import Holder
+from jmsclient_embedded.queues.consumer import BrokerConsumer, BrokerSession
+from jmsclient_embedded.queues.dispatch_queue import DispatchQueue
+from jmsclient_embedded.queues.entry import MessageOwner
 from jmsclient_embedded.queues.transaction import SessionTransaction
 
 
-class Closing:
+class ConsumerLifecycle:
     """Openings and closings of consumers and groups. `left` is called, under the lock, with a line that lost a receiver and all
     that it held."""
 
-    def __init__(self, dispatcher: Dispatcher, settling: Settling, admission: Admission, transactions: Transactions) -> None:
-        self.left: Callable[[QueueLine], None] = _ignore
+    def __init__(self, dispatcher: Dispatcher, settler: Settler, admission: Admission, transactions: Transactions) -> None:
+        self.on_queue_released: Callable[[DispatchQueue], None] = _ignore
         self._dispatcher = dispatcher
-        self._settling = settling
+        self._settler = settler
         self._admission = admission
         self._transactions = transactions
 
-    def open_group(self, origin: object = None, *, transacted: bool = False, process: int | None = None) -> Group:
+    def open_session(self, origin: object = None, *, transacted: bool = False, process: int | None = None) -> BrokerSession:
         """The record of a new session."""
         name = f"session-{next(self._dispatcher.numbers)}"
-        return Group(name, origin, SessionTransaction() if transacted else None, process)
+        return BrokerSession(name, origin, SessionTransaction() if transacted else None, process)
 
     def open_consumer(
         self,
-        line: QueueLine,
-        group: Group,
+        dispatch_queue: DispatchQueue,
+        broker_session: BrokerSession,
         receiver: Receiver,
         sink: Sink,
         *,
@@ -51,96 +51,100 @@ class Closing:
         """Attach a receiver, without demand, in a session that is open."""
         number = next(self._dispatcher.numbers)
         kind = "browser" if browses else "consumer"
-        holder = Holder(line.queue, number, f"{kind}-{number}", selector, transacted=group.transaction is not None)
-        holder.transaction, holder.process = group.transaction, group.process
-        browsing = line.queue.snapshot() if browses else None
-        consumer = BrokerConsumer(line, holder, group, receiver, sink, pre_settled=pre_settled, browsing=browsing)
-        group.consumers.add(consumer)
+        owner = MessageOwner(
+            dispatch_queue.queue, number, f"{kind}-{number}", selector, transacted=broker_session.transaction is not None
+        )
+        owner.transaction, owner.process = broker_session.transaction, broker_session.process
+        browsing = dispatch_queue.queue.snapshot() if browses else None
+        consumer = BrokerConsumer(dispatch_queue, owner, broker_session, receiver, sink, pre_settled=pre_settled, browsing=browsing)
+        broker_session.consumers.add(consumer)
         if not browses:
-            self._dispatcher.holders[number] = line.queue.holders[number] = holder
-            line.attach(consumer)
+            self._dispatcher.owners[number] = dispatch_queue.queue.owners[number] = owner
+            dispatch_queue.attach(consumer)
         return consumer
 
-    def close_consumer(self, consumer: BrokerConsumer, closed: Callable[[], None]) -> None:
+    def close_consumer(self, consumer: BrokerConsumer, on_closed: Callable[[], None]) -> None:
         """Match it no more; what was not pushed yet goes back, the rest goes to its session when nobody pushes any more."""
         if not consumer.closing:
             consumer.closing = True
-            consumer.line.detach(consumer)
-            self._settling.give_back(consumer.line, undelivered(consumer), RELEASE)
+            consumer.dispatch_queue.detach(consumer)
+            self._settler.release(consumer.dispatch_queue, take_undelivered(consumer), RELEASE)
             consumer.outbox = []
-            if not consumer.pumping:
-                self._bequeath(consumer)
-        when_idle(consumer, closed)
+            if not consumer.is_pushing:
+                self._transfer_to_session(consumer)
+        when_idle(consumer, on_closed)
 
-    def close_group(self, group: Group, closed: Callable[[], None]) -> None:
+    def close_session(self, broker_session: BrokerSession, on_closed: Callable[[], None]) -> None:
         """Close all its consumers; when they are, everything unsettled goes back and no message names it (IF-9)."""
-        group.closed.append(closed)
-        group.closing = True
-        self._admission.forget(group)
-        for consumer in tuple(group.consumers):
-            self.close_consumer(consumer, _nothing)
-        if not group.consumers:
-            self._end_group(group)
-        elif any(consumer.pumper == get_ident() for consumer in group.consumers):  # closed from inside its own sink: it ends later
-            closed()
+        broker_session.closed.append(on_closed)
+        broker_session.closing = True
+        self._admission.fail_session_sends(broker_session)
+        for consumer in tuple(broker_session.consumers):
+            self.close_consumer(consumer, _noop)
+        if not broker_session.consumers:
+            self._end_session(broker_session)
+        elif any(
+            consumer.push_thread_id == get_ident() for consumer in broker_session.consumers
+        ):  # closed from inside its own sink: it ends later
+            on_closed()
 
-    def lose_group(self, group: Group) -> None:
+    def lose_session(self, broker_session: BrokerSession) -> None:
         """Requeue all messages of a session whose connection was lost, even while a delivery is in progress (IF-10)."""
-        group.closing = True
-        self._admission.forget(group, lost=True)
-        for consumer in tuple(group.consumers):
+        broker_session.closing = True
+        self._admission.fail_session_sends(broker_session, lost=True)
+        for consumer in tuple(broker_session.consumers):
             consumer.closing = True
-            consumer.line.detach(consumer)
+            consumer.dispatch_queue.detach(consumer)
             consumer.outbox = []
-        for consumer in tuple(group.consumers):
-            self._bequeath(consumer)
-        self._end_group(group)
+        for consumer in tuple(broker_session.consumers):
+            self._transfer_to_session(consumer)
+        self._end_session(broker_session)
 
-    def idle(self, consumer: BrokerConsumer) -> None:
+    def on_idle(self, consumer: BrokerConsumer) -> None:
         """Finish a pending close once no thread delivers to the consumer, and run the waiting callbacks."""
         if consumer.closing:
-            self._bequeath(consumer)
-        calls, consumer.idle = consumer.idle, []
+            self._transfer_to_session(consumer)
+        calls, consumer.idle_callbacks = consumer.idle_callbacks, []
         for call in calls:
             call()
 
-    def _bequeath(self, consumer: BrokerConsumer) -> None:
-        group, holder = consumer.group, consumer.holder
-        if consumer not in group.consumers:
+    def _transfer_to_session(self, consumer: BrokerConsumer) -> None:
+        broker_session, owner = consumer.broker_session, consumer.owner
+        if consumer not in broker_session.consumers:
             return
-        group.consumers.discard(consumer)
+        broker_session.consumers.discard(consumer)
         if consumer.browsing is None:
-            for empty in [one for one in group.inherited if not one.held]:
-                group.inherited.remove(empty)
-                self._forget(empty)
-            holder.name = group.name
-            group.inherited.append(holder)
-            self.left(consumer.line)
-        if group.closing and not group.consumers:
-            self._end_group(group)
+            for empty in [inherited for inherited in broker_session.inherited if not inherited.held]:
+                broker_session.inherited.remove(empty)
+                self._remove_owner(empty)
+            owner.name = broker_session.name
+            broker_session.inherited.append(owner)
+            self.on_queue_released(consumer.dispatch_queue)
+        if broker_session.closing and not broker_session.consumers:
+            self._end_session(broker_session)
 
-    def _end_group(self, group: Group) -> None:
-        if group.transaction is not None:
-            self._transactions.abandon(group.transaction)
-        holders, group.inherited = group.inherited, []
-        self._settling.give_back_unsettled(holders)
-        for holder in holders:
-            self._forget(holder)
-        calls, group.closed = group.closed, []
+    def _end_session(self, broker_session: BrokerSession) -> None:
+        if broker_session.transaction is not None:
+            self._transactions.abandon(broker_session.transaction)
+        owners, broker_session.inherited = broker_session.inherited, []
+        self._settler.release_unsettled(owners)
+        for owner in owners:
+            self._remove_owner(owner)
+        calls, broker_session.closed = broker_session.closed, []
         for call in calls:
             call()
 
-    def _forget(self, holder: Holder) -> None:
-        del self._dispatcher.holders[holder.number]
-        del holder.queue.holders[holder.number]
-        line = self._dispatcher.lines.get(holder.queue.name)
-        if line is not None:
-            self.left(line)
+    def _remove_owner(self, owner: MessageOwner) -> None:
+        del self._dispatcher.owners[owner.number]
+        del owner.queue.owners[owner.number]
+        dispatch_queue = self._dispatcher.queues.get(owner.queue.name)
+        if dispatch_queue is not None:
+            self.on_queue_released(dispatch_queue)
 
 
-def _nothing() -> None:
+def _noop() -> None:
     pass
 
 
-def _ignore(line: QueueLine) -> None:
+def _ignore(dispatch_queue: DispatchQueue) -> None:
     pass

@@ -9,57 +9,64 @@ from collections.abc import Callable, Iterable
 
 from jmsclient.destination import Destination
 from jmsclient_embedded.broker.deferred_actions import DeferredActions
-from jmsclient_embedded.broker.dispatcher import Dispatcher, undelivered
-from jmsclient_embedded.broker.settlement import Settling
+from jmsclient_embedded.broker.dispatcher import Dispatcher, take_undelivered
+from jmsclient_embedded.broker.settlement import Settler
 from jmsclient_embedded.pauses import Flags, PauseKind
 from jmsclient_embedded.queues.consumer import BrokerConsumer
-from jmsclient_embedded.queues.dispatch_queue import QueueLine
+from jmsclient_embedded.queues.dispatch_queue import DispatchQueue
 
 
-class Pausing:
+class PauseControl:
     """See the module."""
 
-    def __init__(self, dispatcher: Dispatcher, settling: Settling, deferred: DeferredActions) -> None:
+    def __init__(self, dispatcher: Dispatcher, settler: Settler, deferred: DeferredActions) -> None:
         self._dispatcher = dispatcher
-        self._settling = settling
+        self._settler = settler
         self._deferred = deferred
 
-    def change(self, flags: Flags, lines: Iterable[QueueLine], where: Destination | None, pause: PauseKind, paused: bool) -> bool:
-        """Set one pause of a destination (None: of the whole broker), which counts for `lines`. False where it was so already."""
+    def change(
+        self,
+        flags: Flags,
+        dispatch_queues: Iterable[DispatchQueue],
+        destination: Destination | None,
+        pause: PauseKind,
+        paused: bool,
+    ) -> bool:
+        """Set one pause of a destination (None: of the whole broker). False where it was so already."""
         if not flags.set(pause, paused):
             return False
-        address = "the whole broker" if where is None else where.address
-        done = "paused" if paused else "resumed"
-        self._deferred.tell(
-            f"{pause.value}_{done}",
-            f"{pause.value} {done} on {address}",
-            destination=None if where is None else where.address,
+        address = "the whole broker" if destination is None else destination.address
+        action = "paused" if paused else "resumed"
+        self._deferred.add_event(
+            f"{pause.value}_{action}",
+            f"{pause.value} {action} on {address}",
+            destination=None if destination is None else destination.address,
         )
-        for line in lines:
-            self.refresh(line)
+        for dispatch_queue in dispatch_queues:
+            self.refresh(dispatch_queue)
         return True
 
-    def refresh(self, line: QueueLine) -> None:
+    def refresh(self, dispatch_queue: DispatchQueue) -> None:
         """A line's effective pauses may have changed: call messages back, or show them, accordingly."""
-        if line.refresh():
-            for consumer in tuple(line.consumers):
-                self._call_back(consumer)
-        self._dispatcher.shown(line)
+        if dispatch_queue.refresh():
+            for consumer in tuple(dispatch_queue.consumers):
+                self._recall(consumer)
+        self._dispatcher.on_visible(dispatch_queue)
 
-    def _call_back(self, consumer: BrokerConsumer) -> None:
+    def _recall(self, consumer: BrokerConsumer) -> None:
         """T13: what is granted and not pushed goes back now; what is pushed and not seen when its sink gives it back."""
-        held = undelivered(consumer)
+        held = take_undelivered(consumer)
         if held:
             consumer.demand += len(held)
-            self._want(consumer)
-            self._settling.call_back(consumer.line, held)
+            self._add_ready_consumer(consumer)
+            self._settler.recall(consumer.dispatch_queue, held)
         recall: Callable[[], None] = lambda: self._deferred.recalls.append(consumer)  # noqa: E731
-        if consumer.pumping:
-            consumer.idle.append(recall)
+        if consumer.is_pushing:
+            consumer.idle_callbacks.append(recall)
         else:
             recall()
 
-    def _want(self, consumer: BrokerConsumer) -> None:
-        if not consumer.wanting and not consumer.closing:
-            consumer.wanting = True
-            consumer.line.wanting.append(consumer)
+    def _add_ready_consumer(self, consumer: BrokerConsumer) -> None:
+        if not consumer.has_demand and not consumer.closing:
+            consumer.has_demand = True
+            consumer.dispatch_queue.ready_consumers.append(consumer)

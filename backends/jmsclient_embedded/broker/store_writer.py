@@ -15,9 +15,9 @@ from jmsclient.errors import JmsClientError, StoreError, TransactionRolledBackEr
 from jmsclient.events import emit
 from jmsclient.system.wakeup import new_wakeup
 from jmsclient_embedded.broker.deferred_actions import DeferredActions
-from jmsclient_embedded.broker.executor import BrokerExecutor, StepAnswer
+from jmsclient_embedded.broker.executor import BrokerExecutor, StepFuture
 from jmsclient_embedded.broker.group_commit import GroupCommit, PendingCommit, PendingSend, PendingTexts, WriteBatch
-from jmsclient_embedded.queues.dispatch_queue import QueueLine
+from jmsclient_embedded.queues.dispatch_queue import DispatchQueue
 from jmsclient_embedded.queues.entry import QueueEntry
 from jmsclient_embedded.store.changes import Changes, Definition, Row
 from jmsclient_embedded.store.database import Store
@@ -32,18 +32,20 @@ class StoreWriter:
     `shown` is called, within a step, for each queue whose messages became visible.
     """
 
-    def __init__(self, store: Store | None, clock: Clock, deferred: DeferredActions, shown: Callable[[QueueLine], None]) -> None:
+    def __init__(
+        self, store: Store | None, clock: Clock, deferred: DeferredActions, on_visible: Callable[[DispatchQueue], None]
+    ) -> None:
         self.store = store
         self._clock = clock
         self._deferred = deferred
-        self._shown = shown
+        self._on_visible = on_visible
         self._commits = GroupCommit()
         self._failing = False
         self._wakeup = new_wakeup(clock)
         self._ending = False
-        self.over = False
+        self.closed = False
         """The store is closed: nothing can be written any more."""
-        self._dropped = False
+        self._dropped_changes = False
         self._thread: threading.Thread | None = None
 
     def start(self, executor: BrokerExecutor, name: str) -> None:
@@ -70,69 +72,69 @@ class StoreWriter:
 
     def send(
         self,
-        line: QueueLine,
+        dispatch_queue: DispatchQueue,
         entries: list[QueueEntry],
-        given: Sequence[Columns | None],
+        columns: Sequence[Columns | None],
         done: Callable[[JmsClientError | None], None] | None,
     ) -> None:
-        """T4: messages that are visible when they are stored, `given` for each what that is; None for one that is not."""
-        line.queue.begin_send(entries)
+        """T4: messages that are visible when they are stored, `columns` for each what that is; None for one that is not."""
+        dispatch_queue.queue.begin_send(entries)
         batch = self._commits.next
-        _insert(batch.changes, line, entries, given)
-        batch.sends.append(PendingSend(line, entries, done))
-        self._deferred.write = True
+        _insert(batch.changes, dispatch_queue, entries, columns)
+        batch.sends.append(PendingSend(dispatch_queue, entries, done))
+        self._deferred.wake_writer = True
 
     def send_texts(
         self,
-        line: QueueLine,
+        dispatch_queue: DispatchQueue,
         rows: TextColumns,
         reserve: Callable[[int], int],
         done: Callable[[JmsClientError | None], None] | None,
     ) -> None:
         """Have texts stored that stay one object; every one of them is stored."""
-        line.queue.begin_texts(rows.texts, reserve)
+        dispatch_queue.queue.begin_texts(rows.texts, reserve)
         batch = self._commits.next
-        place = (line.queue.name, 0, *rows.head)
-        batch.changes.inserts.setdefault(place, []).extend(rows.numbered(rows.texts.first))
-        batch.sends.append(PendingTexts(line, rows.texts, done))
-        self._deferred.write = True
+        key = (dispatch_queue.queue.name, 0, *rows.head)
+        batch.changes.inserts.setdefault(key, []).extend(rows.numbered(rows.texts.first))
+        batch.sends.append(PendingTexts(dispatch_queue, rows.texts, done))
+        self._deferred.wake_writer = True
 
     def commit(self, commit: PendingCommit) -> None:
         """A transaction ends: now, where nothing of it is stored, else when it is written."""
         deletes = commit.deleted() if self.store is not None else set()
         if self.store is None or not (deletes or commit.inserted()):
             commit.end(True)
-            commit.answer.set_result()
+            commit.future.set_result()
             return
         batch = self._commits.next
         for part in commit.sent:
-            _insert(batch.changes, part.line, part.entries, part.columns)
+            _insert(batch.changes, part.dispatch_queue, part.entries, part.columns)
         batch.changes.deletes += deletes
         batch.commits.append(commit)
-        self._deferred.write = True
+        self._deferred.wake_writer = True
 
-    def transfer(self, line: QueueLine, entry: QueueEntry) -> None:
+    def transfer(self, dispatch_queue: DispatchQueue, entry: QueueEntry) -> None:
         """A stored message enters another queue, in the transaction that takes it off the first.
 
         Encoded under the lock: the two must not be split between transactions, and it is rare.
         """
-        self.send(line, [entry], [envelope(entry.content)], None)
+        self.send(dispatch_queue, [entry], [envelope(entry.content)], None)
 
-    def end_send(self, line: QueueLine, entries: Sequence[QueueEntry], wall: float) -> None:
+    def end_send(self, dispatch_queue: DispatchQueue, entries: Sequence[QueueEntry], wall: float) -> None:
         """T5: they are stored. Where their destination is gone meanwhile, they go too."""
-        if line.gone:
-            line.queue.fail_send(entries)
+        if dispatch_queue.deleted:
+            dispatch_queue.queue.fail_send(entries)
             self.delete(entries)
         else:
-            line.queue.end_send(entries, wall)
+            dispatch_queue.queue.end_send(entries, wall)
 
-    def _end(self, send: PendingSend | PendingTexts, wall: float) -> None:
+    def _complete_send(self, send: PendingSend | PendingTexts, wall: float) -> None:
         if isinstance(send, PendingSend):
-            self.end_send(send.line, send.entries, wall)
-        elif send.line.gone:
+            self.end_send(send.dispatch_queue, send.entries, wall)
+        elif send.dispatch_queue.deleted:
             send.fail()
             self._commits.next.changes.deletes += send.sequences
-            self._deferred.write = True
+            self._deferred.wake_writer = True
         else:
             send.end(wall)
 
@@ -140,13 +142,13 @@ class StoreWriter:
         """Messages have left their queue: delete their rows."""
         if self.store is not None and (rows := [entry.sequence for entry in entries if entry.stored]):
             self._commits.next.changes.deletes += rows
-            self._deferred.write = True
+            self._deferred.wake_writer = True
 
-    def count(self, entries: Sequence[QueueEntry]) -> None:
+    def update_counts(self, entries: Sequence[QueueEntry]) -> None:
         """Messages were delivered once more: write their counts."""
         if self.store is not None and (rows := {entry.sequence: entry.count for entry in entries if entry.stored}):
             self._commits.next.changes.counts.update(rows)
-            self._deferred.write = True
+            self._deferred.wake_writer = True
 
     def unmark(self, entries: Sequence[QueueEntry]) -> None:
         """Announced as handed over and released all the same: the journal says the old count again."""
@@ -158,14 +160,14 @@ class StoreWriter:
         """A destination, quota or subscription was made or changed; None: it is gone."""
         if self.store is not None:
             self._commits.next.changes.definitions[name] = definition
-            self._deferred.write = True
+            self._deferred.wake_writer = True
 
-    def join(self, answer: StepAnswer[None]) -> None:
+    def join(self, future: StepFuture[None]) -> None:
         """StepAnswer when everything given so far is stored."""
-        if self._dropped:
-            answer.fail(StoreError(_CLOSED))
+        if self._dropped_changes:
+            future.fail(StoreError(_CLOSED))
         else:
-            self._commits.join(answer)
+            self._commits.join(future)
 
     # -- the store's thread ------------------------------------------------------------------------------------------
 
@@ -173,7 +175,7 @@ class StoreWriter:
         try:
             while True:
                 ending = self._ending
-                wait = self._write(store, executor, at_once=ending)
+                wait = self._write(store, executor, ignore_backoff=ending)
                 if ending:
                     break
                 self._wakeup.wait(wait)
@@ -182,30 +184,30 @@ class StoreWriter:
             store.close()
 
     def _close(self) -> None:
-        self.over = True
-        self._deferred.write = True  # so that what came since is given up at the end of this step
+        self.closed = True
+        self._deferred.wake_writer = True  # so that what came since is given up at the end of this step
 
-    def give_up(self) -> None:
+    def fail_pending(self) -> None:
         """Nobody writes any more: whoever waits hears of it, instead of waiting for ever. What was settled comes back."""
-        self._deferred.write = False
+        self._deferred.wake_writer = False
         batch, self._commits.next = self._commits.next, WriteBatch()
-        self._dropped |= bool(batch.changes)
+        self._dropped_changes |= bool(batch.changes)
         error = StoreError(_CLOSED)
         for send in batch.sends:
             send.fail()
-        self._tell_failed(batch, batch.sends, error)
+        self._fail_waiters(batch, batch.sends, error)
 
-    def _write(self, store: Store, executor: BrokerExecutor, *, at_once: bool) -> float | None:
+    def _write(self, store: Store, executor: BrokerExecutor, *, ignore_backoff: bool) -> float | None:
         """What waits, batch by batch; returns seconds until there may be more, or None: when the bell rings."""
-        batch, wait = executor.perform(lambda: self._begin(at_once=at_once))
+        batch, wait = executor.perform(lambda: self._begin(ignore_backoff=ignore_backoff))
         while batch is not None:
             batch, wait = self._commit(store, executor, batch)
         return wait
 
-    def _begin(self, *, at_once: bool) -> tuple[WriteBatch | None, float | None]:
+    def _begin(self, *, ignore_backoff: bool) -> tuple[WriteBatch | None, float | None]:
         now = self._clock.monotonic()
-        batch = self._commits.begin(now, at_once=at_once)
-        return batch, None if batch is not None else self._commits.due(now)
+        batch = self._commits.begin(now, ignore_backoff=ignore_backoff)
+        return batch, None if batch is not None else self._commits.seconds_until_due(now)
 
     def _commit(self, store: Store, executor: BrokerExecutor, batch: WriteBatch) -> tuple[WriteBatch | None, float | None]:
         """One transaction; then, in one step, what it held is shown, whoever waits is told, and the next begins: whom that woke
@@ -218,14 +220,14 @@ class StoreWriter:
         else:
             self._rotate(store)
 
-        def ended() -> tuple[WriteBatch | None, float | None]:
+        def finish() -> tuple[WriteBatch | None, float | None]:
             if failure is None:
                 self._succeeded(batch)
             else:
                 self._failed(batch, failure)
-            return self._begin(at_once=False)
+            return self._begin(ignore_backoff=False)
 
-        return executor.perform(ended)
+        return executor.perform(finish)
 
     def _rotate(self, store: Store) -> None:
         try:
@@ -238,15 +240,15 @@ class StoreWriter:
         self._commits.succeeded()
         wall = self._clock.wall()
         for send in batch.sends:
-            self._end(send, wall)
-        for line in {send.line: None for send in batch.sends}:
-            self._shown(line)
+            self._complete_send(send, wall)
+        for dispatch_queue in {send.dispatch_queue: None for send in batch.sends}:
+            self._on_visible(dispatch_queue)
         for send in batch.sends:
             if send.done is not None:
                 send.done(None)
         for commit in batch.commits:
             commit.end(True)
-            commit.answer.set_result()
+            commit.future.set_result()
         for waiter in batch.waiters:
             waiter.set_result()
 
@@ -254,31 +256,33 @@ class StoreWriter:
         failed = self._commits.failed(batch, self._clock.monotonic())
         for send in failed:
             send.fail()
-        self._tell_failed(batch, failed, error)
+        self._fail_waiters(batch, failed, error)
         if not self._failing:
             self._failing = True
-            self._deferred.tell("store_failed", str(error), level=logging.ERROR)
+            self._deferred.add_event("store_failed", str(error), level=logging.ERROR)
 
-    def _tell_failed(self, batch: WriteBatch, sends: Sequence[PendingSend | PendingTexts], error: StoreError) -> None:
+    def _fail_waiters(self, batch: WriteBatch, sends: Sequence[PendingSend | PendingTexts], error: StoreError) -> None:
         for send in sends:
             if send.done is not None:
                 send.done(error)
         for commit in batch.commits:
             commit.end(False)
-            commit.answer.fail(TransactionRolledBackError(f"the transaction could not be stored and was rolled back: {error}"))
+            commit.future.fail(TransactionRolledBackError(f"the transaction could not be stored and was rolled back: {error}"))
         for waiter in batch.waiters:
             waiter.fail(error)
 
 
-def _insert(changes: Changes, line: QueueLine, entries: Sequence[QueueEntry], given: Sequence[Columns | None]) -> None:
+def _insert(
+    changes: Changes, dispatch_queue: DispatchQueue, entries: Sequence[QueueEntry], columns: Sequence[Columns | None]
+) -> None:
     """Rows for those that are stored, by what they have in common."""
-    name, inserts = line.queue.name, changes.inserts
+    name, inserts = dispatch_queue.queue.name, changes.inserts
     rows: list[Row] = []
-    last, count = None, 0
-    for entry, one in zip(entries, given, strict=True):
-        if one is not None:
-            content, id_, timestamp, head = one
-            if head is not last or entry.count != count:
-                last, count = head, entry.count
+    last_head, count = None, 0
+    for entry, row in zip(entries, columns, strict=True):
+        if row is not None:
+            content, id_, timestamp, head = row
+            if head is not last_head or entry.count != count:
+                last_head, count = head, entry.count
                 rows = inserts.setdefault((name, count, *head), [])
             rows.append((entry.sequence, content, id_, timestamp))

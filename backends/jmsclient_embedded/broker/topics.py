@@ -16,20 +16,20 @@ from jmsclient.selector import Selector, compile_selector
 from jmsclient.transport.contract import ReceiverSpec
 from jmsclient_embedded.broker.dispatcher import Dispatcher
 from jmsclient_embedded.pauses import Flags
-from jmsclient_embedded.queues.dispatch_queue import QueueLine
+from jmsclient_embedded.queues.dispatch_queue import DispatchQueue
 from jmsclient_embedded.queues.quota import Quota
 from jmsclient_embedded.settings import QueueSettings
-from jmsclient_embedded.store.definitions import MARK, SubscriptionDefinition
+from jmsclient_embedded.store.definitions import SEPARATOR, SubscriptionDefinition
 
-DURABLE = ("durable", "shared_durable")
-SHARED = ("shared", "shared_durable")
+DURABLE_KINDS = ("durable", "shared_durable")
+SHARED_KINDS = ("shared", "shared_durable")
 
 
 @dataclass(eq=False, slots=True)
 class Subscription:
     """One subscription. `origin` is the connection whose own messages it does not get; None: it gets all."""
 
-    line: QueueLine
+    dispatch_queue: DispatchQueue
     topic: TopicRoute
     definition: SubscriptionDefinition
     durable: bool
@@ -38,7 +38,7 @@ class Subscription:
     ending: bool = False
     """Nobody can receive from it any more; it goes when nothing of it is held."""
 
-    def wants(self, content: Content, origin: object) -> bool:
+    def matches(self, content: Content, origin: object) -> bool:
         """Whether the subscription gets a copy of the message."""
         if self.origin is not None and self.origin == origin:
             return False
@@ -51,7 +51,7 @@ class TopicRoute:
 
     destination: Topic
     settings: QueueSettings
-    above: tuple[Flags, ...]
+    parent_flags: tuple[Flags, ...]
     flags: Flags = field(default_factory=Flags)
     quota: Quota | None = None
     subscriptions: dict[str, Subscription] = field(default_factory=dict)
@@ -59,21 +59,23 @@ class TopicRoute:
     @property
     def production_paused(self) -> bool:
         """Whether sends are refused: production or insertion is paused, here or above."""
-        return any(flags.production or flags.insertion for flags in (self.flags, *self.above))
+        return any(flags.production or flags.insertion for flags in (self.flags, *self.parent_flags))
 
     @property
     def insertion_paused(self) -> bool:
         """Whether messages that are sent stay invisible: insertion is paused, here or above."""
-        return any(flags.insertion for flags in (self.flags, *self.above))
+        return any(flags.insertion for flags in (self.flags, *self.parent_flags))
 
-    def lines_for(self, content: Content, origin: object) -> Sequence[QueueLine]:
+    def queues_for(self, content: Content, origin: object) -> Sequence[DispatchQueue]:
         """The lines of the subscriptions that want the message."""
-        return [one.line for one in self.subscriptions.values() if one.wants(content, origin)]
+        return [
+            subscription.dispatch_queue for subscription in self.subscriptions.values() if subscription.matches(content, origin)
+        ]
 
     @property
-    def lines(self) -> list[QueueLine]:
+    def queues(self) -> list[DispatchQueue]:
         """The lines of all subscriptions to the topic."""
-        return [one.line for one in self.subscriptions.values()]
+        return [subscription.dispatch_queue for subscription in self.subscriptions.values()]
 
 
 class Topics:
@@ -83,26 +85,26 @@ class Topics:
         self.topics: dict[str, TopicRoute] = {}
         self.subscriptions: dict[str, Subscription] = {}
         """All subscriptions, by the names of their lines; those that are ending too."""
-        self.topic_made: Callable[[TopicRoute], None] = _ignore_topic
+        self.on_topic_created: Callable[[TopicRoute], None] = _ignore_topic
         """Told of each new topic."""
-        self.made: Callable[[Subscription], None] = _ignore
-        self.ended: Callable[[Subscription], None] = _ignore
-        self.discard: Callable[[QueueLine], None] = _ignore_line
+        self.on_durable_created: Callable[[Subscription], None] = _ignore
+        self.on_durable_deleted: Callable[[Subscription], None] = _ignore
+        self.discard: Callable[[DispatchQueue], None] = _ignore_queue
         """Takes away and forgets all that nobody holds of a line."""
         self._dispatcher = dispatcher
 
     def topic(self, name: str) -> TopicRoute:
         """The topic of a name, made on first use."""
-        found = self.topics.get(name)
-        if found is None:
+        topic = self.topics.get(name)
+        if topic is None:
             settings = self._dispatcher.defaults
-            found = self.topics[name] = TopicRoute(Topic(name), settings, (self._dispatcher.server,))
-            self.topic_made(found)
-        return found
+            topic = self.topics[name] = TopicRoute(Topic(name), settings, (self._dispatcher.broker_pauses,))
+            self.on_topic_created(topic)
+        return topic
 
     # -- subscribing --------------------------------------------------------------------------------------------------
 
-    def subscribe(self, spec: ReceiverSpec, client_id: str | None, origin: object) -> QueueLine:
+    def subscribe(self, spec: ReceiverSpec, client_id: str | None, origin: object) -> DispatchQueue:
         """The line of the subscription that `spec` asks for, made if there is none. Raises IllegalStateError where it is in use in
         a way that excludes this one."""
         if spec.kind == "topic":
@@ -113,118 +115,126 @@ class Topics:
             for text in (spec.name, client_id or ""):
                 if not is_nameable(text):
                     raise InvalidDestinationError(f"{text!r}: control characters and surrogates are not allowed in names")
-            name = f"{spec.kind}{MARK}{client_id or ''}{MARK}{spec.name}"
-        wanted = SubscriptionDefinition(
+            name = f"{spec.kind}{SEPARATOR}{client_id or ''}{SEPARATOR}{spec.name}"
+        requested = SubscriptionDefinition(
             topic=spec.destination.name,
             name=spec.name or name,
             client_id=client_id,
             selector=spec.selector,
             no_local=spec.no_local,
-            shared=spec.kind in SHARED,
+            shared=spec.kind in SHARED_KINDS,
         )
-        durable = spec.kind in DURABLE
-        found = self._find(client_id, spec.name, durable=durable) if spec.name else None
-        if found is not None and not self._may_join(found, wanted):
-            self.end(found)
-            found = None
-        if found is None:
-            found = self.add(wanted, self._line_name(wanted, name), durable=durable, origin=client_id or origin)
+        durable = spec.kind in DURABLE_KINDS
+        subscription = self._find(client_id, spec.name, durable=durable) if spec.name else None
+        if subscription is not None and not self._may_join(subscription, requested):
+            self.end(subscription)
+            subscription = None
+        if subscription is None:
+            subscription = self.add(requested, self._new_queue_name(requested, name), durable=durable, origin=client_id or origin)
             if durable:
-                self.made(found)
-        return found.line
+                self.on_durable_created(subscription)
+        return subscription.dispatch_queue
 
-    def _line_name(self, wanted: SubscriptionDefinition, name: str) -> str:
+    def _new_queue_name(self, requested: SubscriptionDefinition, name: str) -> str:
         """A new name for a subscription's line; another one than that of an ended subscription whose messages somebody still
         holds."""
-        line_name = f"{wanted.topic}{MARK}{name}"
-        return f"{line_name}{MARK}{next(self._dispatcher.numbers)}" if line_name in self._dispatcher.lines else line_name
+        queue_name = f"{requested.topic}{SEPARATOR}{name}"
+        return f"{queue_name}{SEPARATOR}{next(self._dispatcher.numbers)}" if queue_name in self._dispatcher.queues else queue_name
 
     def _find(self, client_id: str | None, name: str, *, durable: bool) -> Subscription | None:
-        for one in self.subscriptions.values():
-            told = one.definition
-            if (told.client_id, told.name, one.durable) == (client_id, name, durable) and not one.ending:
-                return one
+        for subscription in self.subscriptions.values():
+            definition = subscription.definition
+            if (definition.client_id, definition.name, subscription.durable) == (
+                client_id,
+                name,
+                durable,
+            ) and not subscription.ending:
+                return subscription
         return None
 
-    def _may_join(self, found: Subscription, wanted: SubscriptionDefinition) -> bool:
+    def _may_join(self, subscription: Subscription, requested: SubscriptionDefinition) -> bool:
         """Whether another receiver may use it as it is; False: it is to be made anew (JM 8.3.3). Raises IllegalStateError."""
-        name = f"subscription {wanted.name!r} of topic {found.definition.topic!r}"
-        active = bool(found.line.consumers)
-        if found.definition.shared is not wanted.shared:
-            kind = "shared" if found.definition.shared else "unshared"
+        name = f"subscription {requested.name!r} of topic {subscription.definition.topic!r}"
+        active = bool(subscription.dispatch_queue.consumers)
+        if subscription.definition.shared is not requested.shared:
+            kind = "shared" if subscription.definition.shared else "unshared"
             raise IllegalStateError(f"{name} is {kind}; unsubscribe it first, or use another name")
-        if active and not wanted.shared:
+        if active and not requested.shared:
             raise IllegalStateError(f"{name} has a consumer already; close it first, or use a shared subscription")
-        if found.definition == wanted:
+        if subscription.definition == requested:
             return True
         if active:
             raise IllegalStateError(f"{name} is in use with another topic or selector; close its consumers first")
-        if found.line.queue.is_held:
+        if subscription.dispatch_queue.queue.is_held:
             raise IllegalStateError(f"{name} has messages that are not acknowledged; close their session first")
         return False
 
-    def add(self, told: SubscriptionDefinition, line_name: str, *, durable: bool, origin: object = None) -> Subscription:
+    def add(self, definition: SubscriptionDefinition, queue_name: str, *, durable: bool, origin: object = None) -> Subscription:
         """Make a subscription."""
-        topic = self.topic(told.topic)
-        line = QueueLine(
-            line_name, topic.settings, destination=topic.destination, above=(*topic.above, topic.flags), stored=durable
+        topic = self.topic(definition.topic)
+        dispatch_queue = DispatchQueue(
+            queue_name,
+            topic.settings,
+            destination=topic.destination,
+            parent_flags=(*topic.parent_flags, topic.flags),
+            stored=durable,
         )
         subscription = Subscription(
-            line,
+            dispatch_queue,
             topic,
-            told,
+            definition,
             durable,
-            compile_selector(told.selector, max_length=None),  # a stored subscription may predate the limit
-            (told.client_id or origin) if told.no_local else None,
+            compile_selector(definition.selector, max_length=None),  # a stored subscription may predate the limit
+            (definition.client_id or origin) if definition.no_local else None,
         )
-        self._dispatcher.lines[line_name] = line
-        self._dispatcher.made(line)
-        line.queue.quota = topic.quota
+        self._dispatcher.queues[queue_name] = dispatch_queue
+        self._dispatcher.on_queue_created(dispatch_queue)
+        dispatch_queue.queue.quota = topic.quota
         if topic.quota is not None:
-            topic.quota.members.append(line.queue)
-        line.refresh()
-        topic.subscriptions[line_name] = self.subscriptions[line_name] = subscription
+            topic.quota.members.append(dispatch_queue.queue)
+        dispatch_queue.refresh()
+        topic.subscriptions[queue_name] = self.subscriptions[queue_name] = subscription
         return subscription
 
     # -- ending ---------------------------------------------------------------------------------------------------------
 
     def unsubscribe(self, client_id: str | None, name: str) -> None:
         """Delete a durable subscription. Raises IllegalStateError, InvalidDestinationError."""
-        found = self._find(client_id, name, durable=True)
-        if found is None:
+        subscription = self._find(client_id, name, durable=True)
+        if subscription is None:
             raise InvalidDestinationError(f"there is no durable subscription {name!r} of client identifier {client_id!r}")
-        if found.line.consumers:
+        if subscription.dispatch_queue.consumers:
             raise IllegalStateError(f"durable subscription {name!r} has a consumer; close that first")
-        if found.line.queue.is_held:
+        if subscription.dispatch_queue.queue.is_held:
             raise IllegalStateError(
                 f"durable subscription {name!r} has messages that are not acknowledged; close their session first"
             )
-        self.end(found)
+        self.end(subscription)
 
-    def left(self, line: QueueLine) -> None:
+    def end_if_unused(self, dispatch_queue: DispatchQueue) -> None:
         """A receiver or an owner of this line is gone: a subscription that is not durable ends with its last receiver."""
-        subscription = self.subscriptions.get(line.queue.name)
-        if subscription is None or line.consumers or (subscription.durable and not subscription.ending):
+        subscription = self.subscriptions.get(dispatch_queue.queue.name)
+        if subscription is None or dispatch_queue.consumers or (subscription.durable and not subscription.ending):
             return
         self.end(subscription)
 
     def end(self, subscription: Subscription) -> None:
         """No copies any more; what waits is deleted; it is gone when nothing of it is held."""
-        line = subscription.line
-        name = line.queue.name
+        dispatch_queue = subscription.dispatch_queue
+        name = dispatch_queue.queue.name
         first = not subscription.ending
         subscription.ending = True
         subscription.topic.subscriptions.pop(name, None)
-        self.discard(line)
+        self.discard(dispatch_queue)
         if first and subscription.durable:
-            self.ended(subscription)
-        if not line.queue.is_held:
-            line.gone = True
+            self.on_durable_deleted(subscription)
+        if not dispatch_queue.queue.is_held:
+            dispatch_queue.deleted = True
             self.subscriptions.pop(name, None)
-            self._dispatcher.lines.pop(name, None)
-            self._dispatcher.timed.discard(line)
-            if line.queue.quota is not None and line.queue in line.queue.quota.members:
-                line.queue.quota.members.remove(line.queue)
+            self._dispatcher.queues.pop(name, None)
+            self._dispatcher.timed.discard(dispatch_queue)
+            if dispatch_queue.queue.quota is not None and dispatch_queue.queue in dispatch_queue.queue.quota.members:
+                dispatch_queue.queue.quota.members.remove(dispatch_queue.queue)
 
 
 def _ignore(subscription: Subscription) -> None:
@@ -235,5 +245,5 @@ def _ignore_topic(topic: TopicRoute) -> None:
     pass
 
 
-def _ignore_line(line: QueueLine) -> None:
+def _ignore_queue(dispatch_queue: DispatchQueue) -> None:
     pass

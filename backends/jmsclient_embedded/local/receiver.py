@@ -11,12 +11,12 @@ from jmsclient.errors import IllegalStateError, InvalidDestinationError, Unsuppo
 from jmsclient.selector import compile_selector
 from jmsclient.transport.contract import ACCEPT, Arrival, Outcome, Receiver, ReceiverSpec, Sink
 from jmsclient.transport.default_outcome import default_outcome
-from jmsclient_embedded.broker.catalogue import TEMPORARY
-from jmsclient_embedded.broker.executor import StepAnswer
-from jmsclient_embedded.broker.topics import DURABLE
+from jmsclient_embedded.broker.catalogue import TEMPORARY_PREFIX
+from jmsclient_embedded.broker.executor import StepFuture
+from jmsclient_embedded.broker.topics import DURABLE_KINDS
 from jmsclient_embedded.queues.consumer import BrokerConsumer
-from jmsclient_embedded.queues.dispatch_queue import QueueLine
-from jmsclient_embedded.queues.entry import BareDelivery, QueueEntry, stored
+from jmsclient_embedded.queues.dispatch_queue import DispatchQueue
+from jmsclient_embedded.queues.entry import QueueEntry, UnwrappedDelivery, is_stored
 
 if TYPE_CHECKING:
     from jmsclient_embedded.local.session import EmbeddedSession
@@ -28,7 +28,7 @@ class EmbeddedReceiver(Receiver):
     def __init__(self, session: EmbeddedSession, spec: ReceiverSpec, sink: Sink, deadline: float | None) -> None:
         self._session = session
         self._broker = broker = session.broker
-        transacted = session.group.transaction is not None
+        transacted = session.broker_session.transaction is not None
         if spec.pre_settled and transacted:
             raise UnsupportedFeatureError(
                 "at most once delivery is not available in a transacted session; use another acknowledge mode"
@@ -42,9 +42,9 @@ class EmbeddedReceiver(Receiver):
             )
 
         def attach() -> BrokerConsumer:
-            return broker.closing.open_consumer(
-                self._line(spec),
-                session.group,
+            return broker.lifecycle.open_consumer(
+                self._resolve_queue(spec),
+                session.broker_session,
                 self,
                 sink,
                 pre_settled=settled,
@@ -52,27 +52,27 @@ class EmbeddedReceiver(Receiver):
                 browses=spec.kind == "browse",
             )
 
-        self.consumer = broker.executor.ask(attach, deadline)
-        self._gathers = not transacted and spec.kind != "browse"
-        self._gathered = broker.settling.gathered
+        self.consumer = broker.executor.call(attach, deadline)
+        self._batches_accepts = not transacted and spec.kind != "browse"
+        self._batched_accepts = broker.settler.batched_accepts
         self._journal = None if broker.store is None else broker.store.journal
-        settings = self.consumer.line.settings
+        settings = self.consumer.dispatch_queue.settings
         self.default_read_ahead = settings.default_read_ahead
         self.redelivery_delay = max(0.0, settings.redelivery_delay)
         self.error_destination = None if settings.error_destination is None else Queue(settings.error_destination)
-        if spec.kind in DURABLE:
+        if spec.kind in DURABLE_KINDS:
             broker.flush(deadline)
 
-    def _line(self, spec: ReceiverSpec) -> QueueLine:
+    def _resolve_queue(self, spec: ReceiverSpec) -> DispatchQueue:
         broker, transport = self._broker, self._session.transport
-        if self._session.group.closing:
+        if self._session.broker_session.closing:
             raise IllegalStateError("this session is closed")
         broker.catalogue.check_receiver(spec.destination, transport)
         if isinstance(spec.destination, Topic):
-            if spec.kind in DURABLE and spec.destination.name.startswith(TEMPORARY):
+            if spec.kind in DURABLE_KINDS and spec.destination.name.startswith(TEMPORARY_PREFIX):
                 raise InvalidDestinationError(f"{spec.destination.address}: a temporary topic has no durable subscriptions")
             return broker.topics.subscribe(spec, transport.client_id, transport)
-        return broker.dispatcher.line(spec.destination.name)
+        return broker.dispatcher.get_queue(spec.destination.name)
 
     def request(self, count: int) -> None:
         self._broker.request(self.consumer, count)
@@ -80,46 +80,46 @@ class EmbeddedReceiver(Receiver):
     def accept(self, arrival: Arrival) -> None:
         """Hot path: an append, where nothing is written and nobody waits for what it sets free; the next step carries it out."""
         if (
-            not self._gathers
-            or not self.consumer.line.lax
+            not self._batches_accepts
+            or not self.consumer.dispatch_queue.defers_accepts
             or arrival.settled
-            or (type(arrival) is not BareDelivery and arrival.tag.stored)
+            or (type(arrival) is not UnwrappedDelivery and arrival.tag.stored)
         ):
             self.settle((arrival,), ACCEPT)
             return
-        self._gathered.append(arrival)  # handed over before it is marked, as in `settle`
+        self._batched_accepts.append(arrival)  # handed over before it is marked, as in `settle`
         arrival.settled = True
 
     def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
-        fresh = [arrival for arrival in arrivals if not arrival.settled]
-        if not fresh:
+        unsettled = [arrival for arrival in arrivals if not arrival.settled]
+        if not unsettled:
             return
-        if outcome is ACCEPT and self._may_gather(fresh):
-            self._gathered.extend(fresh)
-            for arrival in fresh:
+        if outcome is ACCEPT and self._may_batch(unsettled):
+            self._batched_accepts.extend(unsettled)
+            for arrival in unsettled:
                 arrival.settled = True
             return
         # Handed over before they are marked: an exception in between leads to a second settlement, which does nothing.
-        self._broker.settle(self.consumer, fresh, outcome)
-        for arrival in fresh:
+        self._broker.settle(self.consumer, unsettled, outcome)
+        for arrival in unsettled:
             arrival.settled = True
 
-    def _may_gather(self, arrivals: Sequence[Arrival]) -> bool:
-        if not self._gathers or not self.consumer.line.lax:
+    def _may_batch(self, arrivals: Sequence[Arrival]) -> bool:
+        if not self._batches_accepts or not self.consumer.dispatch_queue.defers_accepts:
             return False
-        return self._broker.store is None or not any(map(stored, arrivals))
+        return self._broker.store is None or not any(map(is_stored, arrivals))
 
     def handing_over(self, arrivals: Sequence[Arrival]) -> None:
         journal = self._journal
         if journal is None:
             return
         if len(arrivals) == 1:  # a receive: once a message, so without lists
-            if stored(arrivals[0]) and not arrivals[0].settled:
+            if is_stored(arrivals[0]) and not arrivals[0].settled:
                 entry: QueueEntry = arrivals[0].tag
                 entry.marked = True
                 journal.mark_one(entry.sequence, entry.count + 1)
             return
-        entries: list[QueueEntry] = [arrival.tag for arrival in arrivals if not arrival.settled and stored(arrival)]
+        entries: list[QueueEntry] = [arrival.tag for arrival in arrivals if not arrival.settled and is_stored(arrival)]
         if entries:
             for entry in entries:
                 entry.marked = True
@@ -130,10 +130,10 @@ class EmbeddedReceiver(Receiver):
         broker = self._broker
         self._session.check_open()
 
-        def drain(answer: StepAnswer[None]) -> None:
-            broker.dispatcher.stop_demand(self.consumer, answer.set_result)
+        def drain(future: StepFuture[None]) -> None:
+            broker.dispatcher.stop_demand(self.consumer, future.set_result)
 
-        yield from broker.ask_later(drain).wait_in_steps(deadline, "draining a receiver")
+        yield from broker.submit(drain).wait_in_steps(deadline, "draining a receiver")
 
     def withdraw(self) -> int:
         return self._broker.refuse(self.consumer, ())
@@ -145,10 +145,10 @@ class EmbeddedReceiver(Receiver):
 
     def close(self, deadline: float | None) -> None:
         broker = self._broker
-        if self._session.gone:
+        if self._session.is_dead:
             return
 
-        def close(answer: StepAnswer[None]) -> None:
-            broker.closing.close_consumer(self.consumer, answer.set_result)
+        def close(future: StepFuture[None]) -> None:
+            broker.lifecycle.close_consumer(self.consumer, future.set_result)
 
-        broker.ask_later(close).wait(deadline, "closing a receiver")
+        broker.submit(close).wait(deadline, "closing a receiver")

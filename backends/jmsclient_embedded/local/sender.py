@@ -27,8 +27,8 @@ class EmbeddedSender(Sender):
         self._broker = session.broker
         self._destination = destination
         self._name = destination.name
-        self._topic = isinstance(destination, Topic)
-        self._short = not self._topic and session.group.transaction is None
+        self._is_topic = isinstance(destination, Topic)
+        self._may_use_fast_path = not self._is_topic and session.broker_session.transaction is None
 
     def send(
         self, messages: Sequence[PlainContent], *, room_deadline: float | None, confirm_timeout: float | None
@@ -41,14 +41,14 @@ class EmbeddedSender(Sender):
             persistent = broker.store is not None and any(message.persistent for message in messages)
             for message in messages:
                 if message.message_id is None:
-                    identify(message)
+                    ensure_message_id(message)
         receipts: list[Receipt] = messages  # type: ignore[assignment]  # each says its id: it is its own receipt, at no cost
-        if self._short:
-            line = broker.dispatcher.lines.get(self._name)
+        if self._may_use_fast_path:
+            dispatch_queue = broker.dispatcher.queues.get(self._name)
             stored = persistent and broker.store is not None
-            if line is not None and line.plain and not stored and broker.put(line, messages):
+            if dispatch_queue is not None and dispatch_queue.is_plain and not stored and broker.put(dispatch_queue, messages):
                 return receipts
-        ids = messages.ids if type(messages) is Texts else [one.message_id for one in receipts]
+        ids = messages.ids if type(messages) is Texts else [receipt.message_id for receipt in receipts]
         run_blocking(self._send(messages, ids, persistent, room_deadline, confirm_timeout))
         return receipts
 
@@ -61,7 +61,7 @@ class EmbeddedSender(Sender):
         if type(messages) is Texts:
             ids, persistent = messages.ids, messages.persistent
         else:
-            ids, persistent = [*map(identify, messages)], any(message.persistent for message in messages)
+            ids, persistent = [*map(ensure_message_id, messages)], any(message.persistent for message in messages)
         yield from self._send(messages, ids, persistent, room_deadline, confirm_timeout)
         return messages
 
@@ -78,53 +78,53 @@ class EmbeddedSender(Sender):
         if settings.overrides:
             wall = broker.clock.wall()
             for message in messages:
-                override(message, settings, wall)
+                apply_overrides(message, settings, wall)
             persistent = any(message.persistent for message in messages)
         rows = None
         if broker.store is not None and persistent:
             rows = text_columns(messages) if type(messages) is Texts else columns(messages)
-        where = self._destination.address
+        address = self._destination.address
         try:
-            sending = yield from broker.send(
+            send = yield from broker.send(
                 lambda: broker.catalogue.route(self._destination),
                 messages,
                 rows,
-                self._session.group,
+                self._session.broker_session,
                 room_deadline=room_deadline,
                 confirm_timeout=confirm_timeout,
             )
         except RequestTimeoutError as error:
-            raise SendError(f"{where}: no confirmation within {confirm_timeout} s", in_doubt=ids) from error
-        self._check(sending, ids)
+            raise SendError(f"{address}: no confirmation within {confirm_timeout} s", in_doubt=ids) from error
+        self._raise_if_incomplete(send, ids)
 
     def _settings(self) -> QueueSettings:
         """Read without the lock: an override that is set this very moment counts for the next send."""
         broker = self._broker
-        found = broker.topics.topics.get(self._name) if self._topic else broker.dispatcher.lines.get(self._name)
-        return broker.dispatcher.defaults if found is None else found.settings
+        route = broker.topics.topics.get(self._name) if self._is_topic else broker.dispatcher.queues.get(self._name)
+        return broker.dispatcher.defaults if route is None else route.settings
 
-    def _check(self, sending: OngoingSend, ids: list[str]) -> None:
-        where, entered = self._destination.address, sending.entered
-        error = sending.error
+    def _raise_if_incomplete(self, send: OngoingSend, ids: list[str]) -> None:
+        address, entered = self._destination.address, send.entered
+        error = send.error
         if isinstance(error, StoreError):
-            raise SendError(f"{where}: {error}", confirmed=ids[: sending.stored], unsent=ids[sending.stored :]) from error
+            raise SendError(f"{address}: {error}", confirmed=ids[: send.stored], unsent=ids[send.stored :]) from error
         if entered == len(ids) and error is None:
             return
         if error is None:
-            error = ResourceAllocationError(f"{where}: the quota was still full after the send timeout")
+            error = ResourceAllocationError(f"{address}: the quota was still full after the send timeout")
         if entered:
-            raise SendError(f"{where}: {error}", confirmed=ids[:entered], unsent=ids[entered:]) from error
+            raise SendError(f"{address}: {error}", confirmed=ids[:entered], unsent=ids[entered:]) from error
         raise error
 
 
-def identify(message: PlainContent) -> str:
+def ensure_message_id(message: PlainContent) -> str:
     """The id of a message, which gets one here if it has none."""
     if message.message_id is None:
         message.message_id = f"ID:{uuid.uuid4().hex}"
     return message.message_id
 
 
-def override(message: PlainContent, settings: QueueSettings, wall: float) -> None:
+def apply_overrides(message: PlainContent, settings: QueueSettings, wall: float) -> None:
     """Change a message, ours since it was handed over, as its destination says; `wall` is the time of sending."""
     if settings.time_to_deliver_override >= 0:
         delay = settings.time_to_deliver_override

@@ -9,10 +9,10 @@ from jmsclient.concurrency.waits import WaitSteps, steps_of, waits
 from jmsclient.destination import Destination
 from jmsclient.errors import IllegalStateError, RequestTimeoutError, StoreError, TransactionInDoubtError, TransactionRolledBackError
 from jmsclient.transport.contract import ReceiverSpec, Sink, TransportSession
-from jmsclient_embedded.broker.executor import StepAnswer
+from jmsclient_embedded.broker.executor import StepFuture
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
 from jmsclient_embedded.local.sender import EmbeddedSender
-from jmsclient_embedded.queues.consumer import Group
+from jmsclient_embedded.queues.consumer import BrokerSession
 
 if TYPE_CHECKING:
     from jmsclient_embedded.local.transport import EmbeddedTransport
@@ -21,14 +21,14 @@ if TYPE_CHECKING:
 class EmbeddedSession(TransportSession):
     """A session; transacted where its group has a transaction."""
 
-    def __init__(self, transport: EmbeddedTransport, group: Group) -> None:
+    def __init__(self, transport: EmbeddedTransport, broker_session: BrokerSession) -> None:
         self.transport = transport
         self.broker = transport.broker
-        self.group = group
+        self.broker_session = broker_session
         self._closed = False
 
     @property
-    def gone(self) -> bool:
+    def is_dead(self) -> bool:
         """Whether there is nothing left to close: the session's connection died, or belongs to the process that this one was forked
         from."""
         return self.transport.lost or self.broker.disowned
@@ -61,28 +61,28 @@ class EmbeddedSession(TransportSession):
     @waits
     def commit(self, deadline: float | None) -> WaitSteps[None]:
         self.check_open()
-        transaction = self.group.transaction
+        transaction = self.broker_session.transaction
         if transaction is None:
             raise IllegalStateError("commit: this session is not transacted")
 
-        def commit(answer: StepAnswer[None]) -> None:
-            if self.group.closing:  # since the look above; what is empty now would be committed
-                answer.fail(TransactionRolledBackError("the session was closed before the commit"))
+        def commit(future: StepFuture[None]) -> None:
+            if self.broker_session.closing:  # since the look above; what is empty now would be committed
+                future.fail(TransactionRolledBackError("the session was closed before the commit"))
             else:
-                self.broker.transactions.commit(transaction, answer)
+                self.broker.transactions.commit(transaction, future)
 
         try:
-            yield from self.broker.ask_later(commit).wait_in_steps(deadline, "a confirmation of the commit")
+            yield from self.broker.submit(commit).wait_in_steps(deadline, "a confirmation of the commit")
         except RequestTimeoutError as error:
             raise TransactionInDoubtError(f"the commit was started but not confirmed in time: {error}") from error
 
     @waits
     def rollback(self, *, redelivery_delay: float, deadline: float | None) -> WaitSteps[None]:
         self.check_open()
-        transaction = self.group.transaction
+        transaction = self.broker_session.transaction
         if transaction is None:
             raise IllegalStateError("rollback: this session is not transacted")
-        yield from self.broker.executor.ask_in_steps(
+        yield from self.broker.executor.call_in_steps(
             lambda: self.broker.transactions.rollback(transaction, redelivery_delay), deadline
         )
         with contextlib.suppress(StoreError):  # it is done; what counts of it are not in the rows yet is in the journal, and told
@@ -93,29 +93,29 @@ class EmbeddedSession(TransportSession):
     def unsubscribe(self, name: str, deadline: float | None) -> None:
         self.check_open()
         client_id = self.transport.client_id
-        self.broker.executor.ask(lambda: self.broker.topics.unsubscribe(client_id, name), deadline)
+        self.broker.executor.call(lambda: self.broker.topics.unsubscribe(client_id, name), deadline)
         self.broker.flush(deadline)
 
     def create_temporary(self, kind: Literal["queue", "topic"], deadline: float | None) -> Destination:
         self.check_open()
-        return self.broker.executor.ask(lambda: self.broker.catalogue.create_temporary(kind, self.transport), deadline)
+        return self.broker.executor.call(lambda: self.broker.catalogue.create_temporary(kind, self.transport), deadline)
 
     def delete_temporary(self, destination: Destination, deadline: float | None) -> None:
         self.check_open()
         catalogue = self.broker.catalogue
 
-        self.broker.executor.ask(lambda: catalogue.delete_temporary(destination, self.broker.discard_all), deadline)
+        self.broker.executor.call(lambda: catalogue.delete_temporary(destination, self.broker.discard_all), deadline)
 
     # -- the end ----------------------------------------------------------------------------------------------------
 
     def close(self, deadline: float | None) -> None:
-        if self.gone or self._closed:
+        if self.is_dead or self._closed:
             return
 
-        def close(answer: StepAnswer[None]) -> None:
-            self.broker.closing.close_group(self.group, answer.set_result)
+        def close(future: StepFuture[None]) -> None:
+            self.broker.lifecycle.close_session(self.broker_session, future.set_result)
 
-        self.broker.ask_later(close).wait(deadline, "closing a session")
+        self.broker.submit(close).wait(deadline, "closing a session")
         self._closed = True
         self.transport.forget(self)
         self.broker.flush(deadline)

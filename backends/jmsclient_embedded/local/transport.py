@@ -61,15 +61,15 @@ class EmbeddedTransport(Transport):
         self._closed = False
         self._lost: ConnectionLostError | None = None
         if client_id is not None:
-            broker.executor.ask(lambda: _claim(broker, client_id))
+            broker.executor.call(lambda: _claim_client_id(broker, client_id))
 
     def open_session(self, *, transacted: bool, deadline: float | None) -> EmbeddedSession:
         self.check_open()
-        closing = self.broker.closing
-        group = self.broker.executor.ask(
-            lambda: closing.open_group(self.origin, transacted=transacted, process=self._process), deadline
+        lifecycle = self.broker.lifecycle
+        broker_session = self.broker.executor.call(
+            lambda: lifecycle.open_session(self.origin, transacted=transacted, process=self._process), deadline
         )
-        session = EmbeddedSession(self, group)
+        session = EmbeddedSession(self, broker_session)
         self._sessions[session] = None
         return session
 
@@ -106,14 +106,14 @@ class EmbeddedTransport(Transport):
         if self._closed or self._lost is not None or self.broker.disowned:
             self._closed = True
             return
-        with ExitStack() as rest:  # what one of these raises, such as on a full disk, is raised when all of them are done
-            rest.callback(self._release, self.broker, deadline)
-            rest.callback(self._end, deadline)
+        with ExitStack() as stack:  # what one of these raises, such as on a full disk, is raised when all of them are done
+            stack.callback(self._release, self.broker, deadline)
+            stack.callback(self._end, deadline)
             for session in self._sessions.copy():
-                rest.callback(session.close, deadline)
+                stack.callback(session.close, deadline)
 
     def _end(self, deadline: float | None) -> None:
-        self.broker.executor.ask(lambda: _end(self.broker, self), deadline)
+        self.broker.executor.call(lambda: _end(self.broker, self), deadline)
         self._closed = True
 
     def lose(self, error: Exception | None = None) -> None:
@@ -121,15 +121,15 @@ class EmbeddedTransport(Transport):
         if self._closed or self._lost is not None:
             return
         lost = self._lost = ConnectionLostError("the connection to the embedded broker was lost" if error is None else str(error))
-        groups = [session.group for session in self._sessions]
+        broker_sessions = [session.broker_session for session in self._sessions]
 
         def lose() -> None:
-            for group in groups:
-                self.broker.closing.lose_group(group)
+            for broker_session in broker_sessions:
+                self.broker.lifecycle.lose_session(broker_session)
             _end(self.broker, self)
 
-        self.broker.executor.ask(lose)
-        self.broker.executor.call(lambda: self._listener.lost(lost))
+        self.broker.executor.call(lose)
+        self.broker.executor.call_soon(lambda: self._listener.lost(lost))
         self._release(self.broker, None)
 
 
@@ -139,7 +139,7 @@ def simulate_connection_loss(transport: Transport) -> None:
     transport.lose()
 
 
-def _claim(broker: Broker, client_id: str) -> None:
+def _claim_client_id(broker: Broker, client_id: str) -> None:
     if client_id in broker.client_ids:
         raise IllegalStateError(
             f"client identifier {client_id!r} is in use by another connection; close that connection, or use another identifier"
@@ -152,4 +152,4 @@ def _end(broker: Broker, transport: EmbeddedTransport) -> None:
     if transport.client_id is not None:
         broker.client_ids.discard(transport.client_id)
     for address in broker.catalogue.temporary_of(transport):
-        broker.catalogue.delete_temporary(parse_destination(address), broker.discard_all, at_the_end=True)
+        broker.catalogue.delete_temporary(parse_destination(address), broker.discard_all, connection_closing=True)

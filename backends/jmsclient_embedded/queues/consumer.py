@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 
 from jmsclient.transport.contract import Arrival, Receiver, Sink
 from jmsclient.transport.default_outcome import DefaultOutcome
-from jmsclient_embedded.queues.dispatch_queue import QueueLine
-from jmsclient_embedded.queues.entry import Holder, QueueEntry
+from jmsclient_embedded.queues.dispatch_queue import DispatchQueue
+from jmsclient_embedded.queues.entry import MessageOwner, QueueEntry
 from jmsclient_embedded.queues.transaction import SessionTransaction
 
 
@@ -23,55 +23,55 @@ class BrokerConsumer:
     """
 
     __slots__ = (
+        "broker_session",
         "browsing",
         "closing",
         "demand",
-        "group",
-        "holder",
-        "idle",
-        "line",
+        "dispatch_queue",
+        "has_demand",
+        "idle_callbacks",
+        "is_pushing",
         "outbox",
+        "owner",
         "pre_settled",
-        "pumper",
-        "pumping",
+        "push_thread_id",
         "receiver",
         "sink",
-        "wanting",
     )
 
     def __init__(
         self,
-        line: QueueLine,
-        holder: Holder,
-        group: Group,
+        dispatch_queue: DispatchQueue,
+        owner: MessageOwner,
+        broker_session: BrokerSession,
         receiver: Receiver,
         sink: Sink,
         *,
         pre_settled: DefaultOutcome | None = None,
         browsing: Iterator[QueueEntry] | None = None,
     ) -> None:
-        self.line = line
-        self.holder = holder
-        self.group = group
+        self.dispatch_queue = dispatch_queue
+        self.owner = owner
+        self.broker_session = broker_session
         self.receiver = receiver
         self.sink = sink
         self.pre_settled = pre_settled
         self.browsing = browsing
         self.demand = 0
-        self.wanting = False
+        self.has_demand = False
         """Stands in its line's queue of receivers that want messages."""
         self.outbox: list[Arrival] = []
-        self.pumping = False
+        self.is_pushing = False
         """Someone is pushing, or is about to: what is granted now is pushed by them."""
-        self.pumper: int | None = None
+        self.push_thread_id: int | None = None
         """The identity of the thread inside `sink.delivered`."""
         self.closing = False
-        self.idle: list[Callable[[], None]] = []
+        self.idle_callbacks: list[Callable[[], None]] = []
         """Called under the lock, once, when nobody pushes any more."""
 
 
 @dataclass(eq=False, slots=True)
-class Group:
+class BrokerSession:
     """A session as the broker sees it: its consumers, the holders it inherited from closed ones, its transaction (None: it is not
     transacted). `origin` tells connections apart (no-local), `process` is the id of the one that they are in."""
 
@@ -80,7 +80,7 @@ class Group:
     transaction: SessionTransaction | None = None
     process: int | None = None
     consumers: set[BrokerConsumer] = field(default_factory=set)
-    inherited: list[Holder] = field(default_factory=list)
+    inherited: list[MessageOwner] = field(default_factory=list)
     closing: bool = False
     closed: list[Callable[[], None]] = field(default_factory=list)
     """Called under the lock when the last consumer has closed and everything went back."""

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from jmsclient_embedded.queues.transaction import SessionTransaction
 
 
-class Holder:
+class MessageOwner:
     """An owner of messages: a receiver, or the session that inherited them from a closed one (IF-8, IF-9).
 
     `selection` is what a selector lets it have; None: anything. `transacted`: what it holds is part of a transaction, which is
@@ -37,12 +37,12 @@ class Holder:
         self.transacted = transacted
         self.transaction: SessionTransaction | None = None
         self.process: int | None = None
-        self.held: dict[int, QueueEntry | BareDelivery] = {}
+        self.held: dict[int, QueueEntry | UnwrappedDelivery] = {}
         self.selection = None if selector is None else Selection(selector, number)
 
     def entries(self) -> list[QueueEntry]:
         """The entries that the owner holds. Where a delivery stood for one, the entry is made now, because somebody looks at it."""
-        return [one if isinstance(one, QueueEntry) else one.tag for one in self.held.values()]
+        return [message if isinstance(message, QueueEntry) else message.tag for message in self.held.values()]
 
 
 class QueueEntry:
@@ -51,10 +51,10 @@ class QueueEntry:
     unit of order, `transacted` that it was sent in a transaction that has not ended."""
 
     __slots__ = (
-        "barred",
         "content",
         "count",
         "delivery",
+        "excluded_owners",
         "expires_at",
         "marked",
         "owner",
@@ -88,24 +88,24 @@ class QueueEntry:
         self.marked = False
         self.transacted = False
         self.state: MessageState | None = None
-        self.owner: Holder | None = None
+        self.owner: MessageOwner | None = None
         self.delivery: Any = None
-        self.barred: frozenset[int] | None = None
+        self.excluded_owners: frozenset[int] | None = None
         self.unit: str | None = None
 
     @property
-    def shown_as(self) -> str:
+    def state_name(self) -> str:
         """The name of the message's state as people see it."""
         if self.state is None:
             return ""
-        part_of_one = self.transacted if self.state is MessageState.SEND else self.owner is not None and self.owner.transacted
-        return self.state.value + (TRANSACTION if part_of_one else "")
+        in_transaction = self.transacted if self.state is MessageState.SEND else self.owner is not None and self.owner.transacted
+        return self.state.value + (TRANSACTION if in_transaction else "")
 
     def __repr__(self) -> str:
-        return f"<QueueEntry {self.sequence} {self.shown_as} count={self.count}>"
+        return f"<QueueEntry {self.sequence} {self.state_name} count={self.count}>"
 
 
-class BareDelivery(Arrival):
+class UnwrappedDelivery(Arrival):
     """The first delivery of a message that nothing distinguishes. It stands for the entry among what its owner holds, until
     somebody asks for that by `tag`, as nobody does where it is accepted at once. What an arrival does not have is the broker's,
     under its lock; so is `tag`.
@@ -114,7 +114,7 @@ class BareDelivery(Arrival):
 
     __slots__ = ("entry", "owner")
     entry: QueueEntry | None
-    owner: Holder | None
+    owner: MessageOwner | None
 
     @property
     def tag(self) -> QueueEntry:
@@ -128,12 +128,12 @@ class BareDelivery(Arrival):
         return self.entry
 
 
-def deliveries(contents: Iterable[PlainContent], receiver: Receiver, owner: Holder) -> list[Arrival]:
+def deliveries(contents: Iterable[PlainContent], receiver: Receiver, owner: MessageOwner) -> list[Arrival]:
     """The first ones of these, to `owner`, which holds them from here on. Hot path: plain stores, as in `new_entries`."""
-    made: list[Arrival] = []
-    new, held = BareDelivery.__new__, owner.held
+    arrivals: list[Arrival] = []
+    new, held = UnwrappedDelivery.__new__, owner.held
     for content in contents:
-        delivery = new(BareDelivery)
+        delivery = new(UnwrappedDelivery)
         delivery.receiver = receiver
         delivery.content = content
         delivery.delivery_count = 1
@@ -143,13 +143,13 @@ def deliveries(contents: Iterable[PlainContent], receiver: Receiver, owner: Hold
         delivery.expires_at = delivery.locked_until = delivery.entry = None
         delivery.owner = owner
         held[content.sequence] = delivery
-        made.append(delivery)
-    return made
+        arrivals.append(delivery)
+    return arrivals
 
 
-def stored(arrival: Arrival) -> bool:
+def is_stored(arrival: Arrival) -> bool:
     """Whether its message has a row in the store."""
-    return type(arrival) is not BareDelivery and arrival.tag.stored is True
+    return type(arrival) is not UnwrappedDelivery and arrival.tag.stored is True
 
 
 _PRIORITIES = frozenset(range(PRIORITIES))
@@ -174,6 +174,6 @@ def new_entries(contents: Iterable[Content], stored: Iterable[bool], next_sequen
         entry.count = 0
         entry.stored = has_row
         entry.marked = entry.transacted = False
-        entry.state = entry.owner = entry.delivery = entry.barred = entry.unit = None
+        entry.state = entry.owner = entry.delivery = entry.excluded_owners = entry.unit = None
         entries.append(entry)
     return entries

@@ -11,13 +11,13 @@ from operator import attrgetter
 
 from jmsclient.message import Content, PlainContent, Texts
 from jmsclient.transport.administration import DestinationStatistics, PendingByKind
-from jmsclient_embedded.queues.entry import BareDelivery, Holder, QueueEntry
+from jmsclient_embedded.queues.entry import MessageOwner, QueueEntry, UnwrappedDelivery
 from jmsclient_embedded.queues.quota import Quota
-from jmsclient_embedded.queues.ready import Ready
-from jmsclient_embedded.queues.schedule import Timetable
+from jmsclient_embedded.queues.ready import ReadyMessages
+from jmsclient_embedded.queues.schedule import DelaySchedule
 from jmsclient_embedded.queues.selection import Selection
 from jmsclient_embedded.queues.statistics import QueueStatistics, Thresholds
-from jmsclient_embedded.queues.uncommitted import Uncommitted, entries_of
+from jmsclient_embedded.queues.uncommitted import UncommittedMessages, entries_of
 from jmsclient_embedded.queues.units import UnitsOfOrder
 from jmsclient_embedded.settings import PRIORITIES, QueueSettings
 from jmsclient_embedded.states import MessageState
@@ -44,13 +44,13 @@ class MessageQueue:
         """Called with `bytes` or `messages` and whether it rose above the high threshold, or fell to the low one."""
         self.selections: tuple[Selection, ...] = ()
         """What is visible to each receiver that has a selector."""
-        self.holders: dict[int, Holder] = {}
+        self.owners: dict[int, MessageOwner] = {}
         """Everyone who holds, or may hold, messages of the queue."""
         self.units = UnitsOfOrder()
-        self._ready = Ready()
-        self._timetable = Timetable()
+        self._ready = ReadyMessages()
+        self._schedule = DelaySchedule()
         self._paused: dict[int, QueueEntry] = {}
-        self._uncommitted = Uncommitted()
+        self._uncommitted = UncommittedMessages()
         self._thresholds: Thresholds | None = None
         self.settings = settings
 
@@ -63,7 +63,7 @@ class MessageQueue:
     def settings(self, settings: QueueSettings) -> None:
         self._settings = settings
         self._thresholds = Thresholds(settings) if settings.thresholds else None
-        self._watch()
+        self._check_thresholds()
 
     # -- in --------------------------------------------------------------------------------------------------------
 
@@ -72,32 +72,32 @@ class MessageQueue:
 
         Hot path of stored ones: what nothing holds back is shown here, with the counters once a batch.
         """
-        free = not (self.insertion_paused or self.selections) and self._settings.unit_of_order is None
-        size = number = shown_size = 0
-        shown: list[QueueEntry] = []
+        unrestricted = not (self.insertion_paused or self.selections) and self._settings.unit_of_order is None
+        size = count = visible_size = 0
+        visible: list[QueueEntry] = []
         for entry in entries:
-            number += 1
+            count += 1
             size += entry.size
             content = entry.content
-            if free and entry.expires_at is None and type(content) is PlainContent and content.delivery_time is None:
+            if unrestricted and entry.expires_at is None and type(content) is PlainContent and content.delivery_time is None:
                 entry.state = _VISIBLE
-                shown.append(entry)
-                shown_size += entry.size
+                visible.append(entry)
+                visible_size += entry.size
             else:
                 self._enter(entry, wall)
-        self._ready.put_new(shown)
-        self.stats.received += number
+        self._ready.put_new(visible)
+        self.stats.received += count
         self.stats.bytes_received += size
-        self.stats.visible += len(shown)
-        self.stats.bytes_current += shown_size
+        self.stats.visible += len(visible)
+        self.stats.bytes_current += visible_size
         self.stats.update_high_marks()
-        self._watch()
+        self._check_thresholds()
 
     def put(self, contents: Sequence[Content], next_sequence: Callable[[], int]) -> int:
         """T7 for new messages that are not stored, up to the first that something holds back, or that expires; how many entered.
 
         Hot path: `add` for what nearly every message and queue is like. The contents themselves wait, and become entries when they
-        are taken (`Ready`): half the memory, and half the work of the garbage collector. The counters once a batch.
+        are taken (`ReadyMessages`): half the memory, and half the work of the garbage collector. The counters once a batch.
         """
         if self.insertion_paused or self.selections or self._thresholds is not None or self._settings.unit_of_order is not None:
             return 0
@@ -116,13 +116,13 @@ class MessageQueue:
             size += content.size
             entered.append(content)
         self._ready.put_last(entered)
-        number = len(entered)
-        self.stats.received += number
+        count = len(entered)
+        self.stats.received += count
         self.stats.bytes_received += size
-        self.stats.visible += number
+        self.stats.visible += count
         self.stats.bytes_current += size
         self.stats.update_high_marks()
-        return number
+        return count
 
     def begin_texts(self, texts: Texts, reserve: Callable[[int], int]) -> None:
         """T4 for texts that were sent at once, all of which are stored first: they stay one object. On a queue that knows this,
@@ -135,10 +135,10 @@ class MessageQueue:
 
     def end_texts(self, texts: Texts, wall: float) -> None:
         """T5: they are stored."""
-        looked_at = self._release_texts(texts)
-        if looked_at is not None:
-            self.add(looked_at, wall)
-        elif not self._show_texts(texts):
+        entries = self._release_texts(texts)
+        if entries is not None:
+            self.add(entries, wall)
+        elif not self._enqueue_texts(texts):
             self.add(entries_of(texts), wall)
 
     def fail_texts(self, texts: Texts) -> None:
@@ -155,33 +155,33 @@ class MessageQueue:
 
     def put_texts(self, texts: Texts, reserve: Callable[[int], int]) -> bool:
         """`put` for all of them at once, none of which is made yet; False where they have to be looked at, one by one."""
-        if not texts or not texts.untouched or texts.priority not in _PRIORITIES or not self._free:
+        if not texts or not texts.untouched or texts.priority not in _PRIORITIES or not self._is_unrestricted:
             return False
         texts.first = reserve(len(texts))
-        return self._show_texts(texts)
+        return self._enqueue_texts(texts)
 
     @property
-    def _free(self) -> bool:
+    def _is_unrestricted(self) -> bool:
         """Nothing holds back, or has to look at, what has neither an expiry nor a birth."""
         special = self.insertion_paused or self.selections or self._thresholds is not None
         return not special and self._settings.unit_of_order is None
 
-    def _show_texts(self, texts: Texts) -> bool:
+    def _enqueue_texts(self, texts: Texts) -> bool:
         """False where they have to be looked at: something is special, or what was sent later came first."""
-        if not self._free or not texts.untouched or not self._ready.put_texts(texts):
+        if not self._is_unrestricted or not texts.untouched or not self._ready.put_texts(texts):
             return False
-        number = len(texts)
-        self.stats.received += number
+        count = len(texts)
+        self.stats.received += count
         self.stats.bytes_received += texts.size
-        self.stats.visible += number
+        self.stats.visible += count
         self.stats.bytes_current += texts.size
         self.stats.update_high_marks()
         return True
 
     def begin_send(self, entries: Iterable[QueueEntry], *, transacted: bool = False) -> None:
         """T4: messages that nobody may see yet: their transaction has not ended, or they must be stored first."""
-        number, size = self._uncommitted.hold(entries, transacted=transacted)
-        self.stats.pending += number
+        count, size = self._uncommitted.hold(entries, transacted=transacted)
+        self.stats.pending += count
         self.stats.bytes_pending += size
 
     def renumber(self, entries: Iterable[QueueEntry], next_sequence: Callable[[], int]) -> None:
@@ -190,18 +190,18 @@ class MessageQueue:
 
     def end_send(self, entries: Sequence[QueueEntry], wall: float) -> None:
         """T5: they are committed, or stored."""
-        self._leave_send(entries)
+        self._release_uncommitted(entries)
         self.add(entries, wall)
 
     def fail_send(self, entries: Sequence[QueueEntry]) -> None:
         """T6: rolled back, or they could not be stored; they were never the queue's."""
-        self._leave_send(entries)
+        self._release_uncommitted(entries)
         for entry in entries:
             entry.state = MessageState.GONE
         if self.quota is not None:
             self.quota.freed()
 
-    def _leave_send(self, entries: Sequence[QueueEntry]) -> None:
+    def _release_uncommitted(self, entries: Sequence[QueueEntry]) -> None:
         self.stats.pending -= len(entries)
         self.stats.bytes_pending -= self._uncommitted.release(entries)
 
@@ -212,19 +212,19 @@ class MessageQueue:
         if self._settings.unit_of_order is not None:
             unit = content.properties().get(self._settings.unit_of_order)
             entry.unit = None if unit is None else str(unit)
-        birth = content.delivery_time if type(content) is PlainContent else content.header("delivery_time")
-        if birth is not None and birth > wall:
+        delivery_time = content.delivery_time if type(content) is PlainContent else content.header("delivery_time")
+        if delivery_time is not None and delivery_time > wall:
             self._hold_back(entry, MessageState.DELAYED)
-            self._timetable.until_birth(entry, birth)
+            self._schedule.add_scheduled(entry, delivery_time)
         else:
-            self._show(entry)
+            self._enqueue(entry)
 
     def _hold_back(self, entry: QueueEntry, state: MessageState) -> None:
         entry.state = state
         self.stats.pending += 1
         self.stats.bytes_pending += entry.size
 
-    def _show(self, entry: QueueEntry) -> None:
+    def _enqueue(self, entry: QueueEntry) -> None:
         """Nothing but a pause or its unit of order keeps it from being visible."""
         if self.insertion_paused:
             self._hold_back(entry, MessageState.PAUSED)
@@ -247,37 +247,37 @@ class MessageQueue:
 
     # -- out -------------------------------------------------------------------------------------------------------
 
-    def take(self, holder: Holder, most: int, wall: float) -> tuple[list[QueueEntry], list[QueueEntry]]:
-        """T10: up to `most` visible messages for `holder`, and those that were found expired on the way (T16, IF-33).
+    def take(self, owner: MessageOwner, max_count: int, wall: float) -> tuple[list[QueueEntry], list[QueueEntry]]:
+        """T10: up to `max_count` visible messages for `owner`, and those that were found expired on the way (T16, IF-33).
 
         Hot path: the counters once a batch.
         """
-        if holder.selection is None:
-            taken, expired = self._ready.take(most, holder.number, wall)
+        if owner.selection is None:
+            taken, expired = self._ready.take(max_count, owner.number, wall)
         else:
-            granted, expired = holder.selection.take(most, wall)
+            granted, expired = owner.selection.take(max_count, wall)
             self._ready.remove((*granted, *expired))
             taken = granted
         granted = []
-        held, new = holder.held, QueueEntry.__new__
+        held, new = owner.held, QueueEntry.__new__
         stores = self._ready.stores
         size = 0
-        for one in taken:
-            if type(one) is PlainContent:  # see `put`; plain stores, for a call with arguments costs three times as much
+        for message in taken:
+            if type(message) is PlainContent:  # see `put`; plain stores, for a call with arguments costs three times as much
                 entry = new(QueueEntry)
-                entry.sequence = one.sequence
-                entry.content = one
-                entry.priority = one.priority
-                entry.persistent = one.persistent
-                entry.size = one.size
+                entry.sequence = message.sequence
+                entry.content = message
+                entry.priority = message.priority
+                entry.persistent = message.persistent
+                entry.size = message.size
                 entry.count = 0
-                entry.stored = stores and one.persistent
+                entry.stored = stores and message.persistent
                 entry.marked = entry.transacted = False
-                entry.expires_at = entry.delivery = entry.barred = entry.unit = None
+                entry.expires_at = entry.delivery = entry.excluded_owners = entry.unit = None
             else:
-                entry = one  # type: ignore[assignment]  # what is no content; a call of `cast` would cost more than the rest
+                entry = message  # type: ignore[assignment]  # what is no content; a call of `cast` would cost more than the rest
             entry.state = _RECEIVE
-            entry.owner = holder
+            entry.owner = owner
             held[entry.sequence] = entry
             size += entry.size
             granted.append(entry)
@@ -288,22 +288,22 @@ class MessageQueue:
         for selection in self.selections:
             selection.withdraw(granted)
         if expired:
-            self._leave_current(expired)
-            self._end(expired, MessageState.EXPIRED)
+            self._count_no_longer_visible(expired)
+            self._finish(expired, MessageState.EXPIRED)
             self.stats.expired += len(expired)
         if self._thresholds is not None:
-            self._watch()
+            self._check_thresholds()
         return granted, expired
 
-    def take_bare(self, holder: Holder, most: int) -> list[PlainContent]:
+    def take_unwrapped(self, owner: MessageOwner, max_count: int) -> list[PlainContent]:
         """`take` where the next ones wait bare; none where they do not, or where others than their owner have to know of them.
-        The caller makes deliveries of them, which `holder` holds."""
-        if holder.selection is not None or self.selections or self._thresholds is not None:
+        The caller makes deliveries of them, which `owner` holds."""
+        if owner.selection is not None or self.selections or self._thresholds is not None:
             return []
-        taken = self._ready.take_bare(most)
-        number, size = len(taken), sum(map(_size, taken))
-        self.stats.visible -= number
-        self.stats.pending += number
+        taken = self._ready.take_unwrapped(max_count)
+        count, size = len(taken), sum(map(_size, taken))
+        self.stats.visible -= count
+        self.stats.pending += count
         self.stats.bytes_current -= size
         self.stats.bytes_pending += size
         return taken
@@ -316,7 +316,7 @@ class MessageQueue:
 
     def end_selection(self, selection: Selection) -> None:
         """A receiver with a selector has closed."""
-        self.selections = tuple(one for one in self.selections if one is not selection)
+        self.selections = tuple(other for other in self.selections if other is not selection)
 
     def accept(self, entries: Sequence[QueueEntry]) -> None:
         """T12: acknowledged; they are gone. Hot path: one loop, the counters once a batch."""
@@ -332,11 +332,11 @@ class MessageQueue:
         self.stats.bytes_pending -= size
         self.stats.acknowledged += len(entries)
         if self.expiring or self.quota is not None or self.units:
-            self._end(entries, _GONE)
+            self._finish(entries, _GONE)
         else:
             self.stats.bytes_removed += size
 
-    def accept_bare(self, owner: Holder, deliveries: Sequence[BareDelivery]) -> None:
+    def accept_unwrapped(self, owner: MessageOwner, deliveries: Sequence[UnwrappedDelivery]) -> None:
         """`accept` of what no entry was made of, which `owner` held."""
         held = owner.held
         size = 0
@@ -350,7 +350,7 @@ class MessageQueue:
         if self.quota is not None:
             self.quota.freed()
 
-    def give_back(
+    def requeue(
         self,
         entries: Sequence[QueueEntry],
         *,
@@ -358,12 +358,12 @@ class MessageQueue:
         now: float,
         delay: float = 0.0,
         back_off: float = 0.0,
-        planned: bool = False,
-        barred: bool = False,
+        use_redelivery_policy: bool = False,
+        exclude_owner: bool = False,
         limit: int = -1,
     ) -> list[QueueEntry]:
         """T13 (`counted` False) or T14: back to their places, at once or `delay` seconds after monotonic `now`; where it is
-        `planned` (rollback, recover; not close or crash), the queue's own redelivery delay and each one's count decide (IF-14).
+        `use_redelivery_policy`, the queue's own redelivery delay and each one's count decide (IF-14).
         They wait at least `back_off` seconds.
 
         Returns those whose deliveries reached the redelivery `limit` (T15; -1: there is none): they have left this queue.
@@ -371,46 +371,46 @@ class MessageQueue:
         settings = self._settings
         exceeded: list[QueueEntry] = []
         for entry in entries:
-            if barred and entry.owner is not None:
-                entry.barred = (entry.barred or frozenset()) | {entry.owner.number}
-            self._let_go(entry)
+            if exclude_owner and entry.owner is not None:
+                entry.excluded_owners = (entry.excluded_owners or frozenset()) | {entry.owner.number}
+            self._detach_owner(entry)
             if counted:
                 entry.count += 1
                 if 0 <= limit < entry.count:  # deliveries made >= limit + 1
                     exceeded.append(entry)
                     continue
-            wait = max(back_off, settings.redelivery_delay_after(entry.count, delay) if planned else delay)
+            wait = max(back_off, settings.redelivery_delay_after(entry.count, delay) if use_redelivery_policy else delay)
             if wait > 0:
                 self._hold_back(entry, MessageState.DELAYED)
-                self._timetable.until(entry, now + wait)
+                self._schedule.add_redelivery(entry, now + wait)
             else:
-                self._show(entry)
+                self._enqueue(entry)
         if exceeded:
-            self._end(exceeded, MessageState.REDELIVERY_COUNT_EXCEEDED)
-        self._watch()
+            self._finish(exceeded, MessageState.REDELIVERY_COUNT_EXCEEDED)
+        self._check_thresholds()
         return exceeded
 
-    def take_out(self, entries: Sequence[QueueEntry], *, counted: bool) -> None:
+    def reject(self, entries: Sequence[QueueEntry], *, counted: bool) -> None:
         """T15 at once: out of `receive`, on the way to the error destination; the caller says what becomes of them."""
         for entry in entries:
-            self._let_go(entry)
+            self._detach_owner(entry)
             entry.count += counted
-        self._end(entries, MessageState.REDELIVERY_COUNT_EXCEEDED)
+        self._finish(entries, MessageState.REDELIVERY_COUNT_EXCEEDED)
 
     def expire_held(self, entries: Sequence[QueueEntry]) -> None:
         """T16 out of `receive`: whoever holds them says that they expired there; the caller knows that it is so."""
         for entry in entries:
-            self._let_go(entry)
-        self._end(entries, MessageState.EXPIRED)
+            self._detach_owner(entry)
+        self._finish(entries, MessageState.EXPIRED)
         self.stats.expired += len(entries)
 
-    def take_away(self, entries: Sequence[QueueEntry]) -> None:
+    def remove(self, entries: Sequence[QueueEntry]) -> None:
         """T17: management takes away what nobody holds; the caller counts it as moved or deleted."""
-        self._withdraw(entries)
-        self._end(entries, MessageState.GONE)
-        self._watch()
+        self._remove_waiting(entries)
+        self._finish(entries, MessageState.GONE)
+        self._check_thresholds()
 
-    def _let_go(self, entry: QueueEntry) -> None:
+    def _detach_owner(self, entry: QueueEntry) -> None:
         owner = entry.owner
         assert owner is not None
         del owner.held[entry.sequence]
@@ -419,7 +419,7 @@ class MessageQueue:
         self.stats.pending -= 1
         self.stats.bytes_pending -= entry.size
 
-    def _withdraw(self, entries: Sequence[QueueEntry]) -> None:
+    def _remove_waiting(self, entries: Sequence[QueueEntry]) -> None:
         """Out of the places where they wait, whatever these are."""
         by_state: dict[MessageState | None, list[QueueEntry]] = {}
         for entry in entries:
@@ -427,14 +427,14 @@ class MessageQueue:
         visible, ordered = by_state.pop(MessageState.VISIBLE, []), by_state.pop(MessageState.ORDERED, [])
         if visible:
             self._ready.remove(visible)
-            self._leave_current(visible)
+            self._count_no_longer_visible(visible)
         if ordered:
             self.units.remove(ordered)
             self.stats.ordered -= len(ordered)
             self.stats.bytes_current -= sum(entry.size for entry in ordered)
         delayed, paused = by_state.pop(MessageState.DELAYED, []), by_state.pop(MessageState.PAUSED, [])
         if delayed:
-            self._timetable.remove(delayed)
+            self._schedule.remove(delayed)
         for entry in paused:
             del self._paused[entry.sequence]
         for entry in (*delayed, *paused):
@@ -442,37 +442,37 @@ class MessageQueue:
             self.stats.bytes_pending -= entry.size
         assert not by_state, f"{by_state} cannot be taken away"
 
-    def _leave_current(self, visible: Sequence[QueueEntry]) -> None:
+    def _count_no_longer_visible(self, visible: Sequence[QueueEntry]) -> None:
         self.stats.visible -= len(visible)
         self.stats.bytes_current -= sum(entry.size for entry in visible)
         for selection in self.selections:
             selection.withdraw(visible)
 
-    def _end(self, entries: Sequence[QueueEntry], by_way_of: MessageState) -> None:
+    def _finish(self, entries: Sequence[QueueEntry], transient_state: MessageState) -> None:
         """Messages leave the queue; those that waited behind them in a unit of order may become visible."""
         size = 0
         for entry in entries:
-            entry.state = by_way_of
+            entry.state = transient_state
             size += entry.size
             if entry.expires_at is not None:
                 self.expiring -= 1
             if entry.unit is not None:
-                following = self.units.finished(entry)
-                if following is not None:
+                next_head = self.units.finished(entry)
+                if next_head is not None:
                     self.stats.ordered -= 1
-                    self._make_visible(following)
+                    self._make_visible(next_head)
             entry.state = _GONE
         self.stats.bytes_removed += size
         if self.quota is not None:
             self.quota.freed()
 
-    def pass_through(self, entries: Sequence[QueueEntry]) -> None:
+    def reject_loaded(self, entries: Sequence[QueueEntry]) -> None:
         """Messages that were this queue's in an earlier process and leave it at once (T15 at start)."""
         for entry in entries:
             self.stats.received += 1
             self.stats.bytes_received += entry.size
             self.expiring += entry.expires_at is not None
-        self._end(entries, MessageState.REDELIVERY_COUNT_EXCEEDED)
+        self._finish(entries, MessageState.REDELIVERY_COUNT_EXCEEDED)
 
     # -- pauses and time -------------------------------------------------------------------------------------------
 
@@ -486,49 +486,51 @@ class MessageQueue:
             for entry in held_back:
                 self.stats.pending -= 1
                 self.stats.bytes_pending -= entry.size
-                self._show(entry)
-            self._watch()
+                self._enqueue(entry)
+            self._check_thresholds()
         if self.quota is not None:
             self.quota.freed()
 
     @property
     def has_delayed(self) -> bool:
         """Whether anything waits for a time."""
-        return bool(self._timetable)
+        return bool(self._schedule)
 
     def next_due(self) -> tuple[float | None, float | None]:
         """When the next delayed message is due: by the monotonic clock, by the wall clock."""
-        return self._timetable.next_due()
+        return self._schedule.next_due()
 
-    def show_due(self, now: float, wall: float) -> int:
+    def release_due(self, now: float, wall: float) -> int:
         """T8: what is due by monotonic `now` or by `wall` becomes visible, or paused; returns how many."""
-        due = self._timetable.take_due(now, wall)
+        due = self._schedule.take_due(now, wall)
         for entry in due:
             self.stats.pending -= 1
             self.stats.bytes_pending -= entry.size
-            self._show(entry)
+            self._enqueue(entry)
         if due:
-            self._watch()
+            self._check_thresholds()
         return len(due)
 
     def expire(self, wall: float) -> list[QueueEntry]:
         """T16: take out all that have expired by `wall` and that nobody holds. Costs a walk; see `expiring`."""
         if not self.expiring:
             return []
-        everywhere = (self._ready.in_any_order(), self.units, self._timetable, self._paused.values())
-        gone = [entry for place in everywhere for entry in place if entry.expires_at is not None and entry.expires_at <= wall]
-        if gone:
-            gone.sort(key=lambda entry: entry.sequence)  # where they go on living, they keep their order
-            self._withdraw(gone)
-            self._end(gone, MessageState.EXPIRED)
-            self.stats.expired += len(gone)
-            self._watch()
-        return gone
+        containers = (self._ready.in_any_order(), self.units, self._schedule, self._paused.values())
+        expired = [
+            entry for container in containers for entry in container if entry.expires_at is not None and entry.expires_at <= wall
+        ]
+        if expired:
+            expired.sort(key=lambda entry: entry.sequence)  # where they go on living, they keep their order
+            self._remove_waiting(expired)
+            self._finish(expired, MessageState.EXPIRED)
+            self.stats.expired += len(expired)
+            self._check_thresholds()
+        return expired
 
-    def _watch(self) -> None:
+    def _check_thresholds(self) -> None:
         if self._thresholds is not None and self.on_crossing is not None:
-            for what, above in self._thresholds.crossed(self.stats.visible + self.stats.ordered, self.stats.bytes_current):
-                self.on_crossing(self, what, above)
+            for measure, above in self._thresholds.crossed(self.stats.visible + self.stats.ordered, self.stats.bytes_current):
+                self.on_crossing(self, measure, above)
 
     # -- what there is ---------------------------------------------------------------------------------------------
 
@@ -537,21 +539,21 @@ class MessageQueue:
         return iter(self._ready)
 
     def snapshot(self) -> Iterator[QueueEntry]:
-        """What a browser shows: see `Ready.snapshot`."""
+        """What a browser shows: see `ReadyMessages.snapshot`."""
         return self._ready.snapshot()
 
     def unheld(self) -> Iterator[QueueEntry]:
         """Every message that no one holds: visible ones in order; then ordered, delayed, paused and sent ones."""
         yield from self._ready
         yield from self.units
-        yield from self._timetable
+        yield from self._schedule
         yield from self._paused.values()
         yield from self._uncommitted.entries()
 
     @property
     def is_held(self) -> bool:
         """Whether anybody holds a message of the queue."""
-        return any(holder.held for holder in self.holders.values())
+        return any(owner.held for owner in self.owners.values())
 
     @property
     def uncommitted(self) -> int:
@@ -560,14 +562,14 @@ class MessageQueue:
 
     def pending_by_kind(self) -> PendingByKind:
         """In-flight messages by what they wait for."""
-        transacted = sum(len(holder.held) for holder in self.holders.values() if holder.transacted)
-        held = sum(len(holder.held) for holder in self.holders.values())
+        transacted = sum(len(owner.held) for owner in self.owners.values() if owner.transacted)
+        held = sum(len(owner.held) for owner in self.owners.values())
         return PendingByKind(
-            unborn=len(self._timetable.unborn),
+            unborn=len(self._schedule.scheduled),
             uncommitted_sent=self.uncommitted,
             uncommitted_received=transacted,
             unacknowledged=held - transacted,
-            redelivery_delay=len(self._timetable.delayed),
+            redelivery_delay=len(self._schedule.delayed),
             paused=len(self._paused),
         )
 

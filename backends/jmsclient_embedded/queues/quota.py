@@ -19,7 +19,7 @@ class Waiter(Protocol):
     """A sender that waits for room."""
 
     @property
-    def held_back(self) -> bool:
+    def is_paused(self) -> bool:
         """Whether the send waits for something else than room, and so stands in nobody's way."""
 
     def try_to_enter(self) -> bool:
@@ -57,15 +57,15 @@ class Quota:
         """How many bytes the quota's destinations hold."""
         return sum(queue.stats.bytes_current + queue.stats.bytes_pending for queue in self.members)
 
-    def fits_ever(self, size: int) -> bool:
+    def can_ever_fit(self, size: int) -> bool:
         """Whether a message of `size` bytes would fit if there were nothing else."""
         if self.messages_maximum == 0 or self.bytes_maximum == 0:
             return False
         return self.bytes_maximum < 0 or size <= self.bytes_maximum
 
-    def room_for(self, messages: int, size: int) -> bool:
+    def has_capacity(self, messages: int, size: int) -> bool:
         """Whether so many more messages of `size` bytes in all fit now."""
-        if not self.fits_ever(0):
+        if not self.can_ever_fit(0):
             return False
         if 0 <= self.messages_maximum < self.messages + messages:
             return False
@@ -73,7 +73,7 @@ class Quota:
 
     def must_wait(self) -> bool:
         """Whether a newcomer stands behind others whatever room there is."""
-        return self.policy == "fifo" and any(not one.held_back for one in self.waiting)
+        return self.policy == "fifo" and any(not waiter.is_paused for waiter in self.waiting)
 
     def freed(self) -> None:
         """Something left one of its destinations, or it was raised."""
@@ -84,15 +84,15 @@ class Quota:
         """Admit whoever waits and fits: the first first (`fifo`), or whoever fits (`preemptive`). What is admitted may leave at
         once, to a consumer of settled messages; `on_room` is called for that as ever."""
         self._serving = True
-        left: deque[Waiter] = deque()
+        still_waiting: deque[Waiter] = deque()
         waiting, self.waiting = self.waiting, deque()
         while waiting:
             waiter = waiting.popleft()
             if waiter.try_to_enter():
                 continue
-            left.append(waiter)
-            if self.policy == "fifo" and not waiter.held_back:
+            still_waiting.append(waiter)
+            if self.policy == "fifo" and not waiter.is_paused:
                 break
-        left.extend(waiting)
-        self.waiting = left
+        still_waiting.extend(waiting)
+        self.waiting = still_waiting
         self._serving = False

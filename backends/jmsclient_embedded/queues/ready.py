@@ -16,26 +16,26 @@ from typing import cast
 
 from jmsclient.message import PlainContent, Texts
 from jmsclient_embedded.queues.entry import QueueEntry
-from jmsclient_embedded.queues.selection import cut
+from jmsclient_embedded.queues.selection import remove_sequences
 from jmsclient_embedded.settings import PRIORITIES
 from jmsclient_embedded.states import MessageState
 
-HANDFUL = 16
+MIN_TEXT_BATCH = 16
 """Texts that are made at once where fewer are asked for: one by one, each would cost twice as much."""
-Waiting = QueueEntry | PlainContent | Texts
+ReadyItem = QueueEntry | PlainContent | Texts
 
 
-class Ready:
+class ReadyMessages:
     """What can be taken."""
 
-    __slots__ = ("_bare", "_mask", "_new", "_plain", "_returned", "stores")
+    __slots__ = ("_has_unwrapped", "_mask", "_new", "_requeued", "_unrestricted", "stores")
 
     def __init__(self) -> None:
         self._mask = 0  # a bit for each priority that has something
-        self._plain = True  # none of what is here expires or is barred to anybody
-        self._bare = False  # some of `_new` are contents, or texts
-        self._new: tuple[deque[Waiting], ...] = tuple(deque() for _ in range(PRIORITIES))
-        self._returned: tuple[list[tuple[int, QueueEntry]], ...] = tuple([] for _ in range(PRIORITIES))
+        self._unrestricted = True  # none of what is here expires or is barred to anybody
+        self._has_unwrapped = False  # some of `_new` are contents, or texts
+        self._new: tuple[deque[ReadyItem], ...] = tuple(deque() for _ in range(PRIORITIES))
+        self._requeued: tuple[list[tuple[int, QueueEntry]], ...] = tuple([] for _ in range(PRIORITIES))
         self.stores = False
         """Contents that wait here and are persistent have rows in the store."""
 
@@ -49,21 +49,21 @@ class Ready:
         if not new or new[-1].sequence < entry.sequence:
             new.append(entry)
         else:
-            heappush(self._returned[level], (entry.sequence, entry))
+            heappush(self._requeued[level], (entry.sequence, entry))
         self._mask |= 1 << level
-        if entry.expires_at is not None or entry.barred is not None:
-            self._plain = False
+        if entry.expires_at is not None or entry.excluded_owners is not None:
+            self._unrestricted = False
 
     def put_new(self, entries: Iterable[QueueEntry]) -> None:
         """Add messages that do not expire and that nobody has had, each at its place in the order."""
         new, mask = self._new, self._mask
         for entry in entries:
             level = entry.priority
-            line = new[level]
-            if not line or line[-1].sequence < entry.sequence:
-                line.append(entry)
+            level_queue = new[level]
+            if not level_queue or level_queue[-1].sequence < entry.sequence:
+                level_queue.append(entry)
             else:
-                heappush(self._returned[level], (entry.sequence, entry))
+                heappush(self._requeued[level], (entry.sequence, entry))
             mask |= 1 << level
         self._mask = mask
 
@@ -75,7 +75,7 @@ class Ready:
             new[level].append(content)
             mask |= 1 << level
         self._mask = mask
-        self._bare = True
+        self._has_unwrapped = True
 
     def put_texts(self, texts: Texts) -> bool:
         """Add texts that were sent together, as one object. False, and nothing is added, where a message with a higher number waits
@@ -85,20 +85,20 @@ class Ready:
             return False
         new.append(texts)
         self._mask |= 1 << texts.priority
-        self._bare = True
+        self._has_unwrapped = True
         return True
 
     def _entries(self) -> tuple[deque[QueueEntry], ...]:
         """Make entries of all that waits bare, because somebody looks at them."""
-        if self._bare:
-            self._bare = False
+        if self._has_unwrapped:
+            self._has_unwrapped = False
             for new in self._new:
                 entries: list[QueueEntry] = []
-                for one in new:
-                    if isinstance(one, Texts):
-                        entries += map(self._entry, one.take(one.left))
+                for message in new:
+                    if isinstance(message, Texts):
+                        entries += map(self._entry, message.take(message.left))
                     else:
-                        entries.append(self._entry(one) if isinstance(one, PlainContent) else one)
+                        entries.append(self._entry(message) if isinstance(message, PlainContent) else message)
                 new.clear()
                 new.extend(entries)
         return cast(tuple[deque[QueueEntry], ...], self._new)
@@ -108,20 +108,20 @@ class Ready:
         entry.state = MessageState.VISIBLE
         return entry
 
-    def take(self, most: int, number: int, wall: float) -> tuple[Sequence[QueueEntry | PlainContent], list[QueueEntry]]:
-        """Up to `most` for the receiver with this number, and those that were found expired on the way.
+    def take(self, max_count: int, owner_number: int, wall: float) -> tuple[Sequence[QueueEntry | PlainContent], list[QueueEntry]]:
+        """Up to `max_count` for the receiver with this number, and those that were found expired on the way.
 
         Hot path: one loop, and a short one where all that is here is new, of one priority, and free for everybody.
         """
-        if self._plain and self._mask:
+        if self._unrestricted and self._mask:
             level = self._mask.bit_length() - 1
             new = self._new[level]
-            if self._mask == 1 << level and not self._returned[level]:
+            if self._mask == 1 << level and not self._requeued[level]:
                 granted: list[QueueEntry | PlainContent] = []
-                while new and len(granted) < most:
+                while new and len(granted) < max_count:
                     first = new.popleft()
                     if type(first) is Texts:
-                        granted += first.take(most - len(granted))
+                        granted += first.take(max_count - len(granted))
                         if first.left:
                             new.appendleft(first)
                     else:
@@ -131,18 +131,18 @@ class Ready:
                 return granted, []
         granted = []
         expired: list[QueueEntry] = []
-        barred: list[QueueEntry] = []
-        while self._mask and len(granted) < most:
+        excluded: list[QueueEntry] = []
+        while self._mask and len(granted) < max_count:
             level = self._mask.bit_length() - 1
-            new, returned = self._new[level], self._returned[level]
-            while len(granted) < most:
+            new, requeued = self._new[level], self._requeued[level]
+            while len(granted) < max_count:
                 head = new[0] if new else None
                 if type(head) is Texts:
                     new.popleft()
                     new.extendleft(reversed(head.take(head.left)))
                     head = new[0]
-                if returned and (head is None or returned[0][0] < head.sequence):
-                    entry: Waiting = heappop(returned)[1]
+                if requeued and (head is None or requeued[0][0] < head.sequence):
+                    entry: ReadyItem = heappop(requeued)[1]
                 elif head is not None:
                     entry = new.popleft()
                 else:
@@ -154,34 +154,34 @@ class Ready:
                 if entry.expires_at is not None and entry.expires_at <= wall:
                     expired.append(entry)
                     if entry.unit is not None:
-                        most = 0  # end the batch: its successor becomes visible, and may be next
-                elif entry.barred is not None and number in entry.barred:
-                    barred.append(entry)
+                        max_count = 0  # end the batch: its successor becomes visible, and may be next
+                elif entry.excluded_owners is not None and owner_number in entry.excluded_owners:
+                    excluded.append(entry)
                 else:
                     granted.append(entry)
-            if not new and not returned:
+            if not new and not requeued:
                 self._mask &= ~(1 << level)
         if not self._mask:
-            self._plain = True
-        for entry in barred:
+            self._unrestricted = True
+        for entry in excluded:
             self.put(entry)
         return granted, expired
 
-    def take_bare(self, most: int) -> list[PlainContent]:
+    def take_unwrapped(self, max_count: int) -> list[PlainContent]:
         """`take`, as long as what comes next waits bare and is free for everybody; nothing where it does not."""
         mask = self._mask
         level = mask.bit_length() - 1
-        if not mask or not self._plain or self.stores or mask != 1 << level or self._returned[level]:
+        if not mask or not self._unrestricted or self.stores or mask != 1 << level or self._requeued[level]:
             return []
         new = self._new[level]
         granted: list[PlainContent] = []
-        while new and len(granted) < most:
+        while new and len(granted) < max_count:
             first = new[0]
             if type(first) is Texts:
-                if most - len(granted) < HANDFUL < first.left:
-                    new.extendleft(reversed(first.take(HANDFUL)))
+                if max_count - len(granted) < MIN_TEXT_BATCH < first.left:
+                    new.extendleft(reversed(first.take(MIN_TEXT_BATCH)))
                     continue
-                granted += first.take(most - len(granted))
+                granted += first.take(max_count - len(granted))
                 if first.left:
                     break
             elif type(first) is PlainContent:
@@ -195,59 +195,59 @@ class Ready:
 
     def remove(self, entries: Collection[QueueEntry]) -> None:
         """Take these out of the middle."""
-        everything = self._entries()
+        new_by_priority = self._entries()
         levels: dict[int, set[int]] = {}
         for entry in entries:
             levels.setdefault(entry.priority, set()).add(entry.sequence)
         for level, sequences in levels.items():
-            new, returned = everything[level], self._returned[level]
+            new, requeued = new_by_priority[level], self._requeued[level]
             if len(sequences) * 8 < len(new):
-                cut(new, returned, sequences)
+                remove_sequences(new, requeued, sequences)
             else:  # one walk instead of many searches
                 keep = [entry for entry in new if entry.sequence not in sequences]
                 new.clear()
                 new.extend(keep)
-                returned[:] = [one for one in returned if one[0] not in sequences]
-                heapify(returned)
-            if not new and not returned:
+                requeued[:] = [item for item in requeued if item[0] not in sequences]
+                heapify(requeued)
+            if not new and not requeued:
                 self._mask &= ~(1 << level)
 
     def __iter__(self) -> Iterator[QueueEntry]:
         """The messages in the order in which they would be taken. Sorts what came back."""
-        everything = self._entries()
+        new_by_priority = self._entries()
         for level in reversed(range(PRIORITIES)):
-            new, returned = everything[level], self._returned[level]
-            if returned:
-                yield from sorted((*new, *(entry for _, entry in returned)), key=lambda entry: entry.sequence)
+            new, requeued = new_by_priority[level], self._requeued[level]
+            if requeued:
+                yield from sorted((*new, *(entry for _, entry in requeued)), key=lambda entry: entry.sequence)
             else:
                 yield from new
 
     def snapshot(self) -> Iterator[QueueEntry]:
         """What waits now, in order, for a browser that may read on after the queue has changed. A message that has left by then is
         left out or is not `VISIBLE`. What waits bare stays so and is shown as a copy, so a long queue is opened at once."""
-        if not self._bare:
+        if not self._has_unwrapped:
             return iter(list(self))
         return chain(*map(self._snapshot_of, reversed(range(PRIORITIES))))
 
     def _snapshot_of(self, level: int) -> Iterator[QueueEntry]:
         new = self._new[level]
-        left = {one.first: one.left for one in new if type(one) is Texts}
-        waiting = merge(_numbered(list(new), left), sorted(self._returned[level]), key=itemgetter(0))
-        index, first = next(((index, one) for index, one in enumerate(new) if type(one) is not QueueEntry), (0, None))
+        remaining = {message.first: message.left for message in new if type(message) is Texts}
+        waiting = merge(_numbered(list(new), remaining), sorted(self._requeued[level]), key=itemgetter(0))
+        index, first = next(((index, message) for index, message in enumerate(new) if type(message) is not QueueEntry), (0, None))
 
-        def undisturbed() -> bool:
+        def is_unchanged() -> bool:
             """No bare message leaves, or becomes an entry, before the first of them does."""
-            return index < len(new) and new[index] is first and (type(first) is not Texts or first.left == left[first.first])
+            return index < len(new) and new[index] is first and (type(first) is not Texts or first.left == remaining[first.first])
 
-        return self._shown(waiting, undisturbed)
+        return self._iter_snapshot(waiting, is_unchanged)
 
-    def _shown(self, waiting: Iterable[tuple[int, Waiting]], undisturbed: Callable[[], bool]) -> Iterator[QueueEntry]:
+    def _iter_snapshot(self, waiting: Iterable[tuple[int, ReadyItem]], is_unchanged: Callable[[], bool]) -> Iterator[QueueEntry]:
         entries: dict[int, QueueEntry] | None = None
-        for sequence, one in waiting:
-            if isinstance(one, QueueEntry):
-                yield one
-            elif undisturbed():
-                yield self._entry(one.peek(sequence) if isinstance(one, Texts) else one)
+        for sequence, message in waiting:
+            if isinstance(message, QueueEntry):
+                yield message
+            elif is_unchanged():
+                yield self._entry(message.peek(sequence) if isinstance(message, Texts) else message)
             else:
                 if entries is None:
                     entries = {entry.sequence: entry for entry in self.in_any_order()}
@@ -256,14 +256,14 @@ class Ready:
 
     def in_any_order(self) -> Iterator[QueueEntry]:
         """Cheaper: as they lie."""
-        for new, returned in zip(self._entries(), self._returned, strict=True):
+        for new, requeued in zip(self._entries(), self._requeued, strict=True):
             yield from new
-            yield from (entry for _, entry in returned)
+            yield from (entry for _, entry in requeued)
 
 
-def _numbered(waiting: list[Waiting], left: dict[int, int]) -> Iterator[tuple[int, Waiting]]:
-    """The number of each message, with what stands for it. `left` says how many of each `Texts` count, by its `first`."""
-    for one in waiting:
-        count = left[one.first] if type(one) is Texts else 1
-        for sequence in range(one.sequence - count + 1, one.sequence + 1):
-            yield sequence, one
+def _numbered(waiting: list[ReadyItem], remaining: dict[int, int]) -> Iterator[tuple[int, ReadyItem]]:
+    """The number of each message, with what stands for it. `remaining` says how many of each `Texts` count, by its `first`."""
+    for message in waiting:
+        count = remaining[message.first] if type(message) is Texts else 1
+        for sequence in range(message.sequence - count + 1, message.sequence + 1):
+            yield sequence, message

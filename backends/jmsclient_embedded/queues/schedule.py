@@ -10,34 +10,34 @@ from jmsclient_embedded.queues.entry import QueueEntry
 _Heap = list[tuple[float, int, QueueEntry]]
 
 
-class Timetable:
+class DelaySchedule:
     """What waits, soonest first."""
 
-    __slots__ = ("delayed", "unborn")
+    __slots__ = ("delayed", "scheduled")
 
     def __init__(self) -> None:
-        self.unborn: _Heap = []
+        self.scheduled: _Heap = []
         self.delayed: _Heap = []
 
     def __bool__(self) -> bool:
-        return bool(self.unborn or self.delayed)
+        return bool(self.scheduled or self.delayed)
 
-    def until_birth(self, entry: QueueEntry, birth: float) -> None:
-        """Remember that a message becomes visible at `birth`, seconds since 1970."""
-        heappush(self.unborn, (birth, entry.sequence, entry))
+    def add_scheduled(self, entry: QueueEntry, delivery_time: float) -> None:
+        """Remember that a message becomes visible at `delivery_time`, seconds since 1970."""
+        heappush(self.scheduled, (delivery_time, entry.sequence, entry))
 
-    def until(self, entry: QueueEntry, due: float) -> None:
+    def add_redelivery(self, entry: QueueEntry, due: float) -> None:
         """Remember that a message's redelivery delay ends at `due` (monotonic)."""
         heappush(self.delayed, (due, entry.sequence, entry))
 
     def next_due(self) -> tuple[float | None, float | None]:
         """When the first is due: by the monotonic clock, by the wall clock."""
-        return (self.delayed[0][0] if self.delayed else None, self.unborn[0][0] if self.unborn else None)
+        return (self.delayed[0][0] if self.delayed else None, self.scheduled[0][0] if self.scheduled else None)
 
     def take_due(self, now: float, wall: float) -> list[QueueEntry]:
         """What is due by monotonic `now` or by `wall`, each kind in order of its time."""
         due: list[QueueEntry] = []
-        for heap, time in ((self.delayed, now), (self.unborn, wall)):
+        for heap, time in ((self.delayed, now), (self.scheduled, wall)):
             while heap and heap[0][0] <= time:
                 due.append(heappop(heap)[2])
         return due
@@ -45,12 +45,12 @@ class Timetable:
     def remove(self, entries: Collection[QueueEntry]) -> None:
         """Take these out."""
         sequences = {entry.sequence for entry in entries}
-        for heap in (self.delayed, self.unborn):
-            keep = [one for one in heap if one[1] not in sequences]
+        for heap in (self.delayed, self.scheduled):
+            keep = [item for item in heap if item[1] not in sequences]
             if len(keep) != len(heap):
                 heap[:] = keep
                 heapify(heap)
 
     def __iter__(self) -> Iterator[QueueEntry]:
-        for heap in (self.delayed, self.unborn):
-            yield from (one[2] for one in sorted(heap, key=lambda one: one[:2]))
+        for heap in (self.delayed, self.scheduled):
+            yield from (item[2] for item in sorted(heap, key=lambda item: item[:2]))

@@ -24,14 +24,14 @@ class Thresholds:
     def crossed(self, messages: int, size: int) -> list[tuple[str, bool]]:
         """Which threshold is crossed now, and whether upwards."""
         crossings = []
-        for what, value in (("messages", messages), ("bytes", size)):
-            low, high = self._limits[what]
+        for measure, value in (("messages", messages), ("bytes", size)):
+            low, high = self._limits[measure]
             if high < 0:
                 continue
-            above = self._above[what]
+            above = self._above[measure]
             if (value >= high and not above) or (above and (value <= low if low >= 0 else value < high)):
-                self._above[what] = not above
-                crossings.append((what, not above))
+                self._above[measure] = not above
+                crossings.append((measure, not above))
         return crossings
 
 

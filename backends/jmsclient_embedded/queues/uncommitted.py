@@ -12,7 +12,7 @@ from jmsclient_embedded.queues.entry import QueueEntry
 from jmsclient_embedded.states import MessageState
 
 
-class Uncommitted:
+class UncommittedMessages:
     """See the module. `len` is the number of messages."""
 
     def __init__(self) -> None:
@@ -24,14 +24,14 @@ class Uncommitted:
 
     def hold(self, entries: Iterable[QueueEntry], *, transacted: bool) -> tuple[int, int]:
         """Nobody may see these yet; how many they are, and their bytes."""
-        number = size = 0
+        count = size = 0
         for entry in entries:
             entry.state = MessageState.SEND
             entry.transacted = transacted
             self._entries[entry.sequence] = entry
-            number += 1
+            count += 1
             size += entry.size
-        return number, size
+        return count, size
 
     def release(self, entries: Sequence[QueueEntry]) -> int:
         """Messages leave the state `send`. Returns how many bytes they have."""
@@ -62,9 +62,9 @@ class Uncommitted:
         """Texts leave the state `send`. Returns the entries that were made of them, or None where nobody looked at them."""
         if self._texts.pop(texts.first, None) is not None:
             return None
-        made = [self._entries[sequence] for sequence in range(texts.first, texts.first + len(texts))]
-        self.release(made)
-        return made
+        entries = [self._entries[sequence] for sequence in range(texts.first, texts.first + len(texts))]
+        self.release(entries)
+        return entries
 
     def entries(self) -> Iterator[QueueEntry]:
         """All uncommitted messages as entries; texts become entries for good."""

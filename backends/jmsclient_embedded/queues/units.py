@@ -48,20 +48,20 @@ class UnitsOfOrder:
         waiting = self._waiting.get(unit)
         if not waiting:
             return None
-        following = heappop(waiting)[1]
+        next_head = heappop(waiting)[1]
         if not waiting:
             del self._waiting[unit]
-        self._heads[unit] = following
-        return following
+        self._heads[unit] = next_head
+        return next_head
 
     def remove(self, entries: Collection[QueueEntry]) -> None:
         """Take these out of those that wait."""
         for unit in {entry.unit for entry in entries if entry.unit is not None}:
-            gone = {entry.sequence for entry in entries if entry.unit == unit}
+            removed = {entry.sequence for entry in entries if entry.unit == unit}
             waiting = self._waiting.get(unit)
             if waiting is None:
                 continue
-            waiting[:] = [one for one in waiting if one[0] not in gone]
+            waiting[:] = [item for item in waiting if item[0] not in removed]
             heapify(waiting)
             if not waiting:
                 del self._waiting[unit]
@@ -74,4 +74,4 @@ class UnitsOfOrder:
     def __iter__(self) -> Iterator[QueueEntry]:
         """The messages that wait behind a head, unit by unit, in order."""
         for waiting in self._waiting.values():
-            yield from (entry for _, entry in sorted(waiting, key=lambda one: one[0]))
+            yield from (entry for _, entry in sorted(waiting, key=lambda item: item[0]))

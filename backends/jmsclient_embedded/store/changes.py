@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import TypeAlias
 
-Place: TypeAlias = tuple[str, int, str | None, int | None]
+InsertKey: TypeAlias = tuple[str, int, str | None, int | None]
 """What many rows of a batch have in common: (queue, count, destination, priority)."""
 Row: TypeAlias = tuple[int, str | bytes, str | None, float | None]
 """The rest of a row: (sequence, content, id, timestamp)."""
@@ -41,7 +41,7 @@ a `?`, at a cost."""
 class Changes:
     """What one transaction writes."""
 
-    inserts: dict[Place, list[Row]] = field(default_factory=dict)
+    inserts: dict[InsertKey, list[Row]] = field(default_factory=dict)
     counts: dict[int, int] = field(default_factory=dict)
     """sequence -> hand-overs"""
     deletes: list[int] = field(default_factory=list)
@@ -51,14 +51,14 @@ class Changes:
     def __bool__(self) -> bool:
         return bool(self.inserts or self.counts or self.deletes or self.definitions)
 
-    def without(self, lost: Collection[int]) -> dict[Place, list[Row]]:
+    def without(self, lost: Collection[int]) -> dict[InsertKey, list[Row]]:
         """The rows to insert, without the `lost` ones."""
-        kept = {place: [row for row in rows if row[0] not in lost] for place, rows in self.inserts.items()}
-        return {place: rows for place, rows in kept.items() if rows}
+        kept = {key: [row for row in rows if row[0] not in lost] for key, rows in self.inserts.items()}
+        return {key: rows for key, rows in kept.items() if rows}
 
     def then(self, later: Changes) -> Changes:
         """One set of changes: these, followed by `later` ones."""
-        inserts = {place: self.inserts.get(place, []) + later.inserts.get(place, []) for place in self.inserts | later.inserts}
+        inserts = {key: self.inserts.get(key, []) + later.inserts.get(key, []) for key in self.inserts | later.inserts}
         return Changes(
             inserts,
             {**self.counts, **later.counts},
@@ -68,25 +68,25 @@ class Changes:
 
     def statements(self) -> list[Statement]:
         """What is to be done, in this order, in one transaction."""
-        todo: list[Statement] = []
-        for place, inserted in self.inserts.items():
-            todo += _insertions(place, inserted)
-        todo += [(_COUNT, (count, sequence)) for sequence, count in self.counts.items()]
+        statements: list[Statement] = []
+        for key, inserted in self.inserts.items():
+            statements += _insertions(key, inserted)
+        statements += [(_COUNT, (count, sequence)) for sequence, count in self.counts.items()]
         if self.deletes:
-            todo += [(_DELETE, run) for run in runs(self.deletes)]
+            statements += [(_DELETE, run) for run in runs(self.deletes)]
         for name, definition in self.definitions.items():
-            todo.append((_UNDEFINE, (name,)) if definition is None else (_DEFINE, (name, json.dumps(definition))))
-        return todo
+            statements.append((_UNDEFINE, (name,)) if definition is None else (_DEFINE, (name, json.dumps(definition))))
+        return statements
 
 
-def _insertions(place: Place, inserted: list[Row]) -> Iterator[Statement]:
-    queue, count, destination, priority = place
-    at = 0
+def _insertions(key: InsertKey, inserted: list[Row]) -> Iterator[Statement]:
+    queue, count, destination, priority = key
+    start = 0
     for size, statement in _INSERT.items():
-        while at + size <= len(inserted):
-            rows = [(one[0], queue, count, one[1], one[2], destination, priority, one[3]) for one in inserted[at : at + size]]
+        while start + size <= len(inserted):
+            rows = [(row[0], queue, count, row[1], row[2], destination, priority, row[3]) for row in inserted[start : start + size]]
             yield statement, tuple(chain.from_iterable(rows))
-            at += size
+            start += size
 
 
 def runs(sequences: list[int]) -> list[tuple[int, int]]:
@@ -95,13 +95,13 @@ def runs(sequences: list[int]) -> list[tuple[int, int]]:
     first, last = sequences[0], sequences[-1]
     if last - first + 1 == len(sequences) and sequences == list(range(first, last + 1)):  # nearly always
         return [(first, last)]
-    found: list[tuple[int, int]] = []
+    ranges: list[tuple[int, int]] = []
     ordered = iter(sorted(sequences))
     first = last = next(ordered)
     for sequence in ordered:
         if sequence > last + 1:
-            found.append((first, last))
+            ranges.append((first, last))
             first = sequence
         last = sequence
-    found.append((first, last))
-    return found
+    ranges.append((first, last))
+    return ranges

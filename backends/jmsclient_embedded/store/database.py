@@ -22,7 +22,7 @@ from jmsclient.system.sqlite_files import InPlace, log_of, make_durable, never_c
 from jmsclient_embedded.settings import REDELIVERY_LIMIT
 from jmsclient_embedded.store import rows
 from jmsclient_embedded.store.changes import Changes, Definition
-from jmsclient_embedded.store.delivery_journal import HandOverJournal
+from jmsclient_embedded.store.delivery_journal import DeliveryJournal
 from jmsclient_embedded.store.lock import APPLICATION_ID, FORMAT, KIND, LOCK_TIMEOUT, StoreLock, hold
 
 _SCHEMA = """
@@ -84,7 +84,7 @@ class Store:
             try:
                 identity, self.redelivery_limit = self._connection.execute("SELECT id, redelivery_limit FROM store").fetchone()
                 self._in_place = InPlace() if self.is_snapshot else InPlace(path, log_of(path))
-                self.journal = HandOverJournal(path, identity)
+                self.journal = DeliveryJournal(path, identity)
                 self._merge_journal()
             except BaseException:
                 self._connection.close()
@@ -172,19 +172,19 @@ class Store:
                 f"{str(missing)!r} was removed or replaced while the store was open, so nothing is stored any more; put the file "
                 "back, or close all connections to the store and connect again"
             )
-        run = self._connection
+        connection = self._connection
         try:
-            todo = changes.statements()
-            if len(todo) == 1:  # nearly always: a transaction of its own
-                run.execute(*todo[0])
+            statements = changes.statements()
+            if len(statements) == 1:  # nearly always: a transaction of its own
+                connection.execute(*statements[0])
             else:
-                run.execute("BEGIN IMMEDIATE")
-                for statement, values in todo:
-                    run.execute(statement, values)
-                run.execute("COMMIT")
+                connection.execute("BEGIN IMMEDIATE")
+                for statement, values in statements:
+                    connection.execute(statement, values)
+                connection.execute("COMMIT")
         except Exception as error:  # whatever it is: the store's thread goes on, and whoever waits hears of it
-            if run.in_transaction:
-                run.execute("ROLLBACK")
+            if connection.in_transaction:
+                connection.execute("ROLLBACK")
             raise StoreError(f"store {str(self.path)!r} could not be written: {error}; nothing of the batch is stored") from error
         if changes.counts or changes.deletes:
             self.journal.forget(changes.counts, changes.deletes)

@@ -14,9 +14,9 @@ from jmsclient.options import DefaultReadAhead
 from jmsclient_embedded.settings import QueueSettings
 from jmsclient_embedded.store.changes import Definition
 
-MARK = "\x1f"
+SEPARATOR = "\x1f"
 """No destination's name has it in it."""
-_SETTINGS = frozenset(one.name for one in fields(QueueSettings))
+_SETTINGS = frozenset(setting.name for setting in fields(QueueSettings))
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -53,51 +53,51 @@ class Definitions:
 
 def topic_key(name: str) -> str:
     """What a topic is stored under."""
-    return f"{MARK}topic{MARK}{name}"
+    return f"{SEPARATOR}topic{SEPARATOR}{name}"
 
 
 def quota_key(name: str) -> str:
     """What a quota is stored under."""
-    return f"{MARK}quota{MARK}{name}"
+    return f"{SEPARATOR}quota{SEPARATOR}{name}"
 
 
-def subscription_key(line: str) -> str:
+def subscription_key(queue_name: str) -> str:
     """What a subscription is stored under, from the name of its line."""
-    return f"{MARK}subscription{MARK}{line}"
+    return f"{SEPARATOR}subscription{SEPARATOR}{queue_name}"
 
 
-def definition(what: QueueSettings | QuotaDefinition | SubscriptionDefinition) -> Definition:
+def definition(source: QueueSettings | QuotaDefinition | SubscriptionDefinition) -> Definition:
     """What differs from the defaults, as JSON values."""
-    return dict(_plain(what))
+    return dict(_non_default_values(source))
 
 
-def _plain(what: QueueSettings | QuotaDefinition | SubscriptionDefinition) -> Iterator[tuple[str, object]]:
-    for one in fields(what):
-        value = getattr(what, one.name)
-        if value != one.default:
-            yield one.name, value.value if isinstance(value, enum.Enum) else value
+def _non_default_values(source: QueueSettings | QuotaDefinition | SubscriptionDefinition) -> Iterator[tuple[str, object]]:
+    for setting in fields(source):
+        value = getattr(source, setting.name)
+        if value != setting.default:
+            yield setting.name, value.value if isinstance(value, enum.Enum) else value
 
 
 def read(stored: dict[str, Definition]) -> Definitions:
     """The definitions of a store. Raises StoreFormatError for what this version does not know."""
-    found = Definitions()
+    definitions = Definitions()
     for key, plain in stored.items():
-        if not key.startswith(MARK):
-            found.queues[key] = read_settings(key, plain)
+        if not key.startswith(SEPARATOR):
+            definitions.queues[key] = read_settings(key, plain)
             continue
-        _, kind, name = key.split(MARK, 2)
+        _, kind, name = key.split(SEPARATOR, 2)
         try:
             if kind == "topic":
-                found.topics[name] = read_settings(name, plain)
+                definitions.topics[name] = read_settings(name, plain)
             elif kind == "quota":
-                found.quotas[name] = QuotaDefinition(**plain)  # type: ignore[arg-type]  # checked by whoever makes the quota
+                definitions.quotas[name] = QuotaDefinition(**plain)  # type: ignore[arg-type]  # checked by whoever makes the quota
             elif kind == "subscription":
-                found.subscriptions[name] = SubscriptionDefinition(**plain)  # type: ignore[arg-type]
+                definitions.subscriptions[name] = SubscriptionDefinition(**plain)  # type: ignore[arg-type]
             else:
                 raise TypeError(f"unknown kind {kind!r}")
         except TypeError as error:
             raise StoreFormatError(f"the store's definition of {name!r} cannot be read: {error}") from error
-    return found
+    return definitions
 
 
 def read_settings(name: str, plain: Definition) -> QueueSettings:

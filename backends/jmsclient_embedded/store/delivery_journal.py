@@ -32,7 +32,7 @@ ROTATE_AT = 1 << 20
 """Bytes at which the journal is written anew with what is still needed."""
 
 
-class HandOverJournal:
+class DeliveryJournal:
     """Notes which messages are about to be seen, in a file that survives kill -9. Thread-safe. Lock order: the broker's lock, then
     this one."""
 
@@ -44,7 +44,7 @@ class HandOverJournal:
         self._open: dict[int, int] = {}
         self._file = -1
         self._map: mmap | bytearray = bytearray()
-        self._at = 0  # where the next record goes
+        self._offset = 0  # where the next record goes
         self._end = 0  # of the map
 
     def read(self) -> dict[int, int]:
@@ -63,7 +63,7 @@ class HandOverJournal:
     def start(self) -> None:
         """Begin an empty journal: what was read is in the rows now. Raises StoreError."""
         with self._lock:
-            self._write_anew()
+            self._rewrite()
 
     def mark(self, counts: Iterable[tuple[int, int]]) -> None:
         """Note that messages, by (sequence, count), are about to be seen. Once this has returned, not even kill -9 undoes it.
@@ -74,48 +74,50 @@ class HandOverJournal:
     def mark_one(self, sequence: int, count: int) -> None:
         """Note that one message is about to be seen. Hot path: each receive pays this."""
         with self._lock:
-            at = self._at
-            if at == self._end:
+            offset = self._offset
+            if offset == self._end:
                 self._grow()
-            self._at = at + _STEP  # first: an exception of a signal handler leaves an empty record, not one that is overwritten
-            _RECORD.pack_into(self._map, at, sequence, count + 1)
+            self._offset = (
+                offset + _STEP
+            )  # first: an exception of a signal handler leaves an empty record, not one that is overwritten
+            _RECORD.pack_into(self._map, offset, sequence, count + 1)
             self._open[sequence] = count
 
-    def forget(self, counts: Mapping[int, int], gone: Iterable[int]) -> None:
-        """The rows of `counts` now hold these, later marks of the same message stay; those of `gone` are no more."""
+    def forget(self, counts: Mapping[int, int], deleted: Iterable[int]) -> None:
+        """The rows of `counts` now hold these, later marks of the same message stay; those of `deleted` are no more."""
         with self._lock:
             marks = self._open
             for sequence, count in counts.items():
                 if marks.get(sequence, count + 1) <= count:
                     del marks[sequence]
-            for sequence in gone:
+            for sequence in deleted:
                 marks.pop(sequence, None)
-            if not marks and self._at > _FIRST:  # begin at the front again: the few pages that are in use stay the same
-                self._map[_FIRST : self._at] = bytes(self._at - _FIRST)
-                self._at = _FIRST
+            if not marks and self._offset > _FIRST:  # begin at the front again: the few pages that are in use stay the same
+                self._map[_FIRST : self._offset] = bytes(self._offset - _FIRST)
+                self._offset = _FIRST
 
     def rotate(self) -> None:
         """Write it anew if it has grown. On the store's thread only. Raises StoreError; the old one serves on."""
-        if self._at >= self._rotate_at:
+        if self._offset >= self._rotate_at:
             with self._lock:
-                self._write_anew()
-                self._rotate_at = max(self._rotate_at, 2 * self._at)
+                self._rewrite()
+                self._rotate_at = max(self._rotate_at, 2 * self._offset)
 
     def close(self) -> None:
         """Close it, and remove it where every count is in its row. What is marked later raises StoreError."""
         with self._lock:
             if self._file >= 0:
                 os.close(self._file)
-                self._let_go()
+                self._reset()
             if not self._open:
                 self._path.unlink(missing_ok=True)
 
     def disown(self) -> None:
         """After a fork, in the child: the file is the parent's. Takes no lock: another thread of the parent's may have held it."""
-        self._let_go()
+        self._reset()
 
-    def _let_go(self) -> None:
-        self._file, self._map, self._at, self._end = -1, bytearray(), 0, 0
+    def _reset(self) -> None:
+        self._file, self._map, self._offset, self._end = -1, bytearray(), 0, 0
 
     def _header(self, version: int) -> bytes:
         return _HEADER.pack(_MAGIC, version, self._id)
@@ -129,49 +131,49 @@ class HandOverJournal:
             raise StoreError(f"delivery journal {str(self._path)!r} cannot be written: {error}") from error
         self._map, self._end = larger, self._end + _GROWTH
 
-    def _write_anew(self) -> None:
+    def _rewrite(self) -> None:
         data = self._header(_FORMAT) + b"".join([_RECORD.pack(sequence, count + 1) for sequence, count in self._open.items()])
         end = _FIRST + (1 + (len(data) - _FIRST) // _GROWTH) * _GROWTH
-        fresh = self._path.with_name(self._path.name + ".new")
+        new_path = self._path.with_name(self._path.name + ".new")
         file = -1
         try:
-            fresh.unlink(missing_ok=True)  # of a process that was killed, or a link that somebody else put there
-            file = open_privately(fresh, os.O_RDWR | os.O_CREAT | os.O_EXCL)
+            new_path.unlink(missing_ok=True)  # of a process that was killed, or a link that somebody else put there
+            file = open_privately(new_path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
             _write(file, data.ljust(end, b"\0"), 0)
             if not CAN_REMOVE_OPEN_FILES:
                 os.close(file)
                 file = -1
-                self._replace_while_closed(fresh, len(data), end)
+                self._replace_while_closed(new_path, len(data), end)
                 return
             mapped = mmap(file, end)
-            fresh.replace(self._path)
+            new_path.replace(self._path)
         except OSError as error:
             if file >= 0:
                 os.close(file)
-                fresh.unlink(missing_ok=True)
+                new_path.unlink(missing_ok=True)
             raise StoreError(f"delivery journal {str(self._path)!r} cannot be written: {error}") from error
         if self._file >= 0:
             os.close(self._file)
-        self._file, self._map, self._at, self._end = file, mapped, len(data), end
+        self._file, self._map, self._offset, self._end = file, mapped, len(data), end
 
-    def _replace_while_closed(self, fresh: Path, at: int, end: int) -> None:
+    def _replace_while_closed(self, new_path: Path, offset: int, end: int) -> None:
         """Close the journal, replace it and open it again. If it cannot be replaced, the old one stays in use. Raises OSError."""
-        position = self._at, self._end
+        position = self._offset, self._end
         if isinstance(self._map, mmap):
             self._map.close()
             os.close(self._file)
-            self._let_go()
+            self._reset()
         try:
-            fresh.replace(self._path)
-            position = at, end
+            new_path.replace(self._path)
+            position = offset, end
         finally:
             if any(position):
                 self._reopen(*position)
 
-    def _reopen(self, at: int, end: int) -> None:
+    def _reopen(self, offset: int, end: int) -> None:
         file = open_privately(self._path, os.O_RDWR)
         try:
-            self._file, self._map, self._at, self._end = file, mmap(file, end), at, end
+            self._file, self._map, self._offset, self._end = file, mmap(file, end), offset, end
         except OSError:
             os.close(file)
             raise
@@ -181,8 +183,8 @@ def _records(record: struct.Struct, data: bytes) -> Iterable[tuple[int, int]]:
     return record.iter_unpack(data[_FIRST : len(data) - (len(data) - _FIRST) % record.size])
 
 
-def _write(file: int, data: bytes, at: int) -> None:
+def _write(file: int, data: bytes, offset: int) -> None:
     """Write all of the data, in as many calls as that takes. Raises OSError."""
-    done = 0
-    while done < len(data):
-        done += write_at(file, data[done:], at + done)
+    written = 0
+    while written < len(data):
+        written += write_at(file, data[written:], offset + written)

@@ -63,14 +63,14 @@ class StoreLock:
                     f"store {str(self._store)!r} is in use by process {holder}; stop that process, "
                     "or attach to it: add attach=yes to the URL"
                 ) from error
-            if self._is_the_file(file):
+            if self._is_current_file(file):
                 break
             os.close(file)  # the last holder removed it between our open and our lock
         os.ftruncate(file, 0)
         write_at(file, f"{os.getpid()}\n".encode("ascii"), 0)
         self._file = file
 
-    def _is_the_file(self, file: int) -> bool:
+    def _is_current_file(self, file: int) -> bool:
         try:
             return os.path.samestat(os.fstat(file), self._path.stat())
         except FileNotFoundError:
@@ -81,7 +81,7 @@ class StoreLock:
         if self._file < 0:
             return
         if CAN_REMOVE_OPEN_FILES:
-            if self._is_the_file(self._file):
+            if self._is_current_file(self._file):
                 self._path.unlink(missing_ok=True)
             self.disown()
         else:

@@ -21,7 +21,7 @@ Columns: TypeAlias = tuple[str | bytes, str | None, float | None, Head]
 """(content, id, timestamp, head). Plain: the body, text or bytes by kind. Otherwise the envelope, and nothing else."""
 
 _TEXT, _BYTES = MessageKind.TEXT, MessageKind.BYTES
-_NO_TIME = 1e300  # beyond it, and for NaN, SQLite has no number
+_MAX_TIMESTAMP = 1e300  # beyond it, and for NaN, SQLite has no number
 _NO_HEAD: Head = (None, None)
 
 
@@ -53,7 +53,7 @@ def columns(contents: Iterable[PlainContent]) -> list[Columns | None]:
             and type(id_) is str
             and id_.isascii()
             and type(timestamp) is float
-            and -_NO_TIME < timestamp < _NO_TIME
+            and -_MAX_TIMESTAMP < timestamp < _MAX_TIMESTAMP
         ):
             rows.append((body, id_, timestamp, head))  # type: ignore[arg-type]  # text or bytes, says the condition
         else:
@@ -64,12 +64,12 @@ def columns(contents: Iterable[PlainContent]) -> list[Columns | None]:
 class TextColumns(Sequence[Columns | None]):
     """`columns` of texts that were sent at once, are plain, and wait as one object: made one by one only where somebody looks."""
 
-    __slots__ = ("_made", "head", "texts")
+    __slots__ = ("_rows", "head", "texts")
 
     def __init__(self, texts: Texts, head: Head) -> None:
         self.texts = texts
         self.head = head
-        self._made: list[Columns | None] | None = None
+        self._rows: list[Columns | None] | None = None
 
     def __len__(self) -> int:
         return len(self.texts)
@@ -79,9 +79,9 @@ class TextColumns(Sequence[Columns | None]):
     @overload
     def __getitem__(self, index: slice) -> Sequence[Columns | None]: ...
     def __getitem__(self, index: int | slice) -> Columns | Sequence[Columns | None] | None:
-        if self._made is None:
-            self._made = columns(self.texts)
-        return self._made[index]
+        if self._rows is None:
+            self._rows = columns(self.texts)
+        return self._rows[index]
 
     def numbered(self, first: int) -> Iterator[tuple[int, str, str, float]]:
         """(sequence, body, id, timestamp) of each."""
@@ -92,7 +92,7 @@ def text_columns(texts: Texts) -> Sequence[Columns | None]:
     """`columns` of persistent texts."""
     head = _head(texts.destination, texts.priority)
     ascii_only = all(map(str.isascii, texts.bodies)) and all(map(str.isascii, texts.ids))
-    if head is None or not texts.untouched or not ascii_only or not -_NO_TIME < texts.timestamp < _NO_TIME:
+    if head is None or not texts.untouched or not ascii_only or not -_MAX_TIMESTAMP < texts.timestamp < _MAX_TIMESTAMP:
         return columns(texts)
     return TextColumns(texts, head)
 
@@ -129,5 +129,5 @@ def read(content: object, id_: object, destination: object, priority: object, ti
             priority=priority,
             timestamp=timestamp,
         )
-    kinds = ", ".join(type(one).__name__ for one in (content, id_, destination, priority, timestamp))
+    kinds = ", ".join(type(value).__name__ for value in (content, id_, destination, priority, timestamp))
     raise MessageFormatError(f"a stored message has invalid column types: {kinds}")

@@ -279,9 +279,9 @@ def test_a_process_with_very_many_files_is_served_too(connect: Connect, store: P
 
 def test_no_free_file_is_one_event_and_passes(connect: Connect, store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("jmsclient.system.sockets.PAUSE", 0.001)
-    refusals, really_admit = 3, server.Listening._admit
+    refusals, really_admit = 3, server.AttachServer._admit
 
-    def admit(self: server.Listening, connected: socket.socket) -> None:
+    def admit(self: server.AttachServer, connected: socket.socket) -> None:
         nonlocal refusals
         refusals -= 1
         if refusals < 0:
@@ -290,7 +290,7 @@ def test_no_free_file_is_one_event_and_passes(connect: Connect, store: Path, mon
         connected.close()
         raise OSError(24, "Too many open files")
 
-    monkeypatch.setattr(server.Listening, "_admit", admit)
+    monkeypatch.setattr(server.AttachServer, "_admit", admit)
     connect()
     with Heard() as heard:
         for _ in range(3):

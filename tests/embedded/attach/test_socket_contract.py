@@ -65,7 +65,7 @@ def test_if_11_a_hand_over_that_was_struck_is_none(holder: Client, store: Path, 
     attached.send("a")
     receiver, arrivals = attached.take(1)
     with monkeypatch.context() as patched:
-        patched.setattr(client_connection.StepAnswer, "wait_in_steps", _struck)
+        patched.setattr(client_connection.StepFuture, "wait_in_steps", _struck)
         with pytest.raises(KeyboardInterrupt):
             receiver.handing_over(arrivals)
     attached.session.flush(None)
@@ -82,7 +82,7 @@ def test_a_holder_that_does_not_answer_is_left_alone_at_the_deadline(holder: Cli
     attached.send("a")
     attached.take(1)
     with holder.broker.executor.lock, pytest.raises(RequestTimeoutError):  # nothing is done there meanwhile
-        attached.transport.close(attached.transport.link.clock.deadline(0.02))
+        attached.transport.close(attached.transport.connection.clock.deadline(0.02))
     wait_until(lambda: holder.shown() == [("visible", 0)])
     wait_until(lambda: not threads_named("embedded-attached"))
     assert attached.listener.errors == []
@@ -117,7 +117,7 @@ def test_a_transaction_is_one_through_the_socket(holder: Client, store: Path) ->
 def test_if_28_a_lost_commit_is_in_doubt_and_one_after_the_loss_is_rolled_back(holder: Client, store: Path) -> None:
     attached = Attached(store, transacted=True)
     attached.send("a")
-    attached.transport.link.wire.put(lambda: _cut(attached))
+    attached.transport.connection.wire.put(lambda: _cut(attached))
     with pytest.raises(TransactionInDoubtError):
         attached.session.commit(None)
     assert attached.listener.heard.wait(TIMEOUT)
@@ -134,7 +134,7 @@ def _cut(attached: Attached) -> bytes:
 def test_a_send_whose_link_is_lost_is_in_doubt(holder: Client, store: Path) -> None:
     attached = Attached(store)
     sender = attached.session.open_sender(Queue("q"), None)
-    attached.transport.link.wire.put(lambda: _cut(attached))
+    attached.transport.connection.wire.put(lambda: _cut(attached))
     with pytest.raises(SendError) as caught:
         sender.send([content("a", message_id="ID:a")], room_deadline=None, confirm_timeout=TIMEOUT)
     assert caught.value.in_doubt == ("ID:a",)
@@ -146,7 +146,7 @@ def test_a_send_without_room_waits_and_raises_what_the_holder_raises(holder: Cli
     attached = Attached(store)
     attached.send("a")
     sender = attached.session.open_sender(Queue("q"), None)
-    clock = attached.transport.link.clock
+    clock = attached.transport.connection.clock
     with pytest.raises(ResourceAllocationError):
         sender.send([content("b")], room_deadline=clock.deadline(0.05), confirm_timeout=TIMEOUT)
     waiting = threading.Thread(target=lambda: attached.send("c"))
@@ -197,7 +197,7 @@ def test_a_send_that_fails_in_its_second_portion_says_what_became_of_each(
     sender = attached.session.open_sender(Queue("q"), None)
     messages = [content("x" * 300, message_id=f"ID:{number}") for number in range(8)]
     with pytest.raises(SendError) as caught:
-        sender.send(messages, room_deadline=attached.transport.link.clock.deadline(0.05), confirm_timeout=TIMEOUT)
+        sender.send(messages, room_deadline=attached.transport.connection.clock.deadline(0.05), confirm_timeout=TIMEOUT)
     ids = [f"ID:{number}" for number in range(8)]
     assert caught.value.confirmed == tuple(ids[:5])
     assert caught.value.unsent == tuple(ids[5:])
@@ -311,7 +311,7 @@ def test_what_arrives_while_a_receiver_closes_goes_back_unseen(holder: Client, s
     attached.send("b", "c")
     closing = threading.Thread(target=lambda: receiver.close(None))
     closing.start()
-    wait_until(lambda: receiver._ended)
+    wait_until(lambda: receiver._stopped)
     gate.set()
     closing.join(TIMEOUT)
     assert sink.bodies == ["a"]
@@ -331,7 +331,7 @@ def test_what_waits_gives_up_at_its_deadline_and_the_link_goes_on(holder: Client
     attached.send("a")
     assert entered.wait(TIMEOUT)
     with pytest.raises(RequestTimeoutError):
-        receiver.drain(attached.transport.link.clock.deadline(0.02))
+        receiver.drain(attached.transport.connection.clock.deadline(0.02))
     gate.set()
     receiver.drain(None)
     attached.session.flush(None)

@@ -17,7 +17,7 @@ from jmsclient.message.envelope import encode as encode_message
 from jmsclient.transport.contract import ACCEPT
 from jmsclient_embedded.attach import server, server_connection
 from jmsclient_embedded.attach.frames import FRAME_LIMIT, HELLO_LIMIT, encode
-from jmsclient_embedded.attach.requests import QUESTIONS
+from jmsclient_embedded.attach.requests import REQUEST_NAMES
 from tests.embedded.invariants import check
 from tests.support.embedded.attach import Attached, Heard, Raw, fresh_name, holding, threads_named
 from tests.support.embedded.client import Client, Connect, content, in_thread
@@ -180,7 +180,7 @@ ARGUMENTS = st.dictionaries(
 FRAMES = st.one_of(
     st.builds(
         lambda what, left, arguments: {"ask": what, "id": 7, "left": left, "with": arguments},
-        st.sampled_from(sorted(QUESTIONS)) | st.text(max_size=4),
+        st.sampled_from(sorted(REQUEST_NAMES)) | st.text(max_size=4),
         st.just(0.05) | NUMBERS,
         ARGUMENTS,
     ),
@@ -210,7 +210,7 @@ def test_well_formed_nonsense(holder: Client, store: Path, said: list[Any], open
             raw.say(header, *pieces)
         raw.socket.shutdown(1)
         assert raw.closed_by_peer()
-    wait_until(lambda: not holder.broker.dispatcher.holders)
+    wait_until(lambda: not holder.broker.dispatcher.owners)
     check(holder.broker)
 
 
@@ -223,7 +223,7 @@ def test_after_all_that_the_next_one_is_served(holder: Client, store: Path) -> N
 
 def test_every_question_is_answered_even_if_it_is_wrong(holder: Client, store: Path) -> None:
     with Raw(store) as raw:
-        for what in sorted(QUESTIONS):
+        for what in sorted(REQUEST_NAMES):
             answer = ask(raw, what)
             assert answer["answer"] == 1
             assert answer["error"][0] in ("JmsClientError", "TypeError")

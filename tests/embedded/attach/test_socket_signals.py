@@ -76,4 +76,4 @@ def test_if_40_nothing_is_stranded(holder: Client, attached: Connection, mode: A
     assert numbers.messages_acknowledged > 0
     assert numbers.messages_acknowledged + numbers.messages_current == MESSAGES
     assert {state for state, _ in holder.shown()} <= {"visible"}
-    wait_until(lambda: not holder.broker.dispatcher.holders)
+    wait_until(lambda: not holder.broker.dispatcher.owners)

@@ -39,7 +39,7 @@ def test_if_9_a_closed_consumer_owns_nothing_its_session_what_is_unsettled(clien
     client.send("a", "b", "c")
     receiver, arrivals = client.take(2, hand_over=True)
     receiver.close(None)
-    assert {one.owner for one in client.admin.messages("q")} == {None, client.session.group.name}
+    assert {one.owner for one in client.admin.messages("q")} == {None, client.session.broker_session.name}
     receiver.settle(arrivals[:1], ACCEPT)  # the session still may
     client.session.close(None)
     assert client.shown() == [("visible", 1), ("visible", 0)]
@@ -127,7 +127,7 @@ def test_settlements_that_come_too_late_are_counted_and_told(client: Client) -> 
     receiver.settle(arrivals, ACCEPT)
     check(client.broker)
     unsubscribe()
-    assert client.broker.settling.stale == 1
+    assert client.broker.settler.stale == 1
     assert [one.fields for one in events if one.name == "stale_settlement"] == [{"queue": "q", "count": 1}]
 
 

@@ -12,7 +12,7 @@ from jmsclient.errors import DestinationPausedError
 from jmsclient.events import Event
 from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT
-from jmsclient_embedded.pauses import PauseKind, at_start
+from jmsclient_embedded.pauses import PauseKind, paused_at_startup
 from tests.support.embedded.client import Background, Client, Connect, content
 from tests.support.waiting import wait_until
 
@@ -155,10 +155,10 @@ def test_start_up_precedence(
 
     url = f"embedded:?store={file}&{which.value}_paused={words[server]}&{setting}={words[template]}"
     second = connect(url)
-    expected = at_start(server, destination, template)
+    expected = paused_at_startup(server, destination, template)
     assert expected is next((said for said in (server, destination, template) if said is not None), False)
     assert getattr(second.stats("q"), f"{which.value}_paused") is expected
-    by_template = at_start(server, None, template)
+    by_template = paused_at_startup(server, None, template)
     assert getattr(second.stats("other"), f"{which.value}_paused") is by_template
     second.admin.create_queue("new", **own)
     assert getattr(second.stats("new"), f"{which.value}_paused") is expected
@@ -250,7 +250,7 @@ def test_a_paused_receive_gets_what_comes_after_the_resume(client: Client, url: 
 def test_a_send_on_its_way_when_insertion_is_paused_is_held_back(client: Client) -> None:
     """T7: it looked before the pause and is put after it; then it is paused as any in-flight work, and no consumer gets it."""
     client.send("a")
-    line = client.broker.dispatcher.lines["q"]
+    line = client.broker.dispatcher.queues["q"]
     _, sink = client.receiver(demand=5)
     sink.wait(1)
     client.admin.pause_insertion("q")
@@ -263,7 +263,7 @@ def test_a_send_on_its_way_when_insertion_is_paused_is_held_back(client: Client)
 
 def test_a_send_on_its_way_when_consumption_is_paused_waits(client: Client) -> None:
     client.send("a")
-    line = client.broker.dispatcher.lines["q"]
+    line = client.broker.dispatcher.queues["q"]
     _, sink = client.receiver(demand=5)
     sink.wait(1)
     client.admin.pause_consumption("q")

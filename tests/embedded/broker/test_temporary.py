@@ -86,7 +86,7 @@ def test_a_temporary_destination_is_gone_with_its_connection(client: Client, con
         owner.take(1, place, hand_over=True)
     else:
         owner.admin.create_quota("one", messages_maximum=1)
-        owner.broker.executor.ask(lambda: _bound(owner, place))
+        owner.broker.executor.call(lambda: _bound(owner, place))
         client.send("a", queue=place)
         blocked = Background(lambda: client.send("b", queue=place))
         wait_until(lambda: owner.admin.statistics(place).blocked_senders == 1)
@@ -107,7 +107,7 @@ def _bound(owner: Client, place: Destination) -> None:
     catalogue = owner.broker.catalogue
     line = catalogue.existing(place)
     settings = replace(line.settings, quota="one")
-    catalogue._give_settings(line, [line.queue], settings, catalogue.quotas["one"])  # type: ignore[union-attr]
+    catalogue._apply_settings(line, [line.queue], settings, catalogue.quotas["one"])  # type: ignore[union-attr]
     line.refresh()  # type: ignore[union-attr]
 
 

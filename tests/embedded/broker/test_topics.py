@@ -63,7 +63,7 @@ def test_a_subscription_that_is_not_durable_ends_with_its_receiver(client: Clien
     receiver.close(None)
     client.send("b", queue=T)
     assert client.numbers(T) == (0, 0)
-    assert len(client.broker.dispatcher.lines) == 0
+    assert len(client.broker.dispatcher.queues) == 0
     check(client.broker)
 
 

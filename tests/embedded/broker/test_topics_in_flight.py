@@ -82,7 +82,7 @@ def test_if_9_an_ended_subscriptions_messages_leave_with_their_session(connect: 
         else:
             one.transport.lose()
         check(other.broker)
-        assert len(other.broker.dispatcher.lines) == 0
+        assert len(other.broker.dispatcher.queues) == 0
         assert len(other.broker.topics.subscriptions) == 0
         subscribe(other, "topic")[0].close(None)
 
@@ -240,7 +240,7 @@ def test_a_shared_subscription_of_a_name_that_ended_is_another_one(connect: Conn
     assert theirs.bodies == ["c"]
     assert other.numbers(T) == (0, 0)
     fresh.close(None)
-    assert len(other.broker.dispatcher.lines) == 0
+    assert len(other.broker.dispatcher.queues) == 0
 
 
 def test_if_28_a_subscription_ends_although_its_last_message_is_being_committed(
@@ -270,7 +270,7 @@ def test_if_28_a_subscription_ends_although_its_last_message_is_being_committed(
     go_on.set()
     committing.result()
     wait_until(lambda: client.bodies() == ["out"])
-    assert list(client.broker.dispatcher.lines) == ["q"]
+    assert list(client.broker.dispatcher.queues) == ["q"]
     subscribe(client, "topic")
     client.send("b", queue=T, room=0)
 

@@ -189,7 +189,7 @@ def test_if_9_what_a_closed_consumer_received_stays_in_the_transaction(client: C
 def test_a_closed_session_takes_no_more_sends(client: Client, tx: Client) -> None:
     """T4: a send that meets the close must not stay in `send` for ever."""
     sender = tx.session.open_sender(Queue("q"), None)
-    tx.broker.executor.ask(lambda: tx.broker.closing.close_group(tx.session.group, lambda: None))
+    tx.broker.executor.call(lambda: tx.broker.lifecycle.close_session(tx.session.broker_session, lambda: None))
     with pytest.raises(IllegalStateError):
         sender.send([content("a")], room_deadline=None, confirm_timeout=5)
     with pytest.raises(IllegalStateError):

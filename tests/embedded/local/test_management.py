@@ -326,7 +326,7 @@ def test_messages_are_listed_by_state_and_selector(every_state: Client) -> None:
 def test_a_send_that_meets_the_removal_of_its_queue_is_not_lost(client: Client, thread: str) -> None:
     """It found the queue before it went; what is confirmed is in the new queue of that name."""
     client.send("old")
-    line = client.broker.dispatcher.lines["q"]
+    line = client.broker.dispatcher.queues["q"]
     client.admin.delete_destination("q")
     message = content("a")
     if thread == "main":
@@ -344,7 +344,7 @@ def _refused(client: Client, line: Any, message: Any) -> None:
 
 def test_a_send_that_meets_the_removal_of_a_temporary_queue_makes_none(client: Client) -> None:
     place = client.session.create_temporary("queue", None)
-    line = client.broker.dispatcher.lines[place.name]
+    line = client.broker.dispatcher.queues[place.name]
     client.session.delete_temporary(place, None)
     client.broker.put(line, [content("a")])
     client.session.flush(None)

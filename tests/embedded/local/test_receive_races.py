@@ -355,7 +355,7 @@ def test_if_4_whatever_raises_inside_a_receive_leaves_no_waiter(
         strike(consumer, monkeypatch)
         with pytest.raises(Struck):
             consumer.receive(timeout)
-        wait_until(lambda: not any(consumer.demand for consumer in client.broker.dispatcher.line("q").consumers))
+        wait_until(lambda: not any(consumer.demand for consumer in client.broker.dispatcher.get_queue("q").consumers))
         check(client.broker)
         client.send("next")
         with connect_publicly(url) as other, other.create_session() as another:

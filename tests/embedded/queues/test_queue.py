@@ -10,7 +10,7 @@ import pytest
 
 from jmsclient.errors import ConfigurationError
 from jmsclient.message import MessageKind, PlainContent
-from jmsclient_embedded.queues.entry import Holder, QueueEntry
+from jmsclient_embedded.queues.entry import MessageOwner, QueueEntry
 from jmsclient_embedded.queues.queue import MessageQueue
 from jmsclient_embedded.settings import QueueSettings
 from jmsclient_embedded.states import MessageState
@@ -25,8 +25,8 @@ class Bench:
 
     def __init__(self, **settings: Any) -> None:
         self.queue = MessageQueue("q", QueueSettings(**settings))
-        self.owners = [Holder(self.queue, number, f"consumer-{number}") for number in (1, 2)]
-        self.queue.holders.update({one.number: one for one in self.owners})
+        self.owners = [MessageOwner(self.queue, number, f"consumer-{number}") for number in (1, 2)]
+        self.queue.owners.update({one.number: one for one in self.owners})
         self._sequence = itertools.count(1)
 
     def entries(self, *bodies: str, **headers: Any) -> list[QueueEntry]:
@@ -48,7 +48,7 @@ class Bench:
 
     def back(self, *entries: QueueEntry, counted: bool = False, **how: Any) -> list[QueueEntry]:
         limit = self.queue.settings.redelivery_limit
-        exceeded = self.queue.give_back(entries, counted=counted, now=NOW, limit=-1 if limit is None else limit, **how)
+        exceeded = self.queue.requeue(entries, counted=counted, now=NOW, limit=-1 if limit is None else limit, **how)
         self.queue.stats.moved += len(exceeded)  # the caller's part: it says what becomes of them
         self.check()
         return exceeded
@@ -112,8 +112,8 @@ def test_a_delay_ends_at_its_time_in_the_old_place(bench: Bench) -> None:
     bench.back(*taken, counted=True, delay=5.0)
     assert taken[0].state is MessageState.DELAYED
     assert bench.queue.next_due() == (NOW + 5.0, None)
-    assert bench.queue.show_due(NOW + 4.999, WALL) == 0
-    assert bench.queue.show_due(NOW + 5.0, WALL) == 1
+    assert bench.queue.release_due(NOW + 4.999, WALL) == 0
+    assert bench.queue.release_due(NOW + 5.0, WALL) == 1
     assert bench.order() == ["a", "b"]
     assert taken[0].count == 1
 
@@ -123,8 +123,8 @@ def test_if_3_an_unborn_message_follows_the_wall_clock(bench: Bench) -> None:
     bench.add("at once", delivery_time=WALL - 60)
     assert ids(bench.take(5)) == ["at once"]
     assert bench.queue.next_due() == (None, WALL + 60)
-    assert bench.queue.show_due(NOW + 1e6, WALL) == 0
-    assert bench.queue.show_due(NOW, WALL + 60) == 1
+    assert bench.queue.release_due(NOW + 1e6, WALL) == 0
+    assert bench.queue.release_due(NOW, WALL + 60) == 1
     assert ids(bench.take(5)) == ["later"]
 
 
@@ -151,14 +151,14 @@ def test_if_13_minus_one_is_no_limit(bench: Bench) -> None:
 
 def test_a_receiver_that_may_not_have_it_finds_that_it_has_expired(bench: Bench) -> None:
     bench.add("a", expiration=WALL + 0.5)
-    bench.back(*bench.take(1), counted=True, barred=True)
+    bench.back(*bench.take(1), counted=True, exclude_owner=True)
     assert bench.take(1, wall=WALL + 0.7) == []
     assert (bench.queue.stats.expired, bench.order()) == (1, [])
 
 
 def test_settlement_retry_elsewhere_is_not_offered_to_that_owner_again(bench: Bench) -> None:
     bench.add("a", "b")
-    bench.back(*bench.take(1), counted=True, barred=True)
+    bench.back(*bench.take(1), counted=True, exclude_owner=True)
     assert ids(bench.take(5)) == ["b"]
     assert ids(bench.take(5, owner=1)) == ["a"]
 

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from jmsclient.message import MessageKind, PlainContent
-from jmsclient_embedded.queues.entry import Holder, QueueEntry
+from jmsclient_embedded.queues.entry import MessageOwner, QueueEntry
 from jmsclient_embedded.queues.queue import MessageQueue
 from jmsclient_embedded.settings import QueueSettings
 from jmsclient_embedded.states import MessageState, allowed
@@ -41,8 +41,8 @@ class QueueMachine(RuleBasedStateMachine):
     def begin(self, limit: int) -> None:
         self.limit = limit
         self.queue = MessageQueue("q", QueueSettings())
-        self.owners = {number: Holder(self.queue, number, f"consumer-{number}") for number in OWNERS}
-        self.queue.holders = self.owners
+        self.owners = {number: MessageOwner(self.queue, number, f"consumer-{number}") for number in OWNERS}
+        self.queue.owners = self.owners
         self.now, self.wall = 50.0, 1000.0
         self.sequence = itertools.count(1)
         self.entries: dict[int, QueueEntry] = {}
@@ -127,12 +127,12 @@ class QueueMachine(RuleBasedStateMachine):
         if verb == "accept":
             self.queue.accept(entries)
         elif verb == "dead_letter":
-            self.queue.take_out(entries, counted=True)
+            self.queue.reject(entries, counted=True)
             self.queue.stats.moved += len(entries)
         else:
             counted = verb != "release"
-            exceeded = self.queue.give_back(
-                entries, counted=counted, now=self.now, delay=delay, barred=verb == "retry_elsewhere", limit=self.limit
+            exceeded = self.queue.requeue(
+                entries, counted=counted, now=self.now, delay=delay, exclude_owner=verb == "retry_elsewhere", limit=self.limit
             )
             self.queue.stats.moved += len(exceeded)
             for one in (self.model[sequence] for sequence in some):
@@ -153,7 +153,7 @@ class QueueMachine(RuleBasedStateMachine):
     def time(self, seconds: float, step: float) -> None:
         self.now += seconds
         self.wall += seconds + step
-        self.queue.show_due(self.now, self.wall)
+        self.queue.release_due(self.now, self.wall)
         for one in self.model.values():
             if one.state is MessageState.DELAYED and one.due is not None:
                 clock, due = one.due

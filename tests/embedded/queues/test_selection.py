@@ -19,7 +19,7 @@ from jmsclient.message import MessageKind, PlainContent
 from jmsclient.selector import compile_selector
 from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, RETRY_ELSEWHERE, ReceiverSpec
-from jmsclient_embedded.queues.entry import Holder, QueueEntry
+from jmsclient_embedded.queues.entry import MessageOwner, QueueEntry
 from jmsclient_embedded.queues.queue import MessageQueue
 from jmsclient_embedded.settings import QueueSettings
 from jmsclient_embedded.states import MessageState
@@ -186,8 +186,8 @@ class SelectionMachine(RuleBasedStateMachine):
     def open(self) -> None:
         self.queue = MessageQueue("q", QueueSettings())
         self.selectors = [compile_selector(text) for text in SELECTORS]
-        self.owners = [Holder(self.queue, number, str(number), one) for number, one in enumerate(self.selectors)]
-        self.queue.holders.update(enumerate(self.owners))
+        self.owners = [MessageOwner(self.queue, number, str(number), one) for number, one in enumerate(self.selectors)]
+        self.queue.owners.update(enumerate(self.owners))
         self.attached: set[int] = set()
         self.entries: list[QueueEntry] = []
         self.barred: set[tuple[int, int]] = set()
@@ -200,7 +200,7 @@ class SelectionMachine(RuleBasedStateMachine):
         if number in self.attached:
             self.queue.end_selection(selection)
             self.attached.remove(number)
-            self.owners[number] = self.queue.holders[number] = Holder(self.queue, number, str(number), self.selectors[number])
+            self.owners[number] = self.queue.owners[number] = MessageOwner(self.queue, number, str(number), self.selectors[number])
             for entry in self._in(MessageState.RECEIVE):
                 if entry.owner is not None and entry.owner.number == number:
                     entry.owner.held.pop(entry.sequence)
@@ -249,12 +249,12 @@ class SelectionMachine(RuleBasedStateMachine):
         if verb == "elsewhere":
             self.barred |= {(entry.owner.number, entry.sequence) for entry in entries if entry.owner is not None}
         delay = 1.0 if verb == "later" else 0.0
-        self.queue.give_back(entries, counted=verb != "release", now=self.wall, delay=delay, barred=verb == "elsewhere")
+        self.queue.requeue(entries, counted=verb != "release", now=self.wall, delay=delay, exclude_owner=verb == "elsewhere")
 
     @rule(seconds=st.sampled_from([0.5, 2.0]), scan=st.booleans())
     def time(self, seconds: float, scan: bool) -> None:
         self.wall += seconds
-        self.queue.show_due(self.wall, self.wall)
+        self.queue.release_due(self.wall, self.wall)
         if scan:
             self.queue.expire(self.wall)
 

@@ -13,7 +13,7 @@ from jmsclient import connect as connect_public
 from jmsclient.testing import ManualClock
 from jmsclient.transport.administration import DestinationStatistics, PendingByKind
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Outcome, Verb
-from jmsclient_embedded.states import CURRENT, PENDING, SHOWN_AS
+from jmsclient_embedded.states import CURRENT, PENDING, STATE_NAMES
 from tests.support.embedded.client import Background, Client, Connect, content, hand
 from tests.support.waiting import wait_until
 
@@ -71,7 +71,7 @@ def test_pending_by_kind_of_each_kind(timed: Client, connect: Connect, url: str,
 
 
 def test_the_states_shown_are_those_of_the_rules(timed: Client) -> None:
-    assert set(SHOWN_AS) == {
+    assert set(STATE_NAMES) == {
         "send",
         "send+transaction",
         "delayed",

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from jmsclient.errors import StoreError
-from jmsclient_embedded.store.delivery_journal import HandOverJournal
+from jmsclient_embedded.store.delivery_journal import DeliveryJournal
 
 OURS, ANOTHERS = b"a" * 16, b"b" * 16
 FIRST, STEP = 24, 16  # where the first record begins, and how long each is
@@ -18,8 +18,8 @@ MANY = 10_000
 """Records that do not fit into the room that a journal begins with."""
 
 
-def journal(folder: Path, identity: bytes = OURS, *, rotate_at: int = 1 << 20) -> HandOverJournal:
-    return HandOverJournal(folder / "s.db", identity, rotate_at=rotate_at)
+def journal(folder: Path, identity: bytes = OURS, *, rotate_at: int = 1 << 20) -> DeliveryJournal:
+    return DeliveryJournal(folder / "s.db", identity, rotate_at=rotate_at)
 
 
 @pytest.fixture

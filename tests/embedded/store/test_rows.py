@@ -14,7 +14,7 @@ from jmsclient.errors import MessageFormatError, StoreError
 from jmsclient.message import Content, MessageKind, PlainContent
 from jmsclient.message.conversion import Byte
 from jmsclient.message.envelope import encode
-from jmsclient_embedded.store.changes import Changes, Place, runs
+from jmsclient_embedded.store.changes import Changes, InsertKey, runs
 from jmsclient_embedded.store.database import Store
 from jmsclient_embedded.store.lock import APPLICATION_ID, FORMAT
 from jmsclient_embedded.store.rows import Columns, columns, envelope, read
@@ -171,7 +171,7 @@ def test_a_send_mixes_whatever_it_likes() -> None:
 # -- what goes in --------------------------------------------------------------------------------------------------------------
 
 
-def changed(number: int, place: Place = ("q", 0, "queue:///q", 4)) -> Changes:
+def changed(number: int, place: InsertKey = ("q", 0, "queue:///q", 4)) -> Changes:
     return Changes(inserts={place: [(one, str(one), f"ID:{one}", 0.5 * one) for one in range(1, number + 1)]})
 
 

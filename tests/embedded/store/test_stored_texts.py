@@ -20,7 +20,7 @@ from hypothesis import strategies as st
 from jmsclient.errors import JmsClientError, SendError, StoreError
 from jmsclient.message import Texts
 from jmsclient.transport.contract import ACCEPT, RETRY
-from jmsclient_embedded.queues.entry import Holder, QueueEntry
+from jmsclient_embedded.queues.entry import MessageOwner, QueueEntry
 from jmsclient_embedded.queues.queue import MessageQueue
 from jmsclient_embedded.settings import QueueSettings
 from tests.embedded.invariants import check, check_queue
@@ -47,8 +47,8 @@ class Side:
 
     def __init__(self, *, together: bool, **how: Any) -> None:
         self.queue = MessageQueue("q", QueueSettings(**how))
-        self.owner = Holder(self.queue, 1, "consumer-1")
-        self.queue.holders[1] = self.owner
+        self.owner = MessageOwner(self.queue, 1, "consumer-1")
+        self.queue.owners[1] = self.owner
         self._together = together
         self._sequence = itertools.count(1)
         self._sent: list[Any] = []
@@ -88,7 +88,7 @@ class Side:
         return [(one.sequence, one.stored, str(one.content.body())) for one in granted]
 
     def give_back(self) -> None:
-        self.queue.give_back([entry for entry in self.owner.held.values() if isinstance(entry, QueueEntry)], counted=True, now=NOW)
+        self.queue.requeue([entry for entry in self.owner.held.values() if isinstance(entry, QueueEntry)], counted=True, now=NOW)
 
     def accept(self) -> None:
         self.queue.accept([entry for entry in self.owner.held.values() if isinstance(entry, QueueEntry)])
@@ -98,7 +98,7 @@ class Side:
 
     def look(self) -> list[tuple[int, str, bool, int]]:
         """Whatever is there and not held."""
-        return sorted((one.sequence, one.shown_as, one.stored, one.size) for one in self.queue.unheld())
+        return sorted((one.sequence, one.state_name, one.stored, one.size) for one in self.queue.unheld())
 
     def check(self) -> None:
         check_queue(self.queue, [self.owner])
@@ -245,8 +245,8 @@ def test_what_is_removed_meanwhile_takes_them_along(client: Client, disk: Disk) 
     sender.start()
     disk.begun()
     assert client.stats("gone").messages_pending == 2
-    line = client.broker.dispatcher.lines["gone"]
-    client.broker.executor.ask(lambda: setattr(line, "gone", True))
+    line = client.broker.dispatcher.queues["gone"]
+    client.broker.executor.call(lambda: setattr(line, "deleted", True))
     disk.go_on()
     sender.join(TIMEOUT)
     client.session.flush(None)
@@ -259,11 +259,11 @@ def test_what_is_removed_meanwhile_takes_them_along(client: Client, disk: Disk) 
 def test_a_pause_that_comes_meanwhile_holds_them_back(client: Client, disk: Disk) -> None:
     thread, _ = sending(client, "a", "b")
     disk.begun()
-    client.broker.executor.ask(lambda: client.broker.dispatcher.lines["q"].queue.pause_insertion(True))
+    client.broker.executor.call(lambda: client.broker.dispatcher.queues["q"].queue.pause_insertion(True))
     disk.go_on()
     thread.join(TIMEOUT)
     assert client.shown() == [("visible", 0), ("paused", 0), ("paused", 0)]
-    client.broker.executor.ask(lambda: client.broker.dispatcher.lines["q"].queue.pause_insertion(False))
+    client.broker.executor.call(lambda: client.broker.dispatcher.queues["q"].queue.pause_insertion(False))
     assert client.bodies() == ["first", "a", "b"]
 
 

@@ -65,7 +65,7 @@ class SimulatedBroker(contract.Backend):
         there = self._accept()
         transport = SimulatedTransport(self, Link(self._world, listener.lost, there.lose), there)
         transport.peer, transport.capabilities = there.peer, self._capabilities
-        self.connections[transport.link.worker] = transport
+        self.connections[transport.connection.worker] = transport
         return transport
 
     def send(self, destination: Destination, contents: Sequence[PlainContent]) -> None:
@@ -73,13 +73,13 @@ class SimulatedBroker(contract.Backend):
 
     def waiting(self, queue: Queue) -> list[Content]:
         broker = self._broker
-        return broker.executor.ask(lambda: [entry.content for entry in broker.dispatcher.line(queue.name).queue.browse()])
+        return broker.executor.call(lambda: [entry.content for entry in broker.dispatcher.get_queue(queue.name).queue.browse()])
 
     def unconsumed(self, ignored: Sequence[Queue]) -> list[str]:
         """Describe the queues and subscriptions that have messages, whether visible, delayed or delivered."""
         broker, names = self._broker, [queue.name for queue in ignored]
-        lines = broker.dispatcher.lines
-        sizes = broker.executor.ask(
+        lines = broker.dispatcher.queues
+        sizes = broker.executor.call(
             lambda: {name: line.queue.stats.current + line.queue.stats.pending for name, line in lines.items()}
         )
         return [f"{name} has {size} messages" for name, size in sizes.items() if size and name not in names]

@@ -115,5 +115,5 @@ def _install() -> None:
     relay.POLL_INTERVAL = 2.0  # idle polls would take most of a schedule's time
     InlineMode.__init__.__defaults__ = (_monotonic,)
     BrokerConsumer.__hash__ = lambda outlet: (
-        outlet.holder.number
+        outlet.owner.number
     )  # the broker walks sets of them, else in the order of their addresses

@@ -56,7 +56,7 @@ class Attached:
 
     def cut(self) -> None:
         """Pull the cable."""
-        self.transport.link.wire.cut()
+        self.transport.connection.wire.abort()
 
 
 @contextmanager

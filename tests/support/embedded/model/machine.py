@@ -115,7 +115,7 @@ class BrokerMachine(RuleBasedStateMachine):
         end = time.monotonic() + TIMEOUT
         while True:
             self.broker.flush(None)
-            if self.broker.executor.ask(self._nothing_on_its_way):
+            if self.broker.executor.call(self._nothing_on_its_way):
                 break
             assert time.monotonic() < end, "it does not come to rest"
         before, self.scanned_at = self.scanned_at, self.broker._next_scan
@@ -124,13 +124,13 @@ class BrokerMachine(RuleBasedStateMachine):
     def _nothing_on_its_way(self) -> bool:
         broker = self.broker
         if broker.dispatcher.timed:
-            broker._fall_due()
+            broker._process_due()
         commits = broker.store_writer._commits
         if commits.running is not None or commits.next.changes or broker._deferred.recalls:
             return False
-        consumers = [consumer for line in broker.dispatcher.lines.values() for consumer in line.consumers]
+        consumers = [consumer for line in broker.dispatcher.queues.values() for consumer in line.consumers]
         consumers += [one.real.consumer for one in self.cast.readers]
-        return not any(consumer.pumping or consumer.idle for consumer in consumers)
+        return not any(consumer.is_pushing or consumer.idle_callbacks for consumer in consumers)
 
     def then(self, change: Callable[[], T]) -> T:
         """The step is done: once all is quiet, the model does it too."""
@@ -181,7 +181,7 @@ class BrokerMachine(RuleBasedStateMachine):
         if free:
             return free[number // 2 % len(free)]
         real = self.cast.transports[connection].open_session(transacted=transacted, deadline=None)
-        made = Actor(real, Session(real.group.name, transacted, connection))
+        made = Actor(real, Session(real.broker_session.name, transacted, connection))
         self.cast.actors.append(made)
         return made
 
@@ -234,7 +234,7 @@ class BrokerMachine(RuleBasedStateMachine):
     def open_reader(self, actor: Actor, place: Place, spec: ReceiverSpec, colour: str | None) -> Reader:
         sink = ModelSink()
         real = sink.receiver = actor.real.open_receiver(spec, sink, None)
-        taker = Taker(real.consumer.holder.name, place, actor.model, colour, lambda: sink.arrivals, spec.pre_settled)
+        taker = Taker(real.consumer.owner.name, place, actor.model, colour, lambda: sink.arrivals, spec.pre_settled)
         reader = Reader(real, sink, taker)
         self.cast.readers.append(reader)
         return reader
@@ -285,7 +285,7 @@ class BrokerMachine(RuleBasedStateMachine):
         if TOPIC.name not in self.model.topics:
             return
         topic = self.topic()
-        lines = self.broker.topics.topics[TOPIC.name].lines
+        lines = self.broker.topics.topics[TOPIC.name].queues
         found = sorted([str(one.content.message_id) for one in line.queue.browse()] for line in lines)
         wanted = sorted([one.id for one in place.visible] for place in topic.subscriptions)
         assert found == wanted, f"J-5 the subscriptions show {found}, not {wanted}"
