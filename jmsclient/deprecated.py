@@ -205,6 +205,15 @@ FORWARDERS: dict[str, dict[str, str]] = {
         "url": "_config.url",
     },
     # trigger
+    "jmsclient.trigger.delivery": {"RETURNED": "jmsclient.trigger.delivery:HANDLER_RETURNED"},
+    "jmsclient.trigger.delivery.Delivery": {"lent_session": "handler_session", "returned": "mark_returned"},
+    "jmsclient.trigger.running": {"lanes_of": "jmsclient.trigger.running:lane_declarations"},
+    "jmsclient.trigger.running.RunningTrigger": {
+        "at_hand": "active_messages",
+        "inside": "in_handler",
+        "long_runs(least)": "min_seconds",
+        "stop(patient)": "default_grace",
+    },
     # transport
 }
 """Maps a class or module to its deprecated names and their targets.

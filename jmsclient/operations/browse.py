@@ -11,7 +11,7 @@ from jmsclient.history.contract import ParkedMessage
 from jmsclient.jms.connection import Connection
 from jmsclient.message import Body, Message, envelope
 from jmsclient.message.unreadable import UNREADABLE
-from jmsclient.trigger.declaration.joins import SOURCE, SetContent
+from jmsclient.trigger.declaration.joins import SET_SOURCE, SetContent
 
 TIME_HEADERS = ("timestamp", "expiration", "delivery_time")
 YEAR_3000 = 32_503_680_000
@@ -33,7 +33,7 @@ def is_missing_queue(connection: Connection, destination: Destination) -> bool:
 
 def parked_message(parked: ParkedMessage) -> Message:
     """The message of which a history keeps this copy. Raises MessageFormatError where the copy cannot be read."""
-    content = SetContent(parked.id, parked.envelope) if parked.source == SOURCE else envelope.decode(parked.envelope)
+    content = SetContent(parked.id, parked.envelope) if parked.source == SET_SOURCE else envelope.decode(parked.envelope)
     return Message.received(content, parked.delivery_count)
 
 

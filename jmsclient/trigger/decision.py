@@ -115,7 +115,7 @@ def classify(
             return New()
         if failed_run is not None and entry.version == VERSION and entry.is_left_by(failed_run):
             return New()
-        return _by_entry(entry, has_resolver, same_transaction or retry_abandoned, body_hash)
+        return _classify_entry(entry, has_resolver, same_transaction or retry_abandoned, body_hash)
     if delivery_count == 1:
         return New()
     if has_resolver:
@@ -128,7 +128,7 @@ def was_rolled_back(entry: Entry | None) -> bool:
     return entry is not None and entry.reason == ROLLED_BACK
 
 
-def _by_entry(entry: Entry, has_resolver: bool, run_abandoned: bool, body_hash: bytes | None) -> Decision:
+def _classify_entry(entry: Entry, has_resolver: bool, run_abandoned: bool, body_hash: bytes | None) -> Decision:
     if entry.version != VERSION or entry.state is State.UNKNOWN:
         return InDoubt("unknown_version")
     if body_hash is not None and entry.body_hash is not None and body_hash != entry.body_hash:

@@ -5,10 +5,11 @@ from __future__ import annotations
 from _thread import get_ident
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Self, Unpack
+from typing import TYPE_CHECKING, Self, Unpack
 
 from jmsclient.aio import Session as AsyncSession
 from jmsclient.clock import SYSTEM_CLOCK
+from jmsclient.deprecated import forward_deprecated_members, forward_deprecated_names
 from jmsclient.destination import Destination, parse_destination
 from jmsclient.errors import IllegalStateError
 from jmsclient.history.contract import HistoryTransaction
@@ -34,18 +35,19 @@ class PendingMessage:
     delivery_delay: float | None
 
 
-RETURNED = (
+HANDLER_RETURNED = (
     "the handler of this message has returned; "
     "to send from a thread or task that outlives it, use a producer of your own connection"
 )
-TOO_LATE = f"send: {RETURNED}; an on_commit callback can send only if the handler takes a HistoryTransaction"
+SEND_AFTER_RETURN = f"send: {HANDLER_RETURNED}; an on_commit callback can send only if the handler takes a HistoryTransaction"
 
 
+@forward_deprecated_members
 class Delivery:
     """The context of a message in a handler, which requests it by annotation. Valid until the handler returns."""
 
     __slots__ = (
-        "_gathered",
+        "_pending",
         "_reply_rule",
         "_returned",
         "after_commit",
@@ -53,8 +55,8 @@ class Delivery:
         "delivery_count",
         "failure",
         "fencing_token",
+        "handler_session",
         "history_entry",
-        "lent_session",
         "message",
         "status",
         "transaction",
@@ -90,10 +92,10 @@ class Delivery:
         """The error passed to `fail`."""
         self.transaction: HistoryTransaction | None = None
         """The handler's `HistoryTransaction`, or None."""
-        self.lent_session: Session | AsyncSession | None = None
+        self.handler_session: Session | AsyncSession | None = None
         self.after_commit: tuple[int, Callable[[PendingMessage], None]] | None = None
         """While a `HistoryTransaction` commits (not for applications): its thread, and what takes the sends of its callbacks."""
-        self._gathered: list[PendingMessage | None] = []
+        self._pending: list[PendingMessage | None] = []
         """What was sent before the handler returned, then None, which its return appends: one order of sends and return that
         all threads agree on, without a lock."""
         self._returned = False
@@ -118,11 +120,11 @@ class Delivery:
             if isinstance(body, Message)
             else Message(body, properties=properties, correlation_id=correlation_id, reply_to=reply_to)
         )
-        place = parse_destination(destination)
-        content = outgoing(message, destination=place, message_id=MessageIds().next(), now=SYSTEM_CLOCK.wall())
+        target = parse_destination(destination)
+        content = outgoing(message, destination=target, message_id=MessageIds().next(), now=SYSTEM_CLOCK.wall())
         return cls(
             message=Message.received(content, delivery_count=delivery_count),
-            trigger=place.address,
+            trigger=target.address,
             status=Status.NEW,
             attempt=attempt,
             history_entry=None,
@@ -138,15 +140,15 @@ class Delivery:
     @property
     def sent(self) -> list[PendingMessage]:
         """What the handler has asked to have sent so far, in order: each has its `destination` and its `message`."""
-        return [one for one in self._gathered if one is not None]
+        return [pending for pending in self._pending if pending is not None]
 
     @property
     def session(self) -> Session | None:
         """The session of a transacted trigger's handler, unless that takes an `aio.Session`. Raises IllegalStateError when the
         handler has returned."""
-        if self._returned and self.lent_session is not None:
-            raise IllegalStateError(f"session: {RETURNED}")
-        return self.lent_session if isinstance(self.lent_session, Session) else None
+        if self._returned and self.handler_session is not None:
+            raise IllegalStateError(f"session: {HANDLER_RETURNED}")
+        return self.handler_session if isinstance(self.handler_session, Session) else None
 
     def fail(self, error: Exception) -> None:
         """Fail this message when the handler returns, and drop its sends. The rest of its batch is unaffected.
@@ -164,20 +166,20 @@ class Delivery:
             raise IllegalStateError("fail: the handler of this message has returned; call fail() before it returns")
         self.failure = error
 
-    def returned(self) -> list[PendingMessage]:
+    def mark_returned(self) -> list[PendingMessage]:
         """The handler has returned or raised (not for applications): what it asked to have sent before. From now on it may ask for
         nothing more."""
         self._returned = True  # first: whoever comes behind the None sees it
-        gathered = self._gathered
-        gathered.append(None)
-        before: list[PendingMessage] = []
-        if gathered[0] is None:
-            return before
-        for one in gathered:
-            if one is None:
+        queued = self._pending
+        queued.append(None)
+        sends: list[PendingMessage] = []
+        if queued[0] is None:
+            return sends
+        for pending in queued:
+            if pending is None:
                 break
-            before.append(one)
-        return before
+            sends.append(pending)
+        return sends
 
     def send(
         self,
@@ -220,7 +222,7 @@ class Delivery:
             MessageFormatError: No message can carry the body or a property.
             IllegalStateError: The handler has returned. A send that races with the return is either queued or raises.
         """
-        late = self._late_sender() if self._returned else None
+        late_sender = self._late_sender() if self._returned else None
         message = (
             overridden(body, properties, correlation_id, reply_to, type, content_type, content_encoding)
             if isinstance(body, Message) and kind is None
@@ -237,23 +239,23 @@ class Delivery:
         )
         if message is body:
             message = _snapshot(message)
-        to = parse_destination(destination)
+        target = parse_destination(destination)
         if not priority is time_to_live is delivery_delay is None:  # checked here, while the handler can still be told
-            SendOptions(to, priority=priority, time_to_live=time_to_live, delivery_delay=delivery_delay or 0.0)
-        gathered = PendingMessage(
-            destination=to,
+            SendOptions(target, priority=priority, time_to_live=time_to_live, delivery_delay=delivery_delay or 0.0)
+        pending = PendingMessage(
+            destination=target,
             message=message,
             persistent=persistent,
             priority=priority,
             time_to_live=time_to_live,
             delivery_delay=delivery_delay,
         )
-        if late is not None:
-            late(gathered)
+        if late_sender is not None:
+            late_sender(pending)
             return
-        self._gathered.append(gathered)
-        if self._came_late(gathered):
-            raise IllegalStateError(TOO_LATE)
+        self._pending.append(pending)
+        if self._was_queued_after_return(pending):
+            raise IllegalStateError(SEND_AFTER_RETURN)
 
     def reply(self, body: object, *, rule: ReplyRule | None = None, **arguments: Unpack[SendArguments]) -> None:
         """Send a reply to the message's `reply_to` after the handler returns, as `send` does.
@@ -276,14 +278,14 @@ class Delivery:
         """Return what takes a send after the handler's return. Raises IllegalStateError outside a commit callback."""
         thread, send = self.after_commit or (None, None)
         if send is None or thread != get_ident():
-            raise IllegalStateError(TOO_LATE)
+            raise IllegalStateError(SEND_AFTER_RETURN)
         return send
 
-    def _came_late(self, gathered: PendingMessage) -> bool:
+    def _was_queued_after_return(self, pending: PendingMessage) -> bool:
         """The handler returned while this was sent, and before it."""
         if not self._returned:
             return False
-        return next(one for one in self._gathered if one is None or one is gathered) is None
+        return next(queued for queued in self._pending if queued is None or queued is pending) is None
 
 
 def _snapshot(message: Message) -> Message:
@@ -310,3 +312,6 @@ class ResolverRequest:
 
 Gathered = PendingMessage
 """The released name of `PendingMessage`."""
+
+if not TYPE_CHECKING:
+    __getattr__ = forward_deprecated_names(__name__)

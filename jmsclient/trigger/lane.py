@@ -36,7 +36,7 @@ from jmsclient.trigger.pipeline.shutdown import TriggerReport
 from jmsclient.trigger.pipeline.waker import Waker
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.counters import Counters
-from jmsclient.trigger.state.in_flight import Unseen
+from jmsclient.trigger.state.in_flight import UnseenMessages
 from jmsclient.trigger.state.lane_group import LaneGroup
 
 OPEN_TIMEOUT = 30.0
@@ -66,7 +66,7 @@ class Lane:
         `ReceiverSpec`."""
         self._clock = clock
         self._group = lane_group
-        self._not_closed: JmsClientError | None = None
+        self._close_error: JmsClientError | None = None
         deadline = clock.deadline(OPEN_TIMEOUT)
         capabilities = transport.capabilities
         capabilities.check_destination(declaration.destination)
@@ -84,9 +84,9 @@ class Lane:
         wakeup = clock.wakeup()
         options = declaration.buffers.get(declaration.destination) or ConsumerOptions()
         capable = capabilities.take_on_arrival
-        before = _read_ahead(declaration, default_read_ahead, options, capable=capable)
-        takes_all = declaration.destination.persistence is Persistence.NON and before.used
-        unseen = Unseen(declaration.name, declaration.history if declaration.needs_history else None)
+        initial_decision = _decide_read_ahead(declaration, default_read_ahead, options, capable=capable)
+        takes_all = declaration.destination.persistence is Persistence.NON and initial_decision.used
+        unseen = UnseenMessages(declaration.name, declaration.history if declaration.needs_history else None)
         is_journaled = wanted("trigger", logging.DEBUG)  # a worker opens its journal before its triggers
         intake = Intake(
             window=declaration.window,
@@ -98,7 +98,7 @@ class Lane:
             on_closed=lambda _: wakeup.wake(),
             on_discard=loss_emitter("trigger", declaration.destination.address),
             on_lost=unseen.lost,
-            on_batch=partial(_tell_buffered, declaration.name) if is_journaled else None,
+            on_batch=partial(_log_buffered, declaration.name) if is_journaled else None,
             records_hand_over=capabilities.records_hand_over,
             sent_settled=takes_all,
             wake_on_every_batch=declaration.order_key is not None or declaration.batch_wait > 0,
@@ -109,7 +109,7 @@ class Lane:
             selector=declaration.selector,
             kind=kind,
             takes_all=takes_all,
-            read_ahead=before.used,
+            read_ahead=initial_decision.used,
             pool_role=pool_role,
         )
         try:
@@ -119,7 +119,7 @@ class Lane:
             raise
         default = receiver.default_read_ahead
         default = default_read_ahead if default is DefaultReadAhead.UNKNOWN else default
-        decision = _read_ahead(declaration, default, options, capable=capable)
+        decision = _decide_read_ahead(declaration, default, options, capable=capable)
         self.read_ahead = ReadAhead(decision, intake)
         self._intake = intake
         if decision.used:
@@ -139,7 +139,7 @@ class Lane:
         self.pipeline = build_pipeline(context, source, publisher, lane_group, Waker(wakeup, watchdog), is_first=is_first)
         intake.attach(receiver, lambda: transport.capabilities.records_hand_over)
         if is_first:
-            _tell(declaration, self.read_ahead)
+            _log_read_ahead(declaration, self.read_ahead)
         if pool_role != "spare":
             _check_retention(declaration, receiver)
 
@@ -148,10 +148,10 @@ class Lane:
         group = self._group
         if group.begins_suspended_by is not None:
             self.pipeline.suspend(group.begins_suspended_by)
-        if group.begins_used_up:
-            self.pipeline.suspend_too("already suspended before a stuck handler was freed")
+        if group.begins_exhausted:
+            self.pipeline.suspend_exhausted("already suspended before a stuck handler was freed")
         self.pipeline.start()
-        if group.begins_suspended_by is None and not group.begins_used_up:
+        if group.begins_suspended_by is None and not group.begins_exhausted:
             self._intake.start()
 
     def discard(self) -> None:
@@ -174,7 +174,7 @@ class Lane:
             else:
                 self._session.close(self._clock.monotonic() + CLOSE_TIMEOUT)
         except JmsClientError as error:
-            self._not_closed = error
+            self._close_error = error
 
     @property
     def buffer(self) -> BufferCounters:
@@ -184,7 +184,7 @@ class Lane:
     @property
     def error(self) -> BaseException | None:
         """What ended its pipeline without being told to, or kept its session from closing."""
-        return self.pipeline.error or self._not_closed
+        return self.pipeline.error or self._close_error
 
     def join(self) -> TriggerReport:
         """Wait until the pipeline has stopped, and close what was opened."""
@@ -223,21 +223,23 @@ def _with_window(declaration: Declaration, capabilities: Capabilities) -> Declar
     return replace(declaration, prefetch=min(window, limit or window))
 
 
-def _tell_buffered(trigger: str, batch: Sequence[Arrival]) -> None:
+def _log_buffered(trigger: str, batch: Sequence[Arrival]) -> None:
     ids = [arrival.content.message_id for arrival in batch]
     text = f"entered the buffer of trigger {trigger!r}"
     emit_messages("trigger", "buffered", text, ids, level=logging.DEBUG, gone=False, trigger=trigger)
 
 
-def _tell(declaration: Declaration, read_ahead: ReadAhead) -> None:
+def _log_read_ahead(declaration: Declaration, read_ahead: ReadAhead) -> None:
     """Whether it is used, and why not: aloud only to whoever asked for it."""
-    asked = read_ahead.status is not ReadAheadStatus.NO or declaration.destination.read_ahead_allowed is ReadAheadAllowed.YES
-    level = logging.INFO if asked else logging.DEBUG
+    was_requested = (
+        read_ahead.status is not ReadAheadStatus.NO or declaration.destination.read_ahead_allowed is ReadAheadAllowed.YES
+    )
+    level = logging.INFO if was_requested else logging.DEBUG
     name, status = declaration.name, read_ahead.status.name
     emit("trigger", "read_ahead", f"trigger {name!r}: {read_ahead.explain()}", level=level, trigger=name, status=status)
 
 
-def _read_ahead(
+def _decide_read_ahead(
     declaration: Declaration, default: DefaultReadAhead, options: ConsumerOptions, *, capable: bool
 ) -> ReadAheadDecision:
     """A trigger without duplicate detection counts as a DUPS_OK consumer; with it, it never takes ahead (TR-28, TR-64)."""

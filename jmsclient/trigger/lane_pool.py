@@ -41,7 +41,7 @@ class LanePool:
         self._trigger = trigger
         self._numbers = numbers
         self._open_lane = open_lane
-        self._group = replace(group, occupied=self._note_load) if is_elastic else group
+        self._group = replace(group, occupied=self._record_load) if is_elastic else group
         self._clock = clock
         self._is_elastic = is_elastic
         self._wakeup = clock.wakeup()
@@ -52,7 +52,7 @@ class LanePool:
         self._thread: threading.Thread | None = None
         self._peak = 0
         """The most lanes that were occupied at once since the last check."""
-        self._is_suspended = group.begins_suspended_by is not None or group.begins_used_up
+        self._is_suspended = group.begins_suspended_by is not None or group.begins_exhausted
         self._is_frozen = False
 
     @property
@@ -97,7 +97,7 @@ class LanePool:
             self._is_frozen = True
         self._wakeup.wake()
 
-    def _note_load(self) -> None:
+    def _record_load(self) -> None:
         """Record that a lane is occupied. Called by its pipeline."""
         if self._peak == len(self._numbers):
             return
@@ -143,7 +143,7 @@ class LanePool:
         """Open a spare lane. Return False if that failed."""
         number = next(number for number in self._numbers if number not in self._lanes)
         try:
-            lane = self._open_lane(number, replace(self._group, begins_suspended_by=None, begins_used_up=False))
+            lane = self._open_lane(number, replace(self._group, begins_suspended_by=None, begins_exhausted=False))
             with self._lock:
                 if self._needs_lane():
                     lane.start()

@@ -62,13 +62,13 @@ class Middleware:
 
 def checked_middleware(middleware: object) -> tuple[Middleware, ...]:
     """Return the `middleware` setting as a tuple. Raises ConfigurationError if it is invalid."""
-    if not isinstance(middleware, list | tuple) or not all(isinstance(one, Middleware) for one in middleware):
+    if not isinstance(middleware, list | tuple) or not all(isinstance(layer, Middleware) for layer in middleware):
         raise ConfigurationError(f"middleware={middleware!r}: expected a list of instances of Middleware subclasses")
-    for one in middleware:
-        name = type(one).__name__
-        if is_async_hook(one.around_send):
+    for layer in middleware:
+        name = type(layer).__name__
+        if is_async_hook(layer.around_send):
             raise ConfigurationError(f"middleware {name}: around_send cannot be async; use a plain function with @contextmanager")
-        for hook in (one.around_handler, one.around_send):
+        for hook in (layer.around_handler, layer.around_send):
             if inspect.isgeneratorfunction(hook) or inspect.isasyncgenfunction(hook) or inspect.iscoroutinefunction(hook):
                 decorator = "@asynccontextmanager" if is_async_hook(hook) else "@contextmanager"
                 raise ConfigurationError(f"middleware {name}: {hook.__name__} must return a context manager; use {decorator}")

@@ -11,10 +11,11 @@ from collections import Counter
 from collections.abc import Callable, Collection, Container
 from dataclasses import replace
 from functools import partial
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
 from jmsclient.clock import Clock
 from jmsclient.concurrency.standstill import Standstill, longest
+from jmsclient.deprecated import forward_deprecated_members, forward_deprecated_names
 from jmsclient.errors import ConfigurationError, IllegalStateError, UnsupportedFeatureError
 from jmsclient.events import emit
 from jmsclient.jms.read_ahead import ReadAhead
@@ -42,6 +43,7 @@ from jmsclient.trigger.state.work_item import WorkItem
 TriggerState = Literal["enabled", "suspended", "disabled"]
 
 
+@forward_deprecated_members
 class RunningTrigger:
     """Monitors and controls a started trigger. Get it from `worker.triggers[name]`. Thread-safe, also in handlers."""
 
@@ -65,9 +67,9 @@ class RunningTrigger:
         self._open_lane = open_lane
         self._clock = clock
         self._is_elastic = is_elastic
-        self._counters = [Counters() for _ in lanes_of(declaration)]
+        self._counters = [Counters() for _ in lane_declarations(declaration)]
         self._swept_at_start = self._swept_at_reset = self._swept
-        self._changing = threading.Lock()  # guards what lanes there are; held while a trigger is disabled or enabled
+        self._state_lock = threading.Lock()  # guards what lanes there are; held while a trigger is disabled or enabled
         self._disabled = False
         self._on_failed = on_failed
         self._on_recovered = on_recovered or partial(self.resume, "monitor")
@@ -76,11 +78,11 @@ class RunningTrigger:
         self._stuck_calls = StuckCalls()
         self._lane_group = self._new_lane_group()
         self._ending = False
-        self._stop_again: Callable[[], None] = lambda: None
+        self._repeat_stop: Callable[[], None] = lambda: None
         """Repeats the last `stop`, which a disable or enable at the same moment would else undo."""
-        self._lingering: tuple[Lane, ...] = ()
+        self._detached_lanes: tuple[Lane, ...] = ()
         self._pools: tuple[LanePool, ...] = ()
-        self._buffers_before: dict[str, int] = {}
+        self._closed_buffers: dict[str, int] = {}
         """What the buffers had counted that were closed when the trigger was disabled."""
         try:
             self._open(None if state == "enabled" else "operator")
@@ -112,21 +114,21 @@ class RunningTrigger:
                 f"trigger {declaration.name!r}: transacted=True, but this broker does not support transactions"
             )
         no_queue = declaration.error_destination is None and transport.error_destination is None
-        nowhere = no_queue and transport.capabilities.reject != "dead_letter" and not declaration.durable
+        cannot_dead_letter = no_queue and transport.capabilities.reject != "dead_letter" and not declaration.durable
         settings = {
             "on_error": declaration.on_error,
             "in_doubt": declaration.policy,
             "TriggerOptions.on_max_deliveries": declaration.options.on_max_deliveries,
         }
-        asking = next((name for name, value in settings.items() if value == "dead_letter"), None)
-        if nowhere and asking is not None:
+        setting = next((name for name, value in settings.items() if value == "dead_letter"), None)
+        if cannot_dead_letter and setting is not None:
             raise ConfigurationError(
-                f"trigger {declaration.name!r}: {asking} is 'dead_letter', but this broker has no error destination of its own; "
+                f"trigger {declaration.name!r}: {setting} is 'dead_letter', but this broker has no error destination of its own; "
                 "set error_destination="
             )
         publisher = Publisher(transport, clock, declaration.name, declaration.destination_settings, declaration.ordered)
 
-        lanes = lanes_of(declaration)
+        lanes = lane_declarations(declaration)
 
         def is_elastic() -> bool:
             return declaration.transacted and declaration.concurrency > 1 and transport.capabilities.commit_takes_delivered
@@ -158,7 +160,7 @@ class RunningTrigger:
             state=state,
         )
         if declaration.order_key is not None:
-            _tell_where_order_ends(declaration.name, declaration.order_key)
+            _log_order_scope(declaration.name, declaration.order_key)
         check_destinations(declaration, transport, clock)
         return running
 
@@ -198,12 +200,12 @@ class RunningTrigger:
     @property
     def calls(self) -> int:
         """Calls of its handler and its resolver that run now."""
-        return sum(lane.pipeline.calls for lane in self._all())
+        return sum(lane.pipeline.calls for lane in self._all_lanes())
 
     @property
-    def at_hand(self) -> int:
+    def active_messages(self) -> int:
         """Messages that it has taken and not finished."""
-        return sum(lane.pipeline.at_hand for lane in self._all())
+        return sum(lane.pipeline.active_messages for lane in self._all_lanes())
 
     @property
     def reason(self) -> str | None:
@@ -217,35 +219,35 @@ class RunningTrigger:
     def counters(self) -> dict[str, float]:
         """The counters since the start or `reset_counters`. Times are seconds. `sweeper_removed` covers the whole history."""
         swept = self._swept - self._swept_at_reset
-        return {**total([one.as_dict() for one in self._counters]), "sweeper_removed": swept}
+        return {**total([counters.as_dict() for counters in self._counters]), "sweeper_removed": swept}
 
     @property
     def totals(self) -> dict[str, float]:
         """The counters since the start, unaffected by `reset_counters`."""
         swept = self._swept - self._swept_at_start
-        return {**total([one.since_start() for one in self._counters]), "sweeper_removed": swept}
+        return {**total([counters.since_start() for counters in self._counters]), "sweeper_removed": swept}
 
     @property
     def buffer(self) -> dict[str, int]:
         """The fields of `BufferCounters`, summed over the trigger's consumers since its start."""
-        found = Counter(self._buffers_before)
+        totals = Counter(self._closed_buffers)
         for pool in self._pools:
-            found.update(pool.buffer)
-        return dict(found)
+            totals.update(pool.buffer)
+        return dict(totals)
 
-    def running_for(self, least: float) -> list[tuple[WorkItem, float]]:
+    def running_for(self, min_seconds: float) -> list[tuple[WorkItem, float]]:
         """See `Pipeline.running_for` (not for applications)."""
-        return [run for lane in self._all() for run in lane.pipeline.running_for(least)]
+        return [run for lane in self._all_lanes() for run in lane.pipeline.running_for(min_seconds)]
 
-    def long_runs(self, least: float) -> list[tuple[WorkItem, float, str]]:
+    def long_runs(self, min_seconds: float) -> list[tuple[WorkItem, float, str]]:
         """Return `running_for` with each handler's source line, which takes longer (not for applications)."""
-        runs = self.running_for(least)
-        return [(*run, line) for run, line in zip(runs, source_lines([work.call for work, _ in runs]), strict=True)]
+        runs = self.running_for(min_seconds)
+        return [(*run, line) for run, line in zip(runs, source_lines([item.call for item, _ in runs]), strict=True)]
 
     @property
     def standstills(self) -> dict[str, Standstill | None]:
         """The longest current wait for the history and for a send's confirmation (not for applications)."""
-        waits = [*self._lane_group.history_standstills.copy().values(), *(one.rerun_standstill for one in self.pipelines)]
+        waits = [*self._lane_group.history_standstills.copy().values(), *(pipeline.rerun_standstill for pipeline in self.pipelines)]
         if self.declaration.same_transaction and self.declaration.history is not None:
             waits.append(self.declaration.history.transaction_standstill)
         return {"history": None if self._disabled else longest(filter(None, waits)), "send": self._publisher.watch.standstill}
@@ -261,7 +263,7 @@ class RunningTrigger:
             The previous values.
         """
         before, self._swept_at_reset = self._swept_at_reset, self._swept
-        return {**total([one.reset() for one in self._counters]), "sweeper_removed": self._swept_at_reset - before}
+        return {**total([counters.reset() for counters in self._counters]), "sweeper_removed": self._swept_at_reset - before}
 
     @property
     def _swept(self) -> int:
@@ -291,17 +293,17 @@ class RunningTrigger:
     def _set_completed(self) -> None:
         """A set of the trigger's join may be complete; the first lane runs it."""
         for lane in self._lanes[:1]:
-            lane.pipeline.look()
+            lane.pipeline.poll_decided()
 
-    def _used_up(self, why: str) -> None:
+    def _on_retries_exhausted(self, reason: str) -> None:
         """Retries were used up in one lane: that holds for all of them."""
         for pool in self._pools:
-            pool.set_suspended(True, lambda pipeline: pipeline.suspend_too(why))
+            pool.set_suspended(True, lambda pipeline: pipeline.suspend_exhausted(reason))
 
     def _new_lane_group(self) -> LaneGroup:
         return LaneGroup(
             failed=self._on_failed,
-            used_up=self._used_up,
+            retries_exhausted=self._on_retries_exhausted,
             recovered=self._on_recovered,
             set_completed=self._set_completed,
             rate_limiter=self._rate_limiter,
@@ -324,23 +326,23 @@ class RunningTrigger:
             ConfigurationError: An argument is invalid.
         """
         seconds("grace", grace)
-        with self._changing:
+        with self._state_lock:
             if self._disabled or self._ending:
                 return 0
             self._disabled = True
             self._freeze()
             for lane in self._lanes:
                 lane.pipeline.detach(grace)
-            self._stop_again()
-            left = [lane for lane in self._lanes if lane.pipeline.wait_until_gone()]
+            self._repeat_stop()
+            unfinished = [lane for lane in self._lanes if lane.pipeline.wait_until_released()]
             for lane in self._lanes:
-                if lane in left:
+                if lane in unfinished:
                     lane.close_session()
                 else:
                     lane.join()
-            self._lingering = (*(one for one in self._lingering if one.pipeline.alive), *left)
-            busy = sum(lane.pipeline.busy for lane in left)
-            self._tell("disabled", f"is disabled by {actor}" + (f", {busy} messages are still running" if busy else ""), actor)
+            self._detached_lanes = (*(lane for lane in self._detached_lanes if lane.pipeline.alive), *unfinished)
+            busy = sum(lane.pipeline.busy for lane in unfinished)
+            self._emit("disabled", f"is disabled by {actor}" + (f", {busy} messages are still running" if busy else ""), actor)
             return busy
 
     def enable(self, actor: str = "application") -> None:
@@ -356,30 +358,30 @@ class RunningTrigger:
         self._enable(actor, suspended=())
 
     def _enable(self, actor: str, *, suspended: Container[str]) -> None:
-        with self._changing:
+        with self._state_lock:
             if self._ending:
                 raise IllegalStateError(f"trigger {self.declaration.name!r}: its worker has stopped")
             if self._disabled:
-                self._open(actor if APPLICATION in suspended else None, used_up=RETRY_FAILURE in suspended)
-                self._stop_again()
+                self._open(actor if APPLICATION in suspended else None, exhausted=RETRY_FAILURE in suspended)
+                self._repeat_stop()
                 self._disabled = False
-                self._tell("enabled", f"is enabled by {actor}", actor)
+                self._emit("enabled", f"is enabled by {actor}", actor)
 
     def free(self, tokens: Collection[str], actor: str) -> None:
         """For the console (not for applications): give up the runs with these tokens, whose handlers hang. Their leases are not
         renewed any more, their messages go back, and the trigger goes on with new handlers (OP-11). Raises as `enable` does."""
-        hanging = [work for work, _ in self.running_for(0.0) if work.token in tokens]
-        for work in hanging:
-            work.freed = True
+        hanging = [item for item, _ in self.running_for(0.0) if item.token in tokens]
+        for item in hanging:
+            item.freed = True
         if hanging and not self._disabled:
             self.disable(actor=actor)
             self._enable(actor, suspended=self._lane_group.suspended)
 
-    def _open(self, suspended_by: str | None, *, used_up: bool = False) -> None:
+    def _open(self, suspended_by: str | None, *, exhausted: bool = False) -> None:
         """Open all lanes, or none."""
         declaration, numbers = self.declaration, range(len(self._counters))
         size = declaration.concurrency if declaration.transacted else 1
-        self._lane_group = replace(self._new_lane_group(), begins_suspended_by=suspended_by, begins_used_up=used_up)
+        self._lane_group = replace(self._new_lane_group(), begins_suspended_by=suspended_by, begins_exhausted=exhausted)
 
         def open_lane(number: int, group: LaneGroup) -> Lane:
             return self._open_lane(number, self._counters[number], group)
@@ -406,43 +408,43 @@ class RunningTrigger:
                     lane.join()
             raise
         before = self.buffer
-        self._buffers_before = {name: 0 if name in GAUGE_NAMES else value for name, value in before.items()}
+        self._closed_buffers = {name: 0 if name in GAUGE_NAMES else value for name, value in before.items()}
         self._pools = pools
 
     def _freeze(self) -> None:
         for pool in self._pools:
             pool.freeze()
 
-    def _tell(self, name: str, text: str, actor: str) -> None:
+    def _emit(self, name: str, text: str, actor: str) -> None:
         trigger = self.declaration.name
         emit("trigger", name, f"trigger {trigger!r} {text}", trigger=trigger, reason=name, actor=actor)
 
     # -- its end ------------------------------------------------------------------------------------------------------
 
-    def stop(self, deadline: float | None, *, patient: bool = False) -> None:
+    def stop(self, deadline: float | None, *, default_grace: bool = False) -> None:
         """Begin to stop every lane: see `Pipeline.stop`."""
-        self._stop_again = partial(self.stop, deadline, patient=patient)
+        self._repeat_stop = partial(self.stop, deadline, default_grace=default_grace)
         self._freeze()
-        for lane in self._all():
-            lane.pipeline.stop(deadline, patient=patient)
+        for lane in self._all_lanes():
+            lane.pipeline.stop(deadline, default_grace=default_grace)
 
     def join(self) -> TriggerReport:
         """Wait until all of it has stopped, and close what it opened."""
-        with self._changing:
+        with self._state_lock:
             self._ending = True
             self._freeze()
-            report = TriggerReport.of_all([lane.join() for lane in self._all()])
+            report = TriggerReport.combine([lane.join() for lane in self._all_lanes()])
         self._publisher.close()
         return report
 
-    def _all(self) -> list[Lane]:
+    def _all_lanes(self) -> list[Lane]:
         """The lanes that run, and those that a disable left behind with a handler; once each."""
-        return list(dict.fromkeys((*self._lingering, *self._lanes)))
+        return list(dict.fromkeys((*self._detached_lanes, *self._lanes)))
 
     @property
-    def inside(self) -> bool:
+    def in_handler(self) -> bool:
         """True in one of the trigger's handlers, which would wait for itself."""
-        return any(lane.pipeline.inside for lane in self._all())
+        return any(lane.pipeline.owns_current_thread for lane in self._all_lanes())
 
     @property
     def error(self) -> BaseException | None:
@@ -450,7 +452,7 @@ class RunningTrigger:
         return next((error for lane in self._lanes if (error := lane.error) is not None), None)
 
 
-def _tell_where_order_ends(name: str, order_by: str) -> None:
+def _log_order_scope(name: str, order_by: str) -> None:
     """Say for whom the order of a key holds: no broker knows of any but that of message groups (TR-71)."""
     unless = (
         ", unless the broker gives each group to one consumer, as Artemis and ActiveMQ Classic do" if order_by == GROUP_ID else ""
@@ -462,10 +464,14 @@ def _tell_where_order_ends(name: str, order_by: str) -> None:
     emit("trigger", "order_within_worker", text, trigger=name, order_by=order_by)
 
 
-def lanes_of(declaration: Declaration) -> list[Declaration]:
+def lane_declarations(declaration: Declaration) -> list[Declaration]:
     """What each lane is to be: one for each destination of a join, and for each handler of a transacted trigger."""
     join = declaration.join
     destinations = [declaration.destination] if join is None else list(join.destinations)
-    executor = declaration.concurrency if declaration.transacted else 1
-    one = replace(declaration, concurrency=1, one_of=executor) if declaration.transacted else declaration
-    return [replace(one, destination=destination) for destination in destinations for _ in range(executor)]
+    lane_count = declaration.concurrency if declaration.transacted else 1
+    template = replace(declaration, concurrency=1, parallel_lanes=lane_count) if declaration.transacted else declaration
+    return [replace(template, destination=destination) for destination in destinations for _ in range(lane_count)]
+
+
+if not TYPE_CHECKING:
+    __getattr__ = forward_deprecated_names(__name__)

@@ -58,7 +58,7 @@ class Health:
                 since = self._pinged_at.get(pipeline)
                 if since is None:
                     self._pinged_at[pipeline] = now
-                    pipeline.ask(partial(self._on_pong, pipeline))
+                    pipeline.post(partial(self._on_pong, pipeline))
                 elif now - since > self._loop_timeout(trigger):
                     stuck.append(name)
                     self._report_stuck_loop(name, pipeline, now - since)

@@ -22,7 +22,7 @@ from jmsclient.options import (
     seconds,
 )
 from jmsclient.settings import SettingsSource
-from jmsclient.trigger.declaration.binding import call_of
+from jmsclient.trigger.declaration.binding import bind_handler
 from jmsclient.trigger.declaration.joins import Activation, JoinKind, JoinSpec
 from jmsclient.trigger.middleware import Middleware, checked_middleware
 from jmsclient.worker.definition import TriggerDefinition, TriggerSettings
@@ -60,7 +60,9 @@ def destinations_of(declared: Mapping[str, Any]) -> tuple[Destination, ...]:
 
 def _check_signature(definition: TriggerDefinition) -> None:
     settings = definition.settings
-    call_of(definition.function, batch=settings.get("batch", 1), join=definition.join, transacted=settings.get("transacted", False))
+    bind_handler(
+        definition.function, batch=settings.get("batch", 1), join=definition.join, transacted=settings.get("transacted", False)
+    )
 
 
 class TriggerRegistry:

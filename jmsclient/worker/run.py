@@ -33,7 +33,7 @@ from jmsclient.transport.contract import Transport
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.execution.watchdog import InlineWatchdog
 from jmsclient.trigger.middleware import Middleware, checked_middleware
-from jmsclient.trigger.pipeline.shutdown import GRACE
+from jmsclient.trigger.pipeline.shutdown import DEFAULT_GRACE
 from jmsclient.trigger.running import RunningTrigger
 from jmsclient.worker.async_host import HostedRun
 from jmsclient.worker.config import WorkerConfig
@@ -350,9 +350,9 @@ class WorkerRun:
 
     def _stop_triggers(self, grace: float | None) -> None:
         grace = self._default_grace if grace is None else grace
-        deadline = self._clock.deadline(GRACE if grace is None else grace)
+        deadline = self._clock.deadline(DEFAULT_GRACE if grace is None else grace)
         for trigger in list(self.triggers.values()):
-            trigger.stop(deadline, patient=grace is None)
+            trigger.stop(deadline, default_grace=grace is None)
 
     def _close(self, grace: float | None) -> StopReport:
         control, self._control = self._control, None

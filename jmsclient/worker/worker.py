@@ -240,7 +240,7 @@ class Worker:
         run, hosted = self._run, self._hosted
         if hosted is not None and hosted.loop.thread is threading.current_thread():
             raise IllegalStateError("stop() would block the handlers' event loop: leave `async with`, or call request_stop()")
-        if any(trigger.inside for trigger in list(run.triggers.values())):
+        if any(trigger.in_handler for trigger in list(run.triggers.values())):
             raise IllegalStateError("stop() waits for running handlers, so a handler cannot call it: call request_stop()")
         if run.thread in (None, get_ident()):
             return run.stop(timeout)

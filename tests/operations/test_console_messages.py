@@ -26,7 +26,7 @@ def test_a_decision_is_recorded_under_the_name_of_the_token_and_carried_out(shop
 
     assert shop.act("new", first)["text"] == "order-1: will run again."
     assert shop.act("duplicate", second)["whole"]
-    shop.worker.triggers["book"].pipeline.look()
+    shop.worker.triggers["book"].pipeline.poll_decided()
     for key in (first, second):
         done = shop.once("message", lambda one: one["state"] == "completed", key=key)
     assert shop.booked == ["order-1"]
@@ -41,7 +41,7 @@ def test_send_again_sends_the_stored_messages_without_running_the_handler(shop: 
     assert len(shop.get("message", key=first)["outgoing"]) == 1
     assert "without outgoing messages" in shop.act("send", second)["text"]
     assert shop.act("send", first)["whole"]
-    shop.worker.triggers["book"].pipeline.look()
+    shop.worker.triggers["book"].pipeline.poll_decided()
     shop.once("message", lambda one: one["state"] == "completed", key=first)
     wait_until(lambda: shop.booked == [onward])
 
@@ -96,7 +96,7 @@ def test_a_dead_letter_from_a_topic_goes_to_its_trigger_alone(open_shop: Callabl
     other = shop.session.create_consumer("topic://news")
     shop.mended = True
     assert shop.act("retry", reason=group["reason"], until=group["last"])["whole"]
-    shop.worker.triggers["book"].pipeline.look()
+    shop.worker.triggers["book"].pipeline.poll_decided()
     wait_until(lambda: shop.booked == ["news-1"])
     assert other.receive(0) is None
 

@@ -49,7 +49,7 @@ STEPS: dict[str, tuple[str, Callable[[Command], bool]]] = {
     "after_join": ("after", lambda command: isinstance(command, Join)),
 }
 """Death before or after a call to the history that has such a command in it."""
-jmsclient.trigger.pipeline.parked.LOOK_INTERVAL = 0.1
+jmsclient.trigger.pipeline.parked.POLL_INTERVAL = 0.1
 
 
 def die() -> None:

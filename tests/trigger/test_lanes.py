@@ -54,7 +54,7 @@ def test_used_up_retries_suspend_all_lanes_in_one_event_and_one_monitor_is_asked
         assert told(events, "suspended", "resumed") == [("suspended", "retry_failure")]
         ready.set()
         for number in (1, 2, 3):
-            wait_until(lambda: trigger.pipeline._parts.monitor.due())
+            wait_until(lambda: trigger.pipeline._parts.monitor.deadlines())
             clock.advance(10.0)
             wait_until(lambda number=number: len(asked) == number)
         wait_until(lambda: ran == ["1"])
@@ -104,14 +104,14 @@ def test_an_outage_is_told_once_though_each_lane_finds_out(
             backend.deliver(Q, str(number))
             wait_until(lambda number=number: trigger.counters["store_errors"] >= number + 1 or policy == "run")
         wait_until(lambda: policy == "suspend" or trigger.counters["completed"] == LANES)
-        found_out = [lane for lane in trigger._lanes if lane.pipeline._parts.outage.due()]
+        found_out = [lane for lane in trigger._lanes if lane.pipeline._parts.outage.deadlines()]
         assert len(found_out) >= 2
         assert (trigger.state == "suspended") is (policy == "suspend")
         history.off = None
         wait_until(lambda: clock.waiters >= len(found_out))
         clock.advance(1.0)
         wait_until(lambda: trigger.counters["completed"] == LANES)
-        wait_until(lambda: not any(lane.pipeline._parts.outage.due() for lane in trigger._lanes))
+        wait_until(lambda: not any(lane.pipeline._parts.outage.deadlines() for lane in trigger._lanes))
         assert trigger.state == "enabled"
     assert [one.name for one in events if one.name in names] == list(names)
 
@@ -245,7 +245,7 @@ def test_a_run_that_left_its_entry_as_it_was_is_waited_for_like_any_other(
 
     with worker:
         trigger = worker.triggers[Q]
-        history.claim(Q, "1", source="uuid", lease=7.0, token=trigger.pipeline._parts.in_flight.awaited.new_token())
+        history.claim(Q, "1", source="uuid", lease=7.0, token=trigger.pipeline._parts.in_flight.copy_waiters.new_token())
         backend.deliver(Q, Message("first", properties={"uuid": "1"}))
         wait_until(lambda: trigger.counters["in_progress"] == 2)
         backend.deliver(Q, [Message("other", properties={"uuid": str(number)}) for number in range(2, 6)])

@@ -90,7 +90,7 @@ def test_taken_messages_end_as_the_close_policy_says(policy: str, ran_all: bool,
         assert started.wait(30)
         wait_until(lambda: broker.messages(Q) == [])
         pipeline = worker.triggers[Q].pipeline
-        when(lambda: pipeline._parts.shutdown.asked, go_on.set)
+        when(lambda: pipeline._parts.shutdown.requested, go_on.set)
         (report,) = worker.stop(30.0).triggers
         assert ran == (["1", "2", "3", "4", "5"] if ran_all else ["1"])
         assert report.discarded == (0 if ran_all else 4)

@@ -86,7 +86,7 @@ def test_the_copy_that_goes_to_the_error_destination_has_the_bytes_as_they_came(
 def test_one_that_is_in_doubt_is_parked_as_it_came_and_can_be_decided(
     backend: ScriptedBackend, part: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("jmsclient.trigger.pipeline.parked.LOOK_INTERVAL", 0.05)
+    monkeypatch.setattr("jmsclient.trigger.pipeline.parked.POLL_INTERVAL", 0.05)
     ran: list[Any] = []
     with open_history(f"sqlite:{tmp_path / 'history.db'}") as history:
         history.claim(Q, "ID:1", lease=0.001)

@@ -24,32 +24,32 @@ from jmsclient.trigger.delivery import Delivery
 Argument = Callable[[Message, Delivery], Any]
 
 
-def call_of(function: Callable[..., Any], *, batch: int, join: JoinSpec | None, transacted: bool) -> Call:
+def bind_handler(function: Callable[..., Any], *, batch: int, join: JoinSpec | None, transacted: bool) -> Call:
     """How a trigger that is declared so calls its handler. Raises ConfigurationError for one that cannot be called like that."""
-    if join is None or not join.gathers:
+    if join is None or not join.collects_sets:
         return (bind if batch == 1 else BatchCall)(function, transacted=transacted)
     if join.kind == "xor":
         call = bind(function)
         return lambda message, delivery: call(set_in_order(message, delivery.history_entry, join)[0], delivery)
-    of_a_set = SetCall(function)
-    return lambda message, delivery: of_a_set(set_in_order(message, delivery.history_entry, join), delivery)
+    set_call = SetCall(function)
+    return lambda message, delivery: set_call(set_in_order(message, delivery.history_entry, join), delivery)
 
 
 def bind(function: Callable[..., Any], *, transacted: bool = False) -> Callable[[Message, Delivery], Any]:
     """A call of `function` from a message and its delivery; of an `async def` it returns what is to be awaited. Raises
     ConfigurationError for a parameter it cannot fill, and for a generator."""
-    arguments = _arguments(function, lambda hint: hint, transacted=transacted)
-    checked = _checked(function)
+    arguments = _plan_arguments(function, lambda hint: hint, transacted=transacted)
+    checked = _with_result_check(function)
 
     def call(message: Message, delivery: Delivery) -> Any:
         return checked(*[argument(message, delivery) for argument in arguments])
 
-    if arguments == [_the_message]:
+    if arguments == [_message_argument]:
         return CallWithMessage(function, function)
-    if not any(argument in (_the_delivery, _the_transaction, _the_session) for argument in arguments):
-        nobody_looks: Any = None
-        return CallWithMessage(function, lambda message: function(*[argument(message, nobody_looks) for argument in arguments]))
-    if arguments[1:] == [_the_delivery]:  # the usual signature needs no list of arguments
+    if not any(argument in (_delivery_argument, _transaction_argument, _session_argument) for argument in arguments):
+        no_delivery: Any = None
+        return CallWithMessage(function, lambda message: function(*[argument(message, no_delivery) for argument in arguments]))
+    if arguments[1:] == [_delivery_argument]:  # the usual signature needs no list of arguments
         body = arguments[0]
         return lambda message, delivery: checked(body(message, delivery), delivery)
     return call
@@ -59,22 +59,22 @@ class CallWithMessage:
     """A call of `handler` that needs nothing but the message: `function` takes that, and no Delivery need be made. What it returned
     is for `check`."""
 
-    __slots__ = ("_awaited", "_handler", "function")
+    __slots__ = ("_handler", "_is_awaited", "function")
 
     def __init__(self, handler: Callable[..., Any], function: Callable[[Message], Any]) -> None:
         self._handler = handler
-        self._awaited = is_async(handler) or wraps_async(handler)
+        self._is_awaited = is_async(handler) or wraps_async(handler)
         self.function = function
 
     def __call__(self, message: Message, _: Delivery) -> Any:
-        returned = self.function(message)
-        self.check(returned)
-        return returned
+        result = self.function(message)
+        self.check(result)
+        return result
 
-    def check(self, returned: Any) -> None:
+    def check(self, result: Any) -> None:
         """Raises ConfigurationError where nothing of the handler has run."""
-        if returned is not None and not self._awaited:
-            refuse_what_did_not_run(self._handler, returned)
+        if result is not None and not self._is_awaited:
+            reject_lazy_result(self._handler, result)
 
 
 def is_async(function: Callable[..., Any]) -> bool:
@@ -88,8 +88,8 @@ def wraps_async(function: Callable[..., Any]) -> bool:
         return False
     while isinstance(function, functools.partial):
         function = function.func
-    candidates = (function, _annotated(function))
-    return _encloses_async(function) or any(is_async(inspect.unwrap(one, stop=is_async)) for one in candidates)
+    candidates = (function, _annotated_function(function))
+    return _encloses_async(function) or any(is_async(inspect.unwrap(candidate, stop=is_async)) for candidate in candidates)
 
 
 def _encloses_async(function: Callable[..., Any]) -> bool:
@@ -104,38 +104,38 @@ def _encloses_async(function: Callable[..., Any]) -> bool:
 def bind_key_function(setting: str, function: Any) -> Callable[[Message], Any]:
     """Bind a key function like a handler. A parameter without an annotation gets the message. Raises ConfigurationError."""
     try:
-        arguments = _arguments(function, lambda hint: hint or Message, transacted=False)
+        arguments = _plan_arguments(function, lambda hint: hint or Message, transacted=False)
     except ConfigurationError as error:
         raise ConfigurationError(f"{setting}={str(error).removeprefix('handler ')}") from error
-    if is_async(function) or not arguments or _the_delivery in arguments or _the_transaction in arguments:
+    if is_async(function) or not arguments or _delivery_argument in arguments or _transaction_argument in arguments:
         raise ConfigurationError(f"{setting}={_name(function)}: expected a plain function that takes the Message or its body")
     no_delivery: Any = None
     return lambda message: function(*[argument(message, no_delivery) for argument in arguments])
 
 
-def _checked(function: Callable[..., Any]) -> Callable[..., Any]:
+def _with_result_check(function: Callable[..., Any]) -> Callable[..., Any]:
     """`function` itself; a plain one raises ConfigurationError where it returned a coroutine or a generator, for then nothing
     of it has run."""
     if is_async(function) or wraps_async(function):
         return function
 
     def call(*arguments: Any) -> Any:
-        returned = function(*arguments)
-        if returned is not None:
-            refuse_what_did_not_run(function, returned)
-        return returned
+        result = function(*arguments)
+        if result is not None:
+            reject_lazy_result(function, result)
+        return result
 
     return call
 
 
-def refuse_what_did_not_run(function: Callable[..., Any], returned: Any) -> None:
+def reject_lazy_result(function: Callable[..., Any], result: Any) -> None:
     """A plain function returned a coroutine or a generator: nothing of it has run, so its message must not be completed."""
-    if isinstance(returned, Coroutine | Generator):
-        returned.close()  # nobody will await it, and the interpreter need not say so
-    elif not isinstance(returned, Awaitable | AsyncGenerator):
+    if isinstance(result, Coroutine | Generator):
+        result.close()  # nobody will await it, and the interpreter need not say so
+    elif not isinstance(result, Awaitable | AsyncGenerator):
         return
     raise ConfigurationError(
-        f"handler {_name(function)} returned a {type(returned).__name__} that never ran: "
+        f"handler {_name(function)} returned a {type(result).__name__} that never ran: "
         "declare it and any decorator's wrapper `async def`, or await or iterate the result inside the handler"
     )
 
@@ -145,9 +145,11 @@ class BatchCall:
 
     def __init__(self, function: Callable[..., Any], *, transacted: bool = False) -> None:
         """Raises ConfigurationError as `bind` does."""
-        self._function = _checked(function)
-        self._arguments = _arguments(function, _of_a_list, transacted=transacted)
-        self._takes_body = any(one not in (_the_message, _the_delivery, _the_session) for one in self._arguments)
+        self._function = _with_result_check(function)
+        self._arguments = _plan_arguments(function, _list_element_type, transacted=transacted)
+        self._takes_body = any(
+            argument not in (_message_argument, _delivery_argument, _session_argument) for argument in self._arguments
+        )
 
     def row(self, message: Message, delivery: Delivery) -> tuple[Any, ...]:
         """The arguments of one message. Raises MessageFormatError where its body does not fit."""
@@ -158,7 +160,7 @@ class BatchCall:
     def __call__(self, rows: Sequence[tuple[Any, ...]]) -> Any:
         columns = zip(*rows, strict=True)
         calls = zip(columns, self._arguments, strict=True)
-        return self._function(*[column[0] if argument is _the_session else list(column) for column, argument in calls])
+        return self._function(*[column[0] if argument is _session_argument else list(column) for column, argument in calls])
 
 
 Call: TypeAlias = Callable[[Message, Delivery], Any] | BatchCall
@@ -171,29 +173,29 @@ class SetCall:
 
     def __init__(self, function: Callable[..., Any]) -> None:
         """Raises ConfigurationError as `bind` does."""
-        self._function = _checked(function)
-        self._arguments = _arguments(function, _of_a_set, transacted=False)
+        self._function = _with_result_check(function)
+        self._arguments = _plan_arguments(function, _set_element_type, transacted=False)
 
     def __call__(self, messages: Sequence[Message], delivery: Delivery) -> Any:
         rows = [[argument(message, delivery) for argument in self._arguments] for message in messages]
         columns = zip(zip(*rows, strict=True), self._arguments, strict=True)
-        return self._function(*[column[0] if argument is _the_delivery else list(column) for column, argument in columns])
+        return self._function(*[column[0] if argument is _delivery_argument else list(column) for column, argument in columns])
 
 
-def _of_a_set(hint: Any) -> Any:
+def _set_element_type(hint: Any) -> Any:
     """A set has one Delivery, and of all else one for each of its messages."""
-    return hint if hint is Delivery else _of_a_list(hint)
+    return hint if hint is Delivery else _list_element_type(hint)
 
 
-def _of_a_list(hint: Any) -> Any:
+def _list_element_type(hint: Any) -> Any:
     """What is in the list; None where it is no list of one type. A batch has one Session."""
     if hint is Session or hint is AsyncSession:
         return hint
     return get_args(hint)[0] if get_origin(hint) is list and len(get_args(hint)) == 1 else None
 
 
-def _arguments(function: Callable[..., Any], each: Callable[[Any], Any], *, transacted: bool) -> list[Argument]:
-    """How each parameter is filled; `each` gives from a parameter's annotation what one message is to become."""
+def _plan_arguments(function: Callable[..., Any], element_type: Callable[[Any], Any], *, transacted: bool) -> list[Argument]:
+    """How each parameter is filled; `element_type` gives from a parameter's annotation what one message is to become."""
     if not callable(function) or inspect.isclass(function):
         raise ConfigurationError(
             f"handler {_name(function)}: expected a function or a callable object, not a "
@@ -204,7 +206,7 @@ def _arguments(function: Callable[..., Any], each: Callable[[Any], Any], *, tran
             f"handler {_name(function)} is a generator, so calling it runs nothing; use return instead of yield"
         )
     try:
-        hints = get_type_hints(_annotated(function))
+        hints = get_type_hints(_annotated_function(function))
     except (NameError, TypeError) as error:
         raise ConfigurationError(f"handler {_name(function)}: its annotations cannot be resolved: {error}") from error
     try:
@@ -212,27 +214,29 @@ def _arguments(function: Callable[..., Any], each: Callable[[Any], Any], *, tran
     except ValueError as error:  # some of those written in C
         raise ConfigurationError(f"handler {_name(function)}: {error}; wrap it in a function with annotations") from error
     arguments: list[Argument] = []
-    bodies = 0
+    body_count = 0
     for parameter in parameters:
         if parameter.kind in (parameter.KEYWORD_ONLY, parameter.VAR_KEYWORD, parameter.VAR_POSITIONAL):
             if parameter.default is parameter.empty and parameter.kind is parameter.KEYWORD_ONLY:
                 raise ConfigurationError(f"handler {_name(function)}: keyword-only parameter {parameter.name!r} cannot be filled")
             continue
-        argument = _argument(each(hints.get(parameter.name)), hints.get(parameter.name), parameter.name, function, each)
-        bodies += argument not in (_the_message, _the_delivery, _the_transaction, _the_session)
+        argument = _plan_argument(
+            element_type(hints.get(parameter.name)), hints.get(parameter.name), parameter.name, function, element_type
+        )
+        body_count += argument not in (_message_argument, _delivery_argument, _transaction_argument, _session_argument)
         arguments.append(argument)
-    if not arguments and any(one.kind is one.VAR_POSITIONAL for one in parameters) and _encloses_async(function):
+    if not arguments and any(declared.kind is declared.VAR_POSITIONAL for declared in parameters) and _encloses_async(function):
         raise ConfigurationError(f"handler {_name(function)}: its decorator hides its parameters; add @functools.wraps to it")
-    if _the_session in arguments and not transacted:
+    if _session_argument in arguments and not transacted:
         raise ConfigurationError(f"handler {_name(function)}: only a trigger with transacted=True gives its handler a Session")
     if AsyncSession in hints.values() and (Session in hints.values() or not is_async(function)):
         raise ConfigurationError(f"handler {_name(function)}: an aio.Session requires an `async def` that takes no other Session")
-    if bodies > 1:
+    if body_count > 1:
         raise ConfigurationError(f"handler {_name(function)}: only one parameter can take the body")
     return arguments
 
 
-def _annotated(function: Callable[..., Any]) -> Any:
+def _annotated_function(function: Callable[..., Any]) -> Any:
     """What bears the annotations: the function inside a partial, the `__call__` of an object."""
     while isinstance(function, functools.partial):
         function = function.func
@@ -243,50 +247,55 @@ def _name(function: Callable[..., Any]) -> str:
     return getattr(function, "__qualname__", repr(function))
 
 
-def _the_message(message: Message, _: Delivery) -> Message:
+def _message_argument(message: Message, _: Delivery) -> Message:
     return message
 
 
-def _the_delivery(_: Message, delivery: Delivery) -> Delivery:
+def _delivery_argument(_: Message, delivery: Delivery) -> Delivery:
     return delivery
 
 
-def _the_transaction(_: Message, delivery: Delivery) -> HistoryTransaction | None:
+def _transaction_argument(_: Message, delivery: Delivery) -> HistoryTransaction | None:
     return delivery.transaction
 
 
 @functools.lru_cache(maxsize=1024)
 def takes_transaction(function: Callable[..., Any]) -> bool:
     """True for a handler that asks for the history's transaction (TR-36)."""
-    return HistoryTransaction in get_type_hints(_annotated(function)).values()
+    return HistoryTransaction in get_type_hints(_annotated_function(function)).values()
 
 
 def takes_async_session(function: Callable[..., Any]) -> bool:
     """True for a handler that asks for its transaction as an `aio.Session`."""
-    return AsyncSession in get_type_hints(_annotated(function)).values()
+    return AsyncSession in get_type_hints(_annotated_function(function)).values()
 
 
-def _the_session(_: Message, delivery: Delivery) -> Session | AsyncSession | None:
-    return delivery.lent_session
+def _session_argument(_: Message, delivery: Delivery) -> Session | AsyncSession | None:
+    return delivery.handler_session
 
 
-def _argument(hint: Any, annotation: Any, name: str, function: Callable[..., Any], each: Callable[[Any], Any]) -> Argument:
+def _plan_argument(
+    hint: Any, annotation: Any, name: str, function: Callable[..., Any], element_type: Callable[[Any], Any]
+) -> Argument:
     if hint is Message:
-        return _the_message
+        return _message_argument
     if hint is Delivery:
-        return _the_delivery
+        return _delivery_argument
     if hint is Session or hint is AsyncSession:
-        return _the_session
-    if hint is HistoryTransaction and each not in (_of_a_list, _of_a_set):
-        return _the_transaction
+        return _session_argument
+    if hint is HistoryTransaction and element_type not in (_list_element_type, _set_element_type):
+        return _transaction_argument
     convert = converter(hint)
     if convert is None:
-        kinds: dict[object, str] = {_of_a_list: "list[…] of Message, Delivery", _of_a_set: "Delivery, or list[…] of Message"}
-        expected = kinds.get(each, "Message, Delivery, HistoryTransaction")
-        has = "is not annotated" if annotation is None else f"is annotated {annotation!r}"
-        has += " (for a method, decorate the bound method)" if name == "self" and annotation is None else ""
+        kinds: dict[object, str] = {
+            _list_element_type: "list[…] of Message, Delivery",
+            _set_element_type: "Delivery, or list[…] of Message",
+        }
+        expected = kinds.get(element_type, "Message, Delivery, HistoryTransaction")
+        problem = "is not annotated" if annotation is None else f"is annotated {annotation!r}"
+        problem += " (for a method, decorate the bound method)" if name == "self" and annotation is None else ""
         raise ConfigurationError(
-            f"handler {_name(function)}: parameter {name!r} {has}; expected {expected}, "
+            f"handler {_name(function)}: parameter {name!r} {problem}; expected {expected}, "
             "str, bytes, dict, a dataclass, a msgspec Struct or a pydantic model"
         )
     return body_argument(convert)

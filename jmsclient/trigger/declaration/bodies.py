@@ -27,7 +27,7 @@ from jmsclient.message.text_codec import BOM, as_bytes, decode_text
 
 Convert = Callable[[Any], Any]
 
-WRITTEN: dict[Any, Callable[[str], Any]] = {
+TEXT_PARSERS: dict[Any, Callable[[str], Any]] = {
     date: date.fromisoformat,
     datetime: datetime.fromisoformat,
     time: time.fromisoformat,
@@ -37,42 +37,46 @@ WRITTEN: dict[Any, Callable[[str], Any]] = {
 """Types that JSON and a MAP can hold as text only, and how it is read."""
 
 
-GATHERED = (tuple, set, frozenset)
+COLLECTION_TYPES = (tuple, set, frozenset)
 
 
-class _MisfitError(Exception):
+class _ValidationError(Exception):
     """A value does not fit, `text` says why; `path` is where it is, from the outside, and is put together on the way there.
     `inside`: the value is of the right kind, but for something in it."""
 
-    def __init__(self, text: str, *, inside: bool = False) -> None:
+    def __init__(self, text: str, *, nested: bool = False) -> None:
         super().__init__(text)
         self.text = text
-        self.inside = inside
+        self.nested = nested
         self.path: list[str | int] = []
 
 
 def converter(hint: Any) -> Convert | None:
     """From a body to a value of the annotated type; None where it is no type that a body can become. Raises ConfigurationError for
     a dataclass whose own annotations cannot be resolved."""
-    hint = _unaliased(hint)
+    hint = _resolve_alias(hint)
     if hint in (str, bytes, dict):
-        return lambda body: _plain(body, hint)
+        return lambda body: _to_builtin(body, hint)
     if get_origin(hint) is dict or (dataclasses.is_dataclass(hint) and isinstance(hint, type)):
-        return _whole(hint)
+        return _body_converter(hint)
     is_union = get_origin(hint) in (Union, UnionType)
-    if all(_is_subclass(one, "pydantic", "BaseModel") for one in (get_args(hint) if is_union else (hint,))):
+    if all(_is_subclass(member, "pydantic", "BaseModel") for member in (get_args(hint) if is_union else (hint,))):
         pydantic = sys.modules["pydantic"]
         if is_union:
             adapter = pydantic.TypeAdapter(hint)
-            return _foreign(adapter.validate_python, adapter.validate_json, pydantic.ValidationError, _without_values)
-        return _foreign(hint.model_validate, hint.model_validate_json, pydantic.ValidationError, _without_values)
+            return _library_converter(
+                adapter.validate_python, adapter.validate_json, pydantic.ValidationError, _describe_without_values
+            )
+        return _library_converter(hint.model_validate, hint.model_validate_json, pydantic.ValidationError, _describe_without_values)
     if _is_subclass(hint, "msgspec", "Struct"):
         msgspec = sys.modules["msgspec"]
-        return _foreign(partial(msgspec.convert, type=hint), partial(msgspec.json.decode, type=hint), msgspec.DecodeError, str)
-    return _union(get_args(hint)) if is_union else None
+        return _library_converter(
+            partial(msgspec.convert, type=hint), partial(msgspec.json.decode, type=hint), msgspec.DecodeError, str
+        )
+    return _union_converter(get_args(hint)) if is_union else None
 
 
-def _unaliased(hint: Any) -> Any:
+def _resolve_alias(hint: Any) -> Any:
     """Look through a `type` statement and `Annotated`."""
     hint = getattr(hint, "__value__", hint)
     return get_args(hint)[0] if get_origin(hint) is Annotated else hint
@@ -83,14 +87,14 @@ def _is_subclass(hint: Any, library: str, base: str) -> bool:
     return module is not None and isinstance(hint, type) and issubclass(hint, getattr(module, base))
 
 
-def _union(members: tuple[Any, ...]) -> Convert | None:
+def _union_converter(members: tuple[Any, ...]) -> Convert | None:
     """Convert to the first member that fits. None stands for a missing body or JSON null, never for an invalid one."""
     if NoneType in members:
-        rest = converter(reduce(or_, [one for one in members if one is not NoneType]))
-        return None if rest is None else lambda body: None if body in (None, "null", b"null") else rest(body)
-    options = [(getattr(one, "__name__", str(one)), convert) for one in members if (convert := converter(one))]
+        convert_others = converter(reduce(or_, [member for member in members if member is not NoneType]))
+        return None if convert_others is None else lambda body: None if body in (None, "null", b"null") else convert_others(body)
+    options = [(getattr(member, "__name__", str(member)), convert) for member in members if (convert := converter(member))]
 
-    def into(body: Any) -> Any:
+    def convert_body(body: Any) -> Any:
         problems = []
         for name, convert in options:
             try:
@@ -99,7 +103,7 @@ def _union(members: tuple[Any, ...]) -> Convert | None:
                 problems.append(f"{name} ({error})")
         raise MessageFormatError(f"the body matches none of {', '.join(problems)}")
 
-    return into if len(options) == len(members) else None
+    return convert_body if len(options) == len(members) else None
 
 
 def body_argument(convert: Convert) -> Callable[[Message, object], Any]:
@@ -117,13 +121,13 @@ def body_argument(convert: Convert) -> Callable[[Message, object], Any]:
     return argument
 
 
-def _plain(body: Any, wanted: type, parse_float: Convert | None = None) -> Any:
+def _to_builtin(body: Any, target: type, parse_float: Convert | None = None) -> Any:
     """str, bytes or dict; a dict is also read from a text that holds a JSON object."""
-    if isinstance(body, wanted):
+    if isinstance(body, target):
         return body
-    if wanted is bytes and isinstance(body, str):
+    if target is bytes and isinstance(body, str):
         return as_bytes(body)
-    if isinstance(body, str | bytes) and wanted is dict:
+    if isinstance(body, str | bytes) and target is dict:
         try:
             value = parse_json(body, parse_float)
         except ValueError as error:
@@ -133,38 +137,40 @@ def _plain(body: Any, wanted: type, parse_float: Convert | None = None) -> Any:
         raise MessageFormatError(
             f"the body is a JSON {'null' if value is None else type(value).__name__}; the handler takes an object"
         )
-    raise MessageFormatError(f"the body is a {_name(type(body))}; the handler takes {wanted.__name__}")
+    raise MessageFormatError(f"the body is a {_type_name(type(body))}; the handler takes {target.__name__}")
 
 
-def _foreign(from_values: Convert, from_json: Convert, refused: type[Exception], words: Callable[[Any], str]) -> Convert:
+def _library_converter(
+    from_values: Convert, from_json: Convert, error_type: type[Exception], describe: Callable[[Any], str]
+) -> Convert:
     """Validate with a library, in the mode that suits the body and then in the other one.
 
     A strict model reads dates from JSON only, and some fields accept Python values only.
     """
 
-    def into(body: Any) -> Any:
+    def convert_body(body: Any) -> Any:
         is_json = isinstance(body, str | bytes)
         try:
             if is_json:
                 check_json_size(body)
                 return from_json(body.removeprefix(BOM) if isinstance(body, str) else body)
-            return from_values(_plain(body, dict))
-        except refused as error:
-            problem = words(error)  # the error itself may contain values
+            return from_values(_to_builtin(body, dict))
+        except error_type as error:
+            problem = describe(error)  # the error itself may contain values
         except (UnicodeError, RecursionError):
             problem = "it has invalid characters or is nested too deeply"
-        values = _plain(body, dict)
-        with suppress(refused, MessageFormatError, UnicodeError, RecursionError):
+        values = _to_builtin(body, dict)
+        with suppress(error_type, MessageFormatError, UnicodeError, RecursionError):
             return from_values(values) if is_json else from_json(to_json(values))
         raise MessageFormatError(f"the body is invalid: {problem}")
 
-    return into
+    return convert_body
 
 
-def _without_values(error: Any) -> str:
+def _describe_without_values(error: Any) -> str:
     """What pydantic found, without what it found it in."""
-    found = error.errors(include_url=False, include_context=False, include_input=False)
-    return "; ".join(f"field {'.'.join(map(str, one['loc']))!r}: {one['msg']}" for one in found)
+    problems = error.errors(include_url=False, include_context=False, include_input=False)
+    return "; ".join(f"field {'.'.join(map(str, problem['loc']))!r}: {problem['msg']}" for problem in problems)
 
 
 # -- dataclasses, and what is in them -----------------------------------------------------------------------------------
@@ -179,229 +185,239 @@ class _JsonNumber(float):
 
 def _with_plain_floats(value: Any) -> Any:
     if isinstance(value, dict):
-        return {key: _with_plain_floats(one) for key, one in value.items()}
+        return {key: _with_plain_floats(element) for key, element in value.items()}
     if isinstance(value, list):
-        return [_with_plain_floats(one) for one in value]
+        return [_with_plain_floats(element) for element in value]
     return float(value) if isinstance(value, _JsonNumber) else value
 
 
-def _whole(hint: Any) -> Convert:
+def _body_converter(hint: Any) -> Convert:
     """Convert a whole body. Errors name the field that does not fit."""
-    planned: dict[Any, Convert] = {}
-    fits = _fit(hint, planned)
-    parse_float = _JsonNumber if Decimal in planned else None
-    of = f" of {hint.__name__}" if isinstance(hint, type) and get_origin(hint) is None else ""
+    cache: dict[Any, Convert] = {}
+    convert = _value_converter(hint, cache)
+    parse_float = _JsonNumber if Decimal in cache else None
+    type_suffix = f" of {hint.__name__}" if isinstance(hint, type) and get_origin(hint) is None else ""
 
-    def into(body: Any) -> Any:
+    def convert_body(body: Any) -> Any:
         try:
-            return fits(_plain(body, dict, parse_float))
-        except _MisfitError as error:
-            where = f"field {_dotted(error.path)!r}{of}" if error.path else "the body"
-            raise MessageFormatError(f"{where} {error.text}") from error.__cause__
+            return convert(_to_builtin(body, dict, parse_float))
+        except _ValidationError as error:
+            location = f"field {_format_path(error.path)!r}{type_suffix}" if error.path else "the body"
+            raise MessageFormatError(f"{location} {error.text}") from error.__cause__
 
-    return into
+    return convert_body
 
 
-def _dotted(path: list[str | int]) -> str:
+def _format_path(path: list[str | int]) -> str:
     """Such as `lines[2].price`."""
-    return "".join(f"[{one}]" if isinstance(one, int) else f".{one}" for one in path).removeprefix(".")
+    return "".join(f"[{step}]" if isinstance(step, int) else f".{step}" for step in path).removeprefix(".")
 
 
-def _fit(hint: Any, planned: dict[Any, Convert]) -> Convert:
-    """How a value becomes what `hint` says; `planned` are the dataclasses that are known already, for they may be in themselves."""
-    origin, inside = get_origin(hint), get_args(hint)
+def _value_converter(hint: Any, cache: dict[Any, Convert]) -> Convert:
+    """How a value becomes what `hint` says; `cache` are the dataclasses that are known already, for they may be in themselves."""
+    origin, type_args = get_origin(hint), get_args(hint)
     if dataclasses.is_dataclass(hint) and isinstance(hint, type):
-        return planned.get(hint) or _dataclass(hint, planned)
+        return cache.get(hint) or _dataclass_converter(hint, cache)
     if origin in (Union, UnionType):
-        return _any_of([_fit(one, planned) for one in inside], hint)
+        return _alternatives_converter([_value_converter(member, cache) for member in type_args], hint)
     if is_typeddict(hint):
-        return planned.get(hint) or _typed_dict(hint, planned)
-    if (origin or hint) in GATHERED:
-        return _gathered(origin or hint, inside, planned)
+        return cache.get(hint) or _typed_dict_converter(hint, cache)
+    if (origin or hint) in COLLECTION_TYPES:
+        return _collection_converter(origin or hint, type_args, cache)
     if origin is list:
-        return _each(list, enumerate, lambda pairs: [value for _, value in pairs], _fit(inside[0], planned))
+        return _container_converter(
+            list, enumerate, lambda pairs: [value for _, value in pairs], _value_converter(type_args[0], cache)
+        )
     if origin is dict:
-        return _each(dict, dict.items, dict, _fit(inside[1], planned))
+        return _container_converter(dict, dict.items, dict, _value_converter(type_args[1], cache))
     if origin is Literal:
-        return _choice(inside)
+        return _literal_converter(type_args)
     if isinstance(hint, type) and issubclass(hint, Enum):
-        return _enumerated(hint)
-    if isinstance(hint, type) and hint in WRITTEN:
-        return planned.setdefault(hint, _written(hint, WRITTEN[hint]))
+        return _enum_converter(hint)
+    if isinstance(hint, type) and hint in TEXT_PARSERS:
+        return cache.setdefault(hint, _text_converter(hint, TEXT_PARSERS[hint]))
     if hint is Any or not isinstance(hint, type):
         hint = object  # what cannot be looked into is not checked
-    check = _instance(hint)
+    check = _instance_converter(hint)
     if hint in (str, int, bool):
         return check
-    return lambda value: check(_with_plain_floats(value) if Decimal in planned else value)
+    return lambda value: check(_with_plain_floats(value) if Decimal in cache else value)
 
 
-def _dataclass(wanted: Any, planned: dict[Any, Convert]) -> Convert:
+def _dataclass_converter(target: Any, cache: dict[Any, Convert]) -> Convert:
     try:
-        hints = get_type_hints(wanted)
+        hints = get_type_hints(target)
     except (NameError, TypeError) as error:
-        raise ConfigurationError(f"{wanted.__name__}: its annotations cannot be resolved: {error}") from error
-    known = [field for field in dataclasses.fields(wanted) if field.init]
-    needed = [one.name for one in known if one.default is dataclasses.MISSING and one.default_factory is dataclasses.MISSING]
-    fits: dict[str, Convert] = {}
+        raise ConfigurationError(f"{target.__name__}: its annotations cannot be resolved: {error}") from error
+    init_fields = [field for field in dataclasses.fields(target) if field.init]
+    required = [
+        field.name for field in init_fields if field.default is dataclasses.MISSING and field.default_factory is dataclasses.MISSING
+    ]
+    converters: dict[str, Convert] = {}
 
-    def into(value: Any) -> Any:
+    def convert(value: Any) -> Any:
         if not isinstance(value, dict):
-            raise _misfit(value, wanted.__name__)
+            raise _type_mismatch(value, target.__name__)
         values = {}
-        for name, one in value.items():
-            fit = fits.get(name)
-            if fit is None:
-                raise _at(name, _MisfitError(f"is not defined in {wanted.__name__}"))
-            values[name] = _inside(name, fit, one)
-        for name in needed:
+        for name, element in value.items():
+            convert_field = converters.get(name)
+            if convert_field is None:
+                raise _prepend_path(name, _ValidationError(f"is not defined in {target.__name__}"))
+            values[name] = _convert_element(name, convert_field, element)
+        for name in required:
             if name not in values:
-                raise _at(name, _MisfitError("is missing"))
+                raise _prepend_path(name, _ValidationError("is missing"))
         try:
-            return wanted(**values)
+            return target(**values)
         except (TypeError, ValueError) as error:
-            raise _MisfitError(f"is not a valid {wanted.__name__}: {error}", inside=True) from error
+            raise _ValidationError(f"is not a valid {target.__name__}: {error}", nested=True) from error
 
-    planned[wanted] = into
-    fits.update((one.name, _fit(hints[one.name], planned)) for one in known)
-    return into
+    cache[target] = convert
+    converters.update((field.name, _value_converter(hints[field.name], cache)) for field in init_fields)
+    return convert
 
 
-def _typed_dict(wanted: Any, planned: dict[Any, Convert]) -> Convert:
+def _typed_dict_converter(target: Any, cache: dict[Any, Convert]) -> Convert:
     """A dictionary with these keys, and no others."""
-    fits: dict[str, Convert] = {}
-    said = {name: get_origin(hint) for name, hint in get_type_hints(wanted, include_extras=True).items()}
-    needed = {
-        name for name in said if said[name] is Required or (name in wanted.__required_keys__ and said[name] is not NotRequired)
+    converters: dict[str, Convert] = {}
+    qualifiers = {name: get_origin(hint) for name, hint in get_type_hints(target, include_extras=True).items()}
+    required = {
+        name
+        for name in qualifiers
+        if qualifiers[name] is Required or (name in target.__required_keys__ and qualifiers[name] is not NotRequired)
     }
 
-    def into(value: Any) -> Any:
+    def convert(value: Any) -> Any:
         if not isinstance(value, dict):
-            raise _misfit(value, wanted.__name__)
-        for name in sorted(needed - value.keys()):
-            raise _at(name, _MisfitError("is missing"))
+            raise _type_mismatch(value, target.__name__)
+        for name in sorted(required - value.keys()):
+            raise _prepend_path(name, _ValidationError("is missing"))
         for name in value:
-            if name not in fits:
-                raise _at(name, _MisfitError(f"is not defined in {wanted.__name__}"))
-        return {name: _inside(name, fits[name], one) for name, one in value.items()}
+            if name not in converters:
+                raise _prepend_path(name, _ValidationError(f"is not defined in {target.__name__}"))
+        return {name: _convert_element(name, converters[name], element) for name, element in value.items()}
 
-    planned[wanted] = into
-    fits.update((name, _fit(hint, planned)) for name, hint in get_type_hints(wanted).items())
-    return into
+    cache[target] = convert
+    converters.update((name, _value_converter(hint, cache)) for name, hint in get_type_hints(target).items())
+    return convert
 
 
-def _gathered(kind: Any, inside: tuple[Any, ...], planned: dict[Any, Convert]) -> Convert:
+def _collection_converter(kind: Any, type_args: tuple[Any, ...], cache: dict[Any, Convert]) -> Convert:
     """A tuple or a set, which JSON and a MAP can hold as a list only."""
-    fixed = kind is tuple and inside != () and inside[-1] is not Ellipsis
-    fits = [_fit(one, planned) for one in inside if one is not Ellipsis] or [_fit(Any, planned)]
+    is_fixed_length = kind is tuple and type_args != () and type_args[-1] is not Ellipsis
+    converters = [_value_converter(element, cache) for element in type_args if element is not Ellipsis] or [
+        _value_converter(Any, cache)
+    ]
 
-    def into(value: Any) -> Any:
+    def convert(value: Any) -> Any:
         if not isinstance(value, list | tuple):
-            raise _misfit(value, "list")
-        if fixed and len(value) != len(fits):
-            raise _MisfitError(f"is a list of {len(value)} items, expected {len(fits)}")
-        found = [_inside(at, fits[at if fixed else 0], one) for at, one in enumerate(value)]
+            raise _type_mismatch(value, "list")
+        if is_fixed_length and len(value) != len(converters):
+            raise _ValidationError(f"is a list of {len(value)} items, expected {len(converters)}")
+        converted = [
+            _convert_element(index, converters[index if is_fixed_length else 0], element) for index, element in enumerate(value)
+        ]
         try:
-            return kind(found)
+            return kind(converted)
         except TypeError:
-            raise _MisfitError(f"contains an item that a {kind.__name__} cannot hold") from None
+            raise _ValidationError(f"contains an item that a {kind.__name__} cannot hold") from None
 
-    return into
+    return convert
 
 
-def _inside(at: str | int, fit: Convert, value: Any) -> Any:
+def _convert_element(step: str | int, convert: Convert, value: Any) -> Any:
     try:
-        return fit(value)
-    except _MisfitError as error:
-        raise _at(at, error) from error.__cause__
+        return convert(value)
+    except _ValidationError as error:
+        raise _prepend_path(step, error) from error.__cause__
 
 
-def _each(kind: type, pairs: Callable[[Any], Any], whole: Convert, fit: Convert) -> Convert:
+def _container_converter(kind: type, pairs: Callable[[Any], Any], build: Convert, convert_element: Convert) -> Convert:
     """Each value of a list or of a dictionary."""
 
-    def fits(value: Any) -> Any:
+    def convert(value: Any) -> Any:
         if not isinstance(value, kind):
-            raise _misfit(value, kind.__name__)
-        found = []
-        for at, one in pairs(value):
-            found.append((at, _inside(at, fit, one)))
-        return whole(found)
+            raise _type_mismatch(value, kind.__name__)
+        converted = []
+        for step, element in pairs(value):
+            converted.append((step, _convert_element(step, convert_element, element)))
+        return build(converted)
 
-    return fits
+    return convert
 
 
-def _instance(wanted: type) -> Convert:
-    def fits(value: Any) -> Any:
-        if isinstance(value, wanted) and not (isinstance(value, bool) and wanted is int):
+def _instance_converter(target: type) -> Convert:
+    def convert(value: Any) -> Any:
+        if isinstance(value, target) and not (isinstance(value, bool) and target is int):
             return value
-        if wanted is float and isinstance(value, int) and not isinstance(value, bool):
+        if target is float and isinstance(value, int) and not isinstance(value, bool):
             return float(value)
-        raise _misfit(value, wanted.__name__)
+        raise _type_mismatch(value, target.__name__)
 
-    return fits
+    return convert
 
 
-def _written(wanted: type, read: Callable[[str], Any]) -> Convert:
-    def fits(value: Any) -> Any:
-        if isinstance(value, wanted):
+def _text_converter(target: type, parse: Callable[[str], Any]) -> Convert:
+    def convert(value: Any) -> Any:
+        if isinstance(value, target):
             return value
-        if wanted is Decimal and isinstance(value, int) and not isinstance(value, bool):
+        if target is Decimal and isinstance(value, int) and not isinstance(value, bool):
             return Decimal(value)
-        if wanted is Decimal and isinstance(value, float) and math.isfinite(value):
+        if target is Decimal and isinstance(value, float) and math.isfinite(value):
             value = value.digits if isinstance(value, _JsonNumber) else repr(value)
         if not isinstance(value, str):
-            raise _misfit(value, f"{wanted.__name__} as text")
+            raise _type_mismatch(value, f"{target.__name__} as text")
         try:
-            return read(value)
+            return parse(value)
         except (ValueError, ArithmeticError):
-            raise _MisfitError(f"is not a valid {wanted.__name__}") from None  # its text has the value in it
+            raise _ValidationError(f"is not a valid {target.__name__}") from None  # its text has the value in it
 
-    return fits
+    return convert
 
 
-def _any_of(options: list[Convert], hint: Any) -> Convert:
-    expected = " or ".join("None" if one is NoneType else getattr(one, "__name__", str(one)) for one in get_args(hint))
+def _alternatives_converter(options: list[Convert], hint: Any) -> Convert:
+    expected = " or ".join("None" if member is NoneType else getattr(member, "__name__", str(member)) for member in get_args(hint))
 
-    def fits(value: Any) -> Any:
-        inside: _MisfitError | None = None
+    def convert(value: Any) -> Any:
+        nested_error: _ValidationError | None = None
         for option in options:
             try:
                 return option(value)
-            except _MisfitError as error:
-                inside = error if error.inside else inside
-        raise inside or _misfit(value, expected)
+            except _ValidationError as error:
+                nested_error = error if error.nested else nested_error
+        raise nested_error or _type_mismatch(value, expected)
 
-    return fits
+    return convert
 
 
-def _choice(values: tuple[Any, ...]) -> Convert:
-    def fits(value: Any) -> Any:
-        if any(value == one and _name(type(value)) == _name(type(one)) for one in values):
+def _literal_converter(values: tuple[Any, ...]) -> Convert:
+    def convert(value: Any) -> Any:
+        if any(value == allowed and _type_name(type(value)) == _type_name(type(allowed)) for allowed in values):
             return value
-        raise _MisfitError(f"is not one of {', '.join(map(repr, values))}")
+        raise _ValidationError(f"is not one of {', '.join(map(repr, values))}")
 
-    return fits
+    return convert
 
 
-def _enumerated(wanted: type[Enum]) -> Convert:
-    def fits(value: Any) -> Any:
+def _enum_converter(target: type[Enum]) -> Convert:
+    def convert(value: Any) -> Any:
         try:
-            return wanted(value)
+            return target(value)
         except ValueError:
-            raise _MisfitError(f"is not a valid {wanted.__name__}") from None
+            raise _ValidationError(f"is not a valid {target.__name__}") from None
 
-    return fits
-
-
-def _misfit(value: Any, expected: str) -> _MisfitError:
-    return _MisfitError(f"is a {_name(type(value))}, expected {expected}")
+    return convert
 
 
-def _at(step: str | int, error: _MisfitError) -> _MisfitError:
+def _type_mismatch(value: Any, expected: str) -> _ValidationError:
+    return _ValidationError(f"is a {_type_name(type(value))}, expected {expected}")
+
+
+def _prepend_path(step: str | int, error: _ValidationError) -> _ValidationError:
     error.path.insert(0, step)
-    error.inside = True
+    error.nested = True
     return error
 
 
-def _name(kind: type) -> str:
+def _type_name(kind: type) -> str:
     return "None" if kind is NoneType else "float" if kind is _JsonNumber else kind.__name__

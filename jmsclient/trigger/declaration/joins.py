@@ -21,7 +21,7 @@ from jmsclient.message.envelope import EnvelopeContent, decode, encode
 from jmsclient.options import choice, seconds
 from jmsclient.system.fork import contained
 
-SOURCE = "activation"
+SET_SOURCE = "activation"
 """Where the id of a set comes from."""
 JoinKind = Literal["and", "or", "xor"]
 Activation = str | Callable[[Message], str | None]
@@ -39,20 +39,20 @@ class JoinSpec:
     def __post_init__(self) -> None:
         choice("kind", self.kind, ("and", "or", "xor"))
         seconds("expires", self.expires, least=0.001)
-        if len(self.destinations) < 2 or len({one.address for one in self.destinations}) < len(self.destinations):
+        if len(self.destinations) < 2 or len({destination.address for destination in self.destinations}) < len(self.destinations):
             raise ConfigurationError("destinations: a join needs two or more, without duplicates")
         if not callable(self.activation) and not (isinstance(self.activation, str) and self.activation):
             raise ConfigurationError(f"activation={self.activation!r}: expected a property name or a function that takes a message")
 
     @property
-    def gathers(self) -> bool:
+    def collects_sets(self) -> bool:
         """Messages are gathered in sets before anything runs."""
         return self.kind != "or"
 
     def activation_of(self, message: Message) -> str | None:
         """The activation id; None for none. Raises what the application's function raises."""
-        found = contained(self.activation, message) if callable(self.activation) else message.properties.get(self.activation)
-        return str(found) if found is not None and str(found).strip() else None
+        value = contained(self.activation, message) if callable(self.activation) else message.properties.get(self.activation)
+        return str(value) if value is not None and str(value).strip() else None
 
 
 def members(entry: Entry | None) -> list[str]:
@@ -71,7 +71,7 @@ class SetContent(Content):
         self.activation = activation
         self.message_id = activation
         self.kind = MessageKind.STREAM
-        self.members: list[EnvelopeContent] = [decode(one) for one in split_frames(copy)]
+        self.members: list[EnvelopeContent] = [decode(frame) for frame in split_frames(copy)]
 
     def header(self, name: str) -> Any:
         return None if name == "content_type" else self.members[0].header(name)  # which is of a body
@@ -80,7 +80,7 @@ class SetContent(Content):
         return {}
 
     def body(self) -> Body:
-        return cast("Body", [one.body() for one in self.members])
+        return cast("Body", [member.body() for member in self.members])
 
 
 def messages(message: Message) -> Sequence[Message]:
@@ -88,7 +88,7 @@ def messages(message: Message) -> Sequence[Message]:
     content = message.content
     if not isinstance(content, SetContent):
         return (message,)
-    return [Message.received(one, message.delivery_count) for one in content.members]
+    return [Message.received(member, message.delivery_count) for member in content.members]
 
 
 def with_source(envelope: bytes, source: Destination, join: JoinSpec) -> bytes:
@@ -97,9 +97,13 @@ def with_source(envelope: bytes, source: Destination, join: JoinSpec) -> bytes:
     A topic that matched a wildcard stays, unless it is another of the join's destinations. No dead letter is sent to a topic.
     """
     stored = decode(envelope)
-    stated = stored.header("destination") or ""
-    matched = isinstance(source, Topic) and stated.startswith("topic:") and all(stated != one.address for one in join.destinations)
-    if matched or stated == source.address:
+    declared = stored.header("destination") or ""
+    matched = (
+        isinstance(source, Topic)
+        and declared.startswith("topic:")
+        and all(declared != destination.address for destination in join.destinations)
+    )
+    if matched or declared == source.address:
         return envelope
     content = stored.plain()
     content.destination = source.address
@@ -109,6 +113,6 @@ def with_source(envelope: bytes, source: Destination, join: JoinSpec) -> bytes:
 def set_in_order(message: Message, entry: Entry | None, join: JoinSpec) -> list[Message]:
     """The messages of the set that `message` stands for, in the order in which the join's destinations were declared; fewer where
     somebody decided to run an incomplete one."""
-    order = {one.address: number for number, one in enumerate(join.destinations)}
-    pairs = zip(members(entry), messages(message), strict=True)
-    return [one for _, one in sorted(pairs, key=lambda pair: order.get(pair[0], len(order)))]
+    order = {destination.address: number for number, destination in enumerate(join.destinations)}
+    slots = zip(members(entry), messages(message), strict=True)
+    return [member for _, member in sorted(slots, key=lambda pair: order.get(pair[0], len(order)))]

@@ -31,11 +31,11 @@ OrderKeyFunction = Callable[[Arrival], PropertyValue]
 MAX_KEY_DEPTH = 10
 MAX_LIST_KEY_LENGTH = 1_000_000
 
-_LONGEST_ORDER_KEY = 10_000
+_MAX_ORDER_KEY_LENGTH = 10_000
 """Longer keys are hashed, because every buffered message keeps its key."""
 _FIELDS = ("body", "properties", "correlation_id", "message_id", "type")
 _EXPRESSION = re.compile(rf"^({'|'.join(_FIELDS)})($|\.)|[\[(|]")
-_RELATIVE = ("subexpression", "index_expression", "projection", "value_projection", "filter_projection", "pipe")
+_RELATIVE_NODES = ("subexpression", "index_expression", "projection", "value_projection", "filter_projection", "pipe")
 """JMESPath nodes in which only the first child is evaluated against the message."""
 
 
@@ -83,7 +83,7 @@ def _computed_key(function: KeyFunction, max_deliveries: int, arrival: Arrival) 
         if may_compute_key(arrival, max_deliveries):
             try:
                 key = function(Message.received(arrival.content, arrival.delivery_count))
-                arrival.order_key = key if len(key) <= _LONGEST_ORDER_KEY else stored_id(key)
+                arrival.order_key = key if len(key) <= _MAX_ORDER_KEY_LENGTH else stored_id(key)
             except MessageLimitError as error:
                 arrival.exceeded_limit = str(error)  # the traceback would keep the parsed body alive
             except Exception:  # noqa: BLE001  the event `no_order_key` reports it
@@ -91,11 +91,11 @@ def _computed_key(function: KeyFunction, max_deliveries: int, arrival: Arrival) 
     return arrival.order_key
 
 
-def _as_text(value: object, described: str, depth: int = 0) -> str:
+def _as_text(value: object, label: str, depth: int = 0) -> str:
     """Convert a key to text, so that 7, 7.0 and "7" are equal. Histories store the result, so it must not change."""
     match value:
         case Enum():
-            return _as_text(value.value, described, depth)
+            return _as_text(value.value, label, depth)
         case str() if value.strip():
             return value
         case int() if not isinstance(value, bool):
@@ -108,21 +108,21 @@ def _as_text(value: object, described: str, depth: int = 0) -> str:
         case bytes() if value:
             return value.hex()
         case list() | tuple() if value:
-            return _list_as_text(value, described, depth + 1)
+            return _list_as_text(value, label, depth + 1)
         case None | str() | bytes() | list() | tuple():
-            raise MessageFormatError(f"{described}: the key is missing or empty")
-    raise MessageFormatError(f"{described}: the key is a {type(value).__name__}; expected text, a finite number or a list of these")
+            raise MessageFormatError(f"{label}: the key is missing or empty")
+    raise MessageFormatError(f"{label}: the key is a {type(value).__name__}; expected text, a finite number or a list of these")
 
 
-def _list_as_text(values: Sequence[object], described: str, depth: int) -> str:
+def _list_as_text(values: Sequence[object], label: str, depth: int) -> str:
     """Convert a composite key to text. Each level escapes the one inside it again, which can double the length."""
     if depth > MAX_KEY_DEPTH:
-        raise MessageLimitError(f"{described}: the key is a list that is nested more than {MAX_KEY_DEPTH} levels deep")
+        raise MessageLimitError(f"{label}: the key is a list that is nested more than {MAX_KEY_DEPTH} levels deep")
     parts, length = [], 0
     for value in values:
-        parts.append(part := _as_text(value, described, depth))
+        parts.append(part := _as_text(value, label, depth))
         if (length := length + len(part) + 3) > MAX_LIST_KEY_LENGTH:
-            raise MessageLimitError(f"{described}: the key is a list of more than {MAX_LIST_KEY_LENGTH:,} characters")
+            raise MessageLimitError(f"{label}: the key is a list of more than {MAX_LIST_KEY_LENGTH:,} characters")
     return json.dumps(parts, ensure_ascii=False, separators=(",", ":"))
 
 
@@ -142,13 +142,13 @@ def _compile(setting: str, expression: str) -> KeyFunction:
     if not fields or not fields.issubset(_FIELDS):
         raise ConfigurationError(f"{setting}={expression!r}: a path starts with one of {', '.join(_FIELDS)}, as in 'body.order_id'")
 
-    described = f"{setting}={expression!r}"
+    label = f"{setting}={expression!r}"
 
     def search(values: dict[str, object]) -> str:
         try:
-            return _as_text(compiled.search(values), described)
+            return _as_text(compiled.search(values), label)
         except JMESPathTypeError as error:  # its text contains values from the message
-            raise MessageFormatError(f"{described}: {error.function_name}() got a missing or wrong value") from None
+            raise MessageFormatError(f"{label}: {error.function_name}() got a missing or wrong value") from None
 
     def extract(message: Message) -> str:
         values = {name: _header(message, name) for name in fields if name != "body"}
@@ -169,7 +169,7 @@ def _compile(setting: str, expression: str) -> KeyFunction:
 def _root_fields(node: Any) -> set[str]:
     if node["type"] == "field":
         return {node["value"]}
-    children = [] if node["type"] == "expref" else node["children"][:1] if node["type"] in _RELATIVE else node["children"]
+    children = [] if node["type"] == "expref" else node["children"][:1] if node["type"] in _RELATIVE_NODES else node["children"]
     return {name for child in children for name in _root_fields(child)}
 
 

@@ -89,7 +89,7 @@ class Declaration:
     """The buffer sizes by physical destination."""
     loop: ApplicationLoop | None = None
     """Where `async def` functions run inside `async with worker`; None: each lane has a loop of its own."""
-    one_of: int = 1
+    parallel_lanes: int = 1
     """How many lanes handle messages of the destination at once, where this is what one of them is to be."""
 
     def __post_init__(self) -> None:
@@ -154,10 +154,10 @@ class Declaration:
             key_function("id_from", self.id_from)
             if self.history is None and self.resolver is None:
                 raise ConfigurationError(f"trigger {self.name!r}: id_from= detects no duplicates without a history; set history=")
-        for one in self.middleware:
-            if is_async_hook(one.around_handler) and not is_async(self.function):
+        for middleware in self.middleware:
+            if is_async_hook(middleware.around_handler) and not is_async(self.function):
                 raise ConfigurationError(
-                    f"trigger {self.name!r}: middleware {type(one).__name__} is async, but the handler is not; "
+                    f"trigger {self.name!r}: middleware {type(middleware).__name__} is async, but the handler is not; "
                     "write it with @contextmanager, or add it only to async triggers"
                 )
         if self.resolver is not None:
@@ -174,24 +174,24 @@ class Declaration:
         order_by = self.order_by
         if order_by is None or order_by is False:
             return
-        asked = f"trigger {self.name!r}: order_by={order_by!r}"
+        subject = f"trigger {self.name!r}: order_by={order_by!r}"
         if callable(order_by) or is_expression(order_by):
             key_function("order_by", order_by)
         elif order_by is not True and (not isinstance(order_by, str) or not order_by or _HEADER.match(order_by)):
             raise ConfigurationError(
-                f"{asked}: expected a property's name, such as 'customer', a path such as 'body.customer', a function, "
+                f"{subject}: expected a property's name, such as 'customer', a path such as 'body.customer', a function, "
                 f"or True for {GROUP_ID!r}"
             )
         if not self.ordered:
-            raise ConfigurationError(f"{asked} conflicts with ordered=False; remove one of them")
+            raise ConfigurationError(f"{subject} conflicts with ordered=False; remove one of them")
         if self.transacted:
             raise ConfigurationError(
-                f"{asked} conflicts with transacted=True: each handler has its own consumer, so messages with the "
+                f"{subject} conflicts with transacted=True: each handler has its own consumer, so messages with the "
                 "same key would run concurrently; remove one of them (concurrency=1 keeps all messages in order)"
             )
         if self.join is not None:
             raise ConfigurationError(
-                f"{asked} cannot be used with a join: its messages come from several destinations, in no common order"
+                f"{subject} cannot be used with a join: its messages come from several destinations, in no common order"
             )
 
     def _check_outbox(self) -> None:
@@ -207,7 +207,7 @@ class Declaration:
 
     def _check_join(self) -> None:
         """A join that gathers messages needs a history that outlives the process (TR-63)."""
-        if self.join is None or not self.join.gathers:
+        if self.join is None or not self.join.collects_sets:
             return
         if not self.durable:
             raise ConfigurationError(
@@ -220,7 +220,7 @@ class Declaration:
     def _check_topic(self) -> None:
         """Each handler of a transacted trigger has a receiver of its own, and each receiver of a topic gets every message."""
         destinations = (self.destination,) if self.join is None else self.join.destinations
-        if self.transacted and self.concurrency > 1 and any(isinstance(one, Topic) for one in destinations):
+        if self.transacted and self.concurrency > 1 and any(isinstance(destination, Topic) for destination in destinations):
             raise ConfigurationError(
                 f"trigger {self.name!r}: transacted with concurrency={self.concurrency} on a topic would run each "
                 "message once per handler; use concurrency=1, or a queue"
@@ -280,7 +280,7 @@ class Declaration:
     @property
     def serial(self) -> bool:
         """The trigger runs one message at a time, in order (TR-62)."""
-        return self.concurrency == self.micro_batch == self.one_of == 1 and self.ordered and self.order_key is None
+        return self.concurrency == self.micro_batch == self.parallel_lanes == 1 and self.ordered and self.order_key is None
 
     @property
     def order_key(self) -> str | None:
@@ -294,7 +294,7 @@ class Declaration:
         return order_key_function(self.order_by if callable(self.order_by) else self.order_key, self.max_deliveries)
 
 
-def _check_call(setting: str, function: Any, takes: str, arguments: tuple[str, ...]) -> None:
+def _check_call(setting: str, function: Any, description: str, arguments: tuple[str, ...]) -> None:
     """Raises ConfigurationError where `function` is no function, or cannot be called with these arguments."""
     if not callable(function):
         raise ConfigurationError(f"{setting}={function!r}: expected a function")
@@ -306,5 +306,5 @@ def _check_call(setting: str, function: Any, takes: str, arguments: tuple[str, .
         signature.bind(*arguments)
     except TypeError as error:
         raise ConfigurationError(
-            f"{setting}={function!r}: it is called with {takes}, but its signature is {signature}: {error}"
+            f"{setting}={function!r}: it is called with {description}, but its signature is {signature}: {error}"
         ) from error

@@ -15,59 +15,59 @@ from jmsclient.trigger.delivery import Delivery, PendingMessage
 from jmsclient.trigger.state.call_record import CallRecord
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
-Requests = list[tuple[str, PendingMessage]]
+SendRequests = list[tuple[str, PendingMessage]]
 """The `Delivery.send` calls of a handler in order, each with the token of its delivery."""
 
 
 class WorkBatch:
     """The messages of one batch call, which share its record."""
 
-    __slots__ = ("call", "works")
+    __slots__ = ("call", "items")
 
-    def __init__(self, works: list[WorkItem], call: CallRecord) -> None:
-        self.works = works
+    def __init__(self, items: list[WorkItem], call: CallRecord) -> None:
+        self.items = items
         self.call = call
-        for work in works:
-            work.call = call
+        for item in items:
+            item.call = call
 
     def split(self) -> list[WorkItem | WorkBatch]:
         """Give each message that failed alone a record of its own. Return these and the rest, in the order of the messages."""
-        errors = self.call.failed_alone
+        errors = self.call.message_errors
         if not errors:
             return [self]
-        items: list[WorkItem | WorkBatch] = []
-        rest = WorkBatch([], self.call)
-        for work in self.works:
-            if work.token in errors:
-                work.call = CallRecord()
-                work.call.fail(errors[work.token])
-                items.append(work)
+        jobs: list[WorkItem | WorkBatch] = []
+        remaining = WorkBatch([], self.call)
+        for item in self.items:
+            if item.token in errors:
+                item.call = CallRecord()
+                item.call.fail(errors[item.token])
+                jobs.append(item)
                 continue
-            if not rest.works:
-                items.append(rest)
-            rest.works.append(work)
-        return items
+            if not remaining.items:
+                jobs.append(remaining)
+            remaining.items.append(item)
+        return jobs
 
 
-HandlerItem = WorkItem | WorkBatch
-Item = HandlerItem | ResolverCall
+HandlerJob = WorkItem | WorkBatch
+Job = HandlerJob | ResolverCall
 """What one call of a handler or resolver is about."""
 
 
 class MessageArguments:
     """The arguments of a call for one message."""
 
-    __slots__ = ("_delivery", "values", "works")
+    __slots__ = ("_delivery", "items", "values")
 
-    def __init__(self, work: WorkItem, delivery: Delivery) -> None:
+    def __init__(self, item: WorkItem, delivery: Delivery) -> None:
         self._delivery = delivery
-        self.values: tuple[Any, ...] = (work.message, delivery)
-        self.works: Sequence[WorkItem] = (work,)
+        self.values: tuple[Any, ...] = (item.message, delivery)
+        self.items: Sequence[WorkItem] = (item,)
 
-    def close(self) -> Requests:
+    def close(self) -> SendRequests:
         """Close the delivery, and return its sends."""
-        token = self.works[0].token
-        return [(token, pending) for pending in self._delivery.returned()]
+        token = self.items[0].token
+        return [(token, pending) for pending in self._delivery.mark_returned()]
 
     def raise_failure(self) -> None:
         """Raise the error of `Delivery.fail`."""
@@ -76,42 +76,42 @@ class MessageArguments:
 
 
 class BatchArguments:
-    """The arguments of a batch call. `works` are the messages that have not failed alone."""
+    """The arguments of a batch call. `items` are the messages that have not failed alone."""
 
     def __init__(self, batch: WorkBatch, deliveries: Iterable[Delivery], function: BatchCall) -> None:
         self._errors: dict[str, BaseException] = {}
-        batch.call.failed_alone = self._errors
+        batch.call.message_errors = self._errors
         self._members: list[tuple[WorkItem, Delivery]] = []
         rows: list[tuple[Any, ...]] = []
-        for work, delivery in zip(batch.works, deliveries, strict=True):
+        for item, delivery in zip(batch.items, deliveries, strict=True):
             try:
-                rows.append(function.row(work.message, delivery))
+                rows.append(function.row(item.message, delivery))
             except BaseException as error:  # noqa: BLE001  the result of this message alone
-                self._errors[work.token] = error
+                self._errors[item.token] = error
             else:
-                self._members.append((work, delivery))
+                self._members.append((item, delivery))
         self.values: tuple[Any, ...] = (rows,)
 
     @property
-    def works(self) -> Sequence[WorkItem]:
-        return [work for work, _ in self._members if work.token not in self._errors]
+    def items(self) -> Sequence[WorkItem]:
+        return [item for item, _ in self._members if item.token not in self._errors]
 
-    def close(self) -> Requests:
+    def close(self) -> SendRequests:
         """Close the deliveries, and return the sends of those that the handler did not fail."""
-        requests: Requests = []
-        for work, delivery in self._members:
-            sent = delivery.returned()
+        requests: SendRequests = []
+        for item, delivery in self._members:
+            sent = delivery.mark_returned()
             if delivery.failure is None:
-                requests += [(work.token, pending) for pending in sent]
+                requests += [(item.token, pending) for pending in sent]
             else:
-                self._errors[work.token] = delivery.failure
+                self._errors[item.token] = delivery.failure
         return requests
 
     def raise_failure(self) -> None:
         """If the handler failed every message, raise the first error as that of the call, so that its transaction is undone."""
-        if not self.works:
+        if not self.items:
             error = self._errors[self._members[0][0].token]
-            for work, delivery in self._members:
+            for item, delivery in self._members:
                 if delivery.failure is error:
-                    del self._errors[work.token]
+                    del self._errors[item.token]
             raise error

@@ -8,13 +8,13 @@ from functools import partial
 from jmsclient.instrumentation import instruments
 from jmsclient.transport.contract import Peer
 from jmsclient.trigger.declaration.spec import Declaration
-from jmsclient.trigger.execution.batch import Item
+from jmsclient.trigger.execution.batch import Job
 from jmsclient.trigger.execution.call_context import LogContext, TracingMiddleware
 from jmsclient.trigger.execution.middleware_chain import MiddlewareChain
 from jmsclient.trigger.execution.timeouts import HandlerTimeout
 
-Execute = Callable[[Item], None]
-ExecuteAsync = Callable[[Item], Awaitable[None]]
+Execute = Callable[[Job], None]
+ExecuteAsync = Callable[[Job], Awaitable[None]]
 
 
 class CallChain:

@@ -16,13 +16,13 @@ from jmsclient.errors import MessageFormatError, printable
 from jmsclient.events import LONGEST_ID, NAMED_TOGETHER
 from jmsclient.instrumentation import instruments
 from jmsclient.transport.contract import Peer
-from jmsclient.trigger.execution.batch import Item
+from jmsclient.trigger.execution.batch import Job
 from jmsclient.trigger.execution.middleware_chain import WorkCall
 from jmsclient.trigger.middleware import HandlerCall, Middleware
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 FIELDS = ("jms_trigger", "jms_message_id", "jms_attempt")
-_CALL: ContextVar[tuple[str, Item] | None] = ContextVar("jmsclient_call", default=None)
+_CALL: ContextVar[tuple[str, Job] | None] = ContextVar("jmsclient_call", default=None)
 
 
 class HandlerLogFilter(logging.Filter):
@@ -37,12 +37,12 @@ class HandlerLogFilter(logging.Filter):
 
     def __init__(self, default: str | None = "-") -> None:
         super().__init__()
-        self._elsewhere = () if default is None else (default,) * len(FIELDS)
+        self._defaults = () if default is None else (default,) * len(FIELDS)
         instruments.log_context = True
 
     def filter(self, record: logging.LogRecord) -> bool:
         call = _CALL.get()
-        for name, value in zip(FIELDS, self._elsewhere if call is None else _fields(*call), strict=False):
+        for name, value in zip(FIELDS, self._defaults if call is None else _fields(*call), strict=False):
             vars(record).setdefault(name, value)
         return True
 
@@ -53,22 +53,22 @@ class LogContext:
     It wraps the middleware chain instead of joining it, because `jmsclient run` always enables it and the chain would slow every
     message down."""
 
-    def __init__(self, trigger: str, execute: Callable[[Item], None], execute_async: Callable[[Item], Awaitable[None]]) -> None:
+    def __init__(self, trigger: str, execute: Callable[[Job], None], execute_async: Callable[[Job], Awaitable[None]]) -> None:
         self._trigger = trigger
         self._execute = execute
         self._execute_async = execute_async
 
-    def execute(self, item: Item) -> None:
-        token = _CALL.set((self._trigger, item))
+    def execute(self, job: Job) -> None:
+        token = _CALL.set((self._trigger, job))
         try:
-            self._execute(item)
+            self._execute(job)
         finally:
             _CALL.reset(token)
 
-    async def execute_async(self, item: Item) -> None:
+    async def execute_async(self, job: Job) -> None:
         """Make the call in a task of its own, whose context ends with it."""
-        _CALL.set((self._trigger, item))
-        await self._execute_async(item)
+        _CALL.set((self._trigger, job))
+        await self._execute_async(job)
 
 
 class TracingMiddleware(Middleware):
@@ -83,27 +83,27 @@ class TracingMiddleware(Middleware):
         if (tracer := instruments.tracer) is None:
             yield
             return
-        span = tracer.processing(self._peer(), call.destination, [work.arrival for work in call.works], call.trigger, call.attempt)
+        span = tracer.processing(self._peer(), call.destination, [item.arrival for item in call.items], call.trigger, call.attempt)
         try:
             yield
         except BaseException as error:
             span.end(error)
             raise
-        span.end(next(iter(call.works[0].call.failed_alone.values()), None))
+        span.end(next(iter(call.items[0].call.message_errors.values()), None))
 
 
-def _works(item: Item) -> Sequence[WorkItem]:
-    return (item.work,) if isinstance(item, ResolverCall) else item.works
+def _items_of(job: Job) -> Sequence[WorkItem]:
+    return (job.item,) if isinstance(job, ResolverCall) else job.items
 
 
-def _fields(trigger: str, item: Item) -> tuple[str, str, int]:
-    works = _works(item)
-    return trigger, ",".join(map(_message_id, works[:NAMED_TOGETHER])), max(work.attempt for work in works)
+def _fields(trigger: str, job: Job) -> tuple[str, str, int]:
+    items = _items_of(job)
+    return trigger, ",".join(map(_message_id, items[:NAMED_TOGETHER])), max(item.attempt for item in items)
 
 
-def _message_id(work: WorkItem) -> str:
+def _message_id(item: WorkItem) -> str:
     """The id is the sender's text, which must not look like a line of the log."""
     try:
-        return printable(work.message.message_id or "(no id)", LONGEST_ID)
+        return printable(item.message.message_id or "(no id)", LONGEST_ID)
     except MessageFormatError:
         return "(unreadable id)"

@@ -36,28 +36,28 @@ FAILED_AT = origin.FAILED_AT
 FAILED_RUN = "JMS_jmsclient_failed_run"
 """The token of the run that failed, as the history has it: by this a dead letter that is put back is known (TR-70)."""
 LONGEST_TEXT = 500
-WAIT_FOR_ROOM = 30.0
+CAPACITY_TIMEOUT = 30.0
 """Seconds that a copy may wait for room, counted from when it was asked for: a blocked copy does not make those behind it wait
 as long again."""
 
 SendCopy = Callable[[Destination, Message, dict[str, Any], float | None], None]
 """Send this with these properties, confirmed, until a time (monotonic)."""
-Done = Callable[[JmsClientError | None], None]
+OnDone = Callable[[JmsClientError | None], None]
 """Called when all of it is confirmed, or with why it is not."""
 
 
 @dataclass(frozen=True, slots=True)
-class Copy:
+class PendingCopy:
     """What is sent for one delivery: one message, or those of a set."""
 
     destination: Destination
     messages: Sequence[Message]
     properties: dict[str, Any]
     deadline: float | None
-    done: Done
+    done: OnDone
 
 
-class DeadLetters:
+class DeadLetterSender:
     """`send_copy` sends one copy, on the thread of the copies; `wake` wakes the pipeline."""
 
     def __init__(self, name: str, clock: Clock, send_copy: SendCopy, wake: Callable[[], None]) -> None:
@@ -66,14 +66,14 @@ class DeadLetters:
         self._send_copy = send_copy
         self._wake = wake
         self._lock = threading.Lock()  # guards the next two, held for that only
-        self._waiting: deque[Copy] = deque()
+        self._waiting: deque[PendingCopy] = deque()
         self._sending = False
         """There is a thread, and that will look again."""
-        self._answers: deque[tuple[Copy, BaseException | None]] = deque()  # append and popleft are atomic: no lock
+        self._results: deque[tuple[PendingCopy, BaseException | None]] = deque()  # append and popleft are atomic: no lock
 
-    def send(self, destination: Destination, messages: Sequence[Message], properties: dict[str, Any], done: Done) -> None:
+    def send(self, destination: Destination, messages: Sequence[Message], properties: dict[str, Any], done: OnDone) -> None:
         """Have these messages sent, and return at once; a later `watch` calls `done`."""
-        copy = Copy(destination, messages, properties, self._clock.deadline(WAIT_FOR_ROOM), done)
+        copy = PendingCopy(destination, messages, properties, self._clock.deadline(CAPACITY_TIMEOUT), done)
         with self._lock:
             self._waiting.append(copy)
             if self._sending:
@@ -81,10 +81,10 @@ class DeadLetters:
             self._sending = True
         threading.Thread(target=self._run, name=f"jmsclient-{self._name}-copies", daemon=True).start()
 
-    def watch(self) -> None:
+    def tick(self) -> None:
         """Carry out what has been answered. Raises what is no error of a send."""
-        while self._answers:
-            copy, error = self._answers.popleft()
+        while self._results:
+            copy, error = self._results.popleft()
             if error is not None and not isinstance(error, JmsClientError):
                 raise error
             copy.done(error)
@@ -105,11 +105,11 @@ class DeadLetters:
             try:
                 for message in copy.messages:
                     address = _sent_to(message)  # each member of a set goes back to its own
-                    own = {} if ORIGINAL_DESTINATION in copy.properties else {ORIGINAL_DESTINATION: address}
-                    self._send_copy(copy.destination, message, {**copy.properties, **own}, copy.deadline)
+                    origin_property = {} if ORIGINAL_DESTINATION in copy.properties else {ORIGINAL_DESTINATION: address}
+                    self._send_copy(copy.destination, message, {**copy.properties, **origin_property}, copy.deadline)
             except BaseException as failure:  # noqa: BLE001  the pipeline says what becomes of it
                 error = failure
-            self._answers.append((copy, error))
+            self._results.append((copy, error))
             self._wake()
 
 
@@ -131,8 +131,8 @@ def failed_run(properties: Mapping[str, PropertyValue]) -> str | None:
     """The run whose dead letter has these properties: empty where none is named, None where this is no dead letter."""
     if FAILED_AT not in properties:
         return None
-    said = properties.get(FAILED_RUN)
-    return said if isinstance(said, str) else ""
+    token = properties.get(FAILED_RUN)
+    return token if isinstance(token, str) else ""
 
 
 def failure_properties(

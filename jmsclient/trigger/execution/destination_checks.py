@@ -18,9 +18,9 @@ CHECK_TIMEOUT = 10.0
 def check_destinations(declaration: Declaration, transport: Transport, clock: Clock) -> None:
     """Check the error destination and the queue's delivery limit. A check that gets no answer is skipped."""
     deadline = clock.deadline(CHECK_TIMEOUT)
-    if (errors := declaration.error_destination or transport.error_destination) is not None:
+    if (error_destination := declaration.error_destination or transport.error_destination) is not None:
         with suppress(JmsClientError):
-            _check_error_destination(declaration.name, errors, transport, deadline)
+            _check_error_destination(declaration.name, error_destination, transport, deadline)
     if isinstance(declaration.destination, Queue):
         with suppress(JmsClientError):
             _check_delivery_limit(declaration, transport.delivery_limit(declaration.destination, deadline))
@@ -38,10 +38,11 @@ def _check_error_destination(name: str, destination: Destination, transport: Tra
 
 
 def _check_delivery_limit(declaration: Declaration, limit: int | None) -> None:
-    name, address, most = declaration.name, declaration.destination.address, declaration.max_deliveries
-    if limit is not None and limit <= most:  # the trigger gives up on the delivery after the last allowed one
+    name, address, max_deliveries = declaration.name, declaration.destination.address, declaration.max_deliveries
+    if limit is not None and limit <= max_deliveries:  # the trigger gives up on the delivery after the last allowed one
         text = (
             f"trigger {name!r}: the provider removes a message from {address} after {limit} deliveries (BOTHRESH on IBM MQ), "
-            f"before max_deliveries={most} applies; set that limit to 0 or above {most}, or lower max_deliveries"
+            f"before max_deliveries={max_deliveries} applies; set that limit to 0 or above {max_deliveries}, "
+            "or lower max_deliveries"
         )
         emit("trigger", "delivery_limit_low", text, level=logging.WARNING, trigger=name, destination=address, limit=limit)

@@ -24,16 +24,16 @@ from jmsclient.jms.session import Session
 from jmsclient.system.fork import awaited, contained, end_child, forks
 from jmsclient.transport.capabilities import ReplyRule
 from jmsclient.transport.contract import Peer
-from jmsclient.trigger.declaration.binding import Call, CallWithMessage, is_async, refuse_what_did_not_run, wraps_async
+from jmsclient.trigger.declaration.binding import Call, CallWithMessage, is_async, reject_lazy_result, wraps_async
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.delivery import Delivery
-from jmsclient.trigger.execution.batch import BatchArguments, HandlerItem, Item, MessageArguments, Requests, WorkBatch
+from jmsclient.trigger.execution.batch import BatchArguments, HandlerJob, Job, MessageArguments, SendRequests, WorkBatch
 from jmsclient.trigger.execution.call_chain import CallChain
 from jmsclient.trigger.execution.middleware_chain import Prepare, with_send_middleware
 from jmsclient.trigger.execution.tasks import HandlerLoop
 from jmsclient.trigger.execution.threads import HandlerThreads, ResumeLoop
 from jmsclient.trigger.execution.timeouts import HandlerTimeout
-from jmsclient.trigger.execution.transaction import HandlerTransaction, recording
+from jmsclient.trigger.execution.transaction import HandlerTransaction, history_transaction
 from jmsclient.trigger.state.call_record import (
     ABANDONED,
     COMMITTED,
@@ -75,7 +75,7 @@ class HandlerExecutor:
     ) -> None:
         """`may_be_inline`: handlers may run on the thread that starts them."""
         self._transaction = transaction
-        self.finished: deque[Item] = deque()
+        self.finished: deque[Job] = deque()
         self.busy = 0
         """Calls that were started and are not collected."""
         self._declaration = declaration
@@ -88,13 +88,13 @@ class HandlerExecutor:
         self._wraps_async = wraps_async(declaration.function)
         self._timeout = timeout
         self._new_record = CallRecord if timeout is None and transaction is None else SharedCallRecord
-        self._records = declaration.same_transaction
+        self._uses_history_transaction = declaration.same_transaction
         self._resolver_is_async = declaration.resolver is not None and is_async(declaration.resolver)
-        name, number = declaration.name, declaration.concurrency
-        self.inline = may_be_inline and number == 1 and not self._handler_is_async and declaration.resolver is None
+        name, concurrency = declaration.name, declaration.concurrency
+        self.inline = may_be_inline and concurrency == 1 and not self._handler_is_async and declaration.resolver is None
         """Handlers run on the thread that starts them: `start` returns when they have ended."""
-        gives_more = self._records or transaction is not None or declaration.resolver is not None
-        is_simple = not (gives_more or self._wraps_async)
+        needs_context = self._uses_history_transaction or transaction is not None or declaration.resolver is not None
+        is_simple = not (needs_context or self._wraps_async)
         self._call_with_message = call if isinstance(call, CallWithMessage) and is_simple else None
         self._function: Any = self._call_with_message and self._call_with_message.function
         on_threads = not self.inline and (
@@ -104,10 +104,10 @@ class HandlerExecutor:
         self._chain = chain = CallChain(declaration, execute, self._execute_async, peer=peer, timeout=timeout)
         is_adaptive = may_be_inline and not self._handler_is_async and declaration.resolver is None
         self._threads = HandlerThreads(
-            name, number if on_threads else 0, chain, self.finished, wakeup.wake, is_adaptive=is_adaptive
+            name, concurrency if on_threads else 0, chain, self.finished, wakeup.wake, is_adaptive=is_adaptive
         )
         on_loop = self._handler_is_async or self._resolver_is_async or self._wraps_async
-        self._loop = HandlerLoop(name, number, chain, self._done, declaration.loop) if on_loop else None
+        self._loop = HandlerLoop(name, concurrency, chain, self._on_done, declaration.loop) if on_loop else None
         self._stopped = False
 
     def begin(self) -> None:
@@ -117,53 +117,53 @@ class HandlerExecutor:
 
     def start(self, ready: Sequence[WorkItem | ResolverCall]) -> None:
         """Run these, in order; those there is no room for wait."""
-        items = self._calls(ready)
+        jobs = self._create_jobs(ready)
         if self.inline:
-            for item in items:
+            for job in jobs:
                 if self._stopped:  # by the watchdog, while the handler before outlasted the grace: the provider has the rest back
                     break
-                self._chain.execute(item)
-                self.finished.append(item)
+                self._chain.execute(job)
+                self.finished.append(job)
         elif self._loop is None:
-            self._threads.start(items)
+            self._threads.start(jobs)
         else:
-            awaited = [item for item in items if self._is_async(item)]
-            self._threads.start([item for item in items if not self._is_async(item)])
-            if awaited:
-                self._loop.start(awaited)
+            async_jobs = [job for job in jobs if self._is_async(job)]
+            self._threads.start([job for job in jobs if not self._is_async(job)])
+            if async_jobs:
+                self._loop.start(async_jobs)
 
     @property
-    def quick(self) -> bool:
-        """Handlers return so quickly that the pipeline runs them itself: call `run_here`, not `start`."""
-        return self._threads.inline_mode.now
+    def prefers_inline(self) -> bool:
+        """Handlers return so quickly that the pipeline runs them itself: call `run_inline`, not `start`."""
+        return self._threads.inline_mode.active
 
-    def run_here(self, ready: Sequence[WorkItem | ResolverCall], resume_loop: ResumeLoop) -> bool:
-        """Run these on the calling thread: see `HandlerThreads.run_here`."""
-        return self._threads.run_here(self._calls(ready), resume_loop)
+    def run_inline(self, ready: Sequence[WorkItem | ResolverCall], resume_loop: ResumeLoop) -> bool:
+        """Run these on the calling thread: see `HandlerThreads.run_inline`."""
+        return self._threads.run_inline(self._create_jobs(ready), resume_loop)
 
-    def collect(self) -> list[Item]:
+    def collect(self) -> list[Job]:
         """What has ended since the last time, in that order."""
         finished = self.finished
         ended = [finished.popleft() for _ in range(len(finished))]
         self.busy -= len(ended)
         if not self.busy:
-            self._threads.all_back()
+            self._threads.on_all_finished()
         return ended
 
     def serve(self) -> None:
         """Be a handler's thread, until `stop`."""
         self._threads.serve()
 
-    def rest(self) -> None:
+    def on_idle(self) -> None:
         """Nothing is to be started for now."""
-        self._threads.inline_mode.rest()
+        self._threads.inline_mode.deactivate()
 
     @property
-    def inside(self) -> bool:
+    def owns_current_thread(self) -> bool:
         """True on a thread that runs handlers."""
-        if self._timeout is not None and self._timeout.inside:
+        if self._timeout is not None and self._timeout.owns_current_thread:
             return True
-        return self._threads.inside or (self._loop is not None and self._loop.inside)
+        return self._threads.owns_current_thread or (self._loop is not None and self._loop.owns_current_thread)
 
     @property
     def cancellable(self) -> int:
@@ -184,62 +184,62 @@ class HandlerExecutor:
         if self._loop is not None:
             self._loop.stop(timeout)
 
-    def _calls(self, ready: Sequence[WorkItem | ResolverCall]) -> Sequence[Item]:
+    def _create_jobs(self, ready: Sequence[WorkItem | ResolverCall]) -> Sequence[Job]:
         """Group messages into calls, and give each call a new record. The calls count as started."""
         chain = self._chain
         if instruments.tracer is not chain.tracer or instruments.log_context is not chain.log_context:
             chain.rebuild()
         size, new_record = self._declaration.batch, self._new_record
-        items: Sequence[Item] = ready
+        jobs: Sequence[Job] = ready
         if size == 1:
-            for item in ready:
-                if isinstance(item, WorkItem):
-                    item.call = new_record()
+            for job in ready:
+                if isinstance(job, WorkItem):
+                    job.call = new_record()
         else:
-            works = [one for one in ready if isinstance(one, WorkItem)]
-            batches = [WorkBatch(works[start : start + size], new_record()) for start in range(0, len(works), size)]
-            items = [*(one for one in ready if isinstance(one, ResolverCall)), *batches]
-        self.busy += len(items)
-        return items
+            items = [candidate for candidate in ready if isinstance(candidate, WorkItem)]
+            batches = [WorkBatch(items[start : start + size], new_record()) for start in range(0, len(items), size)]
+            jobs = [*(candidate for candidate in ready if isinstance(candidate, ResolverCall)), *batches]
+        self.busy += len(jobs)
+        return jobs
 
-    def _is_async(self, item: Item) -> bool:
-        return self._resolver_is_async if isinstance(item, ResolverCall) else self._handler_is_async
+    def _is_async(self, job: Job) -> bool:
+        return self._resolver_is_async if isinstance(job, ResolverCall) else self._handler_is_async
 
-    def _done(self, item: Item) -> None:
-        self.finished.append(item)
+    def _on_done(self, job: Job) -> None:
+        self.finished.append(job)
         self._wakeup.wake()
 
-    def _execute_with_message(self, work: Any) -> None:
+    def _execute_with_message(self, item: Any) -> None:
         """`_execute` for a handler that takes nothing but the message or its body. Hot path: it looks itself for a child that
         the handler forked."""
-        call, before = work.call, forks.number
+        call, fork_count = item.call, forks.number
         call.thread = get_ident()
         try:
             call.advance(RUNNING)
-            returned = self._function(work.message)
-            if forks.number != before:
+            result = self._function(item.message)
+            if forks.number != fork_count:
                 end_child()
-            if returned is not None and self._call_with_message is not None:
-                self._call_with_message.check(returned)
+            if result is not None and self._call_with_message is not None:
+                self._call_with_message.check(result)
             call.advance(RETURNED)
         except BaseException as error:  # noqa: BLE001  as below
-            if forks.number != before:
+            if forks.number != fork_count:
                 end_child(error)
             call.fail(error)
 
-    def _execute(self, item: Item) -> None:
+    def _execute(self, job: Job) -> None:
         """Call a plain handler for a message or a batch, send its messages and commit."""
-        if isinstance(item, ResolverCall):
-            self._resolve(item)
+        if isinstance(job, ResolverCall):
+            self._resolve(job)
             return
-        call = item.call
+        call = job.call
         call.thread = get_ident()
         try:
-            arguments = self._begin(item)
+            arguments = self._begin(job)
             if arguments is None:
                 return
-            if self._records and isinstance(item, WorkItem):
-                self._call_in_transaction(item, arguments)
+            if self._uses_history_transaction and isinstance(job, WorkItem):
+                self._call_in_transaction(job, arguments)
             else:
                 self._call_and_send(call, arguments)
         except BaseException as error:  # noqa: BLE001  whatever application code raises is the result of the call
@@ -250,7 +250,7 @@ class HandlerExecutor:
     def _resolve(self, call: ResolverCall) -> None:
         assert self._declaration.resolver is not None
         try:
-            call.answer = contained(self._declaration.resolver, call.request)
+            call.result = contained(self._declaration.resolver, call.request)
         except BaseException as error:  # noqa: BLE001  as above
             call.error = error
 
@@ -261,40 +261,40 @@ class HandlerExecutor:
                 assert self._loop is not None
                 self._loop.run_from_thread(result)
             elif self._wraps_async:
-                refuse_what_did_not_run(self._declaration.function, result)
+                reject_lazy_result(self._declaration.function, result)
         finally:
             requests = arguments.close()
-        self._returned(call, arguments, requests)
-        self._send_and_commit(call, arguments.works)
+        self._record_return(call, arguments, requests)
+        self._send_and_commit(call, arguments.items)
 
-    async def _execute_async(self, item: Item) -> None:
+    async def _execute_async(self, job: Job) -> None:
         """Do the same as `_execute` for an `async def` handler. Blocking steps run off the event loop."""
         assert self._loop is not None
-        if isinstance(item, ResolverCall):
-            await self._resolve_async(item)
+        if isinstance(job, ResolverCall):
+            await self._resolve_async(job)
             return
-        call, transaction = item.call, self._transaction
+        call, transaction = job.call, self._transaction
         call.thread, call.task = get_ident(), asyncio.current_task()
         try:
-            arguments = self._begin(item)
+            arguments = self._begin(job)
             if arguments is None:
                 return
             try:
-                called = self._call(*arguments.values)
-                await (awaited(called) if self._timeout is None else self._timeout.wait_for(called, item))
+                coroutine = self._call(*arguments.values)
+                await (awaited(coroutine) if self._timeout is None else self._timeout.wait_for(coroutine, job))
             finally:
                 requests = arguments.close()
                 if transaction is not None:
-                    transaction.returned()
-            self._returned(call, arguments, requests)
+                    transaction.on_handler_return()
+            self._record_return(call, arguments, requests)
             if transaction is None:
-                self._send_and_commit(call, arguments.works)
+                self._send_and_commit(call, arguments.items)
             else:
-                await self._loop.off_loop(self._send_and_commit, call, arguments.works)
+                await self._loop.off_loop(self._send_and_commit, call, arguments.items)
         except BaseException as error:  # noqa: BLE001  as above; a cancellation is a result too
             try:
                 if transaction is not None:  # first, because this waits for a commit that a cancellation has left running
-                    await self._loop.off_loop(transaction.failed, error, to_the_end=True)
+                    await self._loop.off_loop(transaction.failed, error, uninterruptible=True)
             finally:
                 self._fail(call, error)
 
@@ -303,41 +303,41 @@ class HandlerExecutor:
         try:
             # The pipeline decides at the time limit; a moment later the call ends too, so that it keeps nobody waiting.
             async with asyncio.timeout(self._declaration.options.resolver_timeout + LAST_MOMENT):
-                call.answer = await awaited(self._declaration.resolver(call.request))
+                call.result = await awaited(self._declaration.resolver(call.request))
         except BaseException as error:  # noqa: BLE001  as above
             call.error = error
 
-    def _begin(self, item: HandlerItem) -> Arguments | None:
+    def _begin(self, job: HandlerJob) -> Arguments | None:
         """Start a call and build its arguments. Return None if no message of a batch has a usable body."""
-        item.call.advance(RUNNING)
+        job.call.advance(RUNNING)
         transaction, on_loop = self._transaction, self._handler_is_async or self._wraps_async
-        session = None if transaction is None else transaction.lend(to_one_thread=not on_loop)
-        if isinstance(item, WorkItem):
-            return MessageArguments(item, self._delivery(item, session))
-        arguments = BatchArguments(item, [self._delivery(work, session) for work in item.works], self._call)
-        if arguments.works:
+        session = None if transaction is None else transaction.grant_access(current_thread_only=not on_loop)
+        if isinstance(job, WorkItem):
+            return MessageArguments(job, self._delivery(job, session))
+        arguments = BatchArguments(job, [self._delivery(item, session) for item in job.items], self._call)
+        if arguments.items:
             return arguments
-        item.call.advance(RETURNED)
+        job.call.advance(RETURNED)
         if transaction is not None:
-            transaction.take_back()
+            transaction.revoke_access()
         return None
 
-    def _returned(self, call: CallRecord, arguments: Arguments, requests: Requests) -> None:
+    def _record_return(self, call: CallRecord, arguments: Arguments, requests: SendRequests) -> None:
         """Record the handler's return and its outgoing messages. Raises if it failed its message or was abandoned."""
         call.advance(RETURNED)
         arguments.raise_failure()
         if requests:
             call.outgoing = [self._prepare(token, pending) for token, pending in requests]
 
-    def _send_and_commit(self, call: CallRecord, works: Sequence[WorkItem]) -> None:
+    def _send_and_commit(self, call: CallRecord, items: Sequence[WorkItem]) -> None:
         transaction = self._transaction
         if transaction is not None:
             transaction.wait_for_sends()
         if call.outgoing:
-            self._send(call, works)
+            self._send(call, items)
         if transaction is not None:
             call.advance(COMMITTING)
-            transaction.commit(works)
+            transaction.commit(items)
             call.advance(COMMITTED)
 
     def _fail(self, call: CallRecord, error: BaseException) -> None:
@@ -348,40 +348,40 @@ class HandlerExecutor:
         else:
             call.fail(transaction.as_rollback(error) if call.state is RUNNING else error, CallPhase.TRANSACTION)
 
-    def _call_in_transaction(self, work: WorkItem, arguments: Arguments) -> None:
+    def _call_in_transaction(self, item: WorkItem, arguments: Arguments) -> None:
         """Call a handler inside the history's transaction (TR-36), whose commit callbacks may still send."""
-        declaration, call, delivery = self._declaration, work.call, arguments.values[-1]
+        declaration, call, delivery = self._declaration, item.call, arguments.values[-1]
         assert declaration.history is not None
-        completion = unclaimed_completion(declaration, work) if declaration.outbox else None
-        if work.claimed:
-            assert work.id is not None
-            assert work.source is not None
+        completion = unclaimed_completion(declaration, item) if declaration.outbox else None
+        if item.claimed:
+            assert item.id is not None
+            assert item.source is not None
             completion = Complete(
                 trigger=declaration.name,
-                id=work.id,
-                source=work.source,
-                token=work.token,
+                id=item.id,
+                source=item.source,
+                token=item.token,
                 outcome="done",
                 history_ttl=declaration.history_ttl,
             )
         try:
-            with recording(declaration.history, work, delivery, completion):
+            with history_transaction(declaration.history, item, delivery, completion):
                 self._call_and_send(call, arguments)
-                delivery.after_commit = get_ident(), lambda pending: call.send_after_commit(self._prepare(work.token, pending))
+                delivery.after_commit = get_ident(), lambda pending: call.send_after_commit(self._prepare(item.token, pending))
         finally:
             delivery.after_commit = None
-        if call.sequel is not None:
-            self._send(call.sequel, work.works)
+        if call.follow_up is not None:
+            self._send(call.follow_up, item.items)
 
-    def _delivery(self, work: WorkItem, session: Session | AsyncSession | None) -> Delivery:
+    def _delivery(self, item: WorkItem, session: Session | AsyncSession | None) -> Delivery:
         delivery = Delivery(
-            message=work.message,
+            message=item.message,
             trigger=self._declaration.name,
             status=Status.NEW,
-            attempt=work.attempt,
-            history_entry=work.entry,
-            fencing_token=work.fencing_token,
+            attempt=item.attempt,
+            history_entry=item.entry,
+            fencing_token=item.fencing_token,
             reply_rule=self._reply_rule,
         )
-        delivery.lent_session = session
+        delivery.handler_session = session
         return delivery

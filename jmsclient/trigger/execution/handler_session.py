@@ -26,12 +26,12 @@ from jmsclient.jms.sending.producer_core import ProducerCore
 from jmsclient.jms.session import Session
 from jmsclient.options import AcknowledgeMode
 
-BY_TRIGGER = "the trigger does this after the handler returns; raise an exception to roll the transaction back"
-NOT_LENT = (
+DONE_BY_TRIGGER = "the trigger does this after the handler returns; raise an exception to roll the transaction back"
+USED_OUTSIDE_HANDLER = (
     "this session is valid only until the handler returns and, for a plain function, only on its thread; "
     "elsewhere, send with a producer of your own connection"
 )
-NOBODY = -1
+NO_THREAD = -1
 """The id of no thread."""
 POLL_INTERVAL = 0.001
 
@@ -40,10 +40,10 @@ _RUN: ContextVar[object] = ContextVar("run")
 """Identifies a handler call. Tasks that the handler starts inherit the value, and keep it after the handler returns."""
 
 
-class LentGuard(SessionGuard):
+class HandlerSessionGuard(SessionGuard):
     """A session guard whose owner is the running handler, unless a listener has claimed the session for the dispatcher."""
 
-    _borrower = NOBODY
+    _handler_thread = NO_THREAD
     _listener_thread = 0
     _run: object = None
 
@@ -51,21 +51,21 @@ class LentGuard(SessionGuard):
     def owner(self) -> int:
         if self._listener_thread:
             return self._listener_thread
-        return self._borrower if _RUN.get(self._run) is self._run else NOBODY
+        return self._handler_thread if _RUN.get(self._run) is self._run else NO_THREAD
 
     @owner.setter
     def owner(self, thread: int) -> None:
         self._listener_thread = thread
 
-    def lend(self, thread: int) -> None:
+    def grant_access(self, thread: int) -> None:
         """Admit calls from the current context, on `thread` or, for 0, on any thread."""
         self._run = run = object()
         _RUN.set(run)
-        self._borrower = thread
+        self._handler_thread = thread
 
     def revoke(self) -> None:
         """Refuse all further calls."""
-        self._borrower = NOBODY
+        self._handler_thread = NO_THREAD
 
     def run(self, call: Callable[[], T]) -> T:
         """Check the owner again with the try-lock held, because the session may have been taken back in between."""
@@ -77,30 +77,30 @@ class LentGuard(SessionGuard):
         return super().run(checked)
 
     def owner_error(self) -> IllegalStateError:
-        return super().owner_error() if self._listener_thread else IllegalStateError(NOT_LENT)
+        return super().owner_error() if self._listener_thread else IllegalStateError(USED_OUTSIDE_HANDLER)
 
 
-class SessionLoan:
+class LaneSession:
     """A lane's transacted session, and the state of its loan to the current handler."""
 
     def __init__(self, connection: ConnectionCore) -> None:
-        self.guard = LentGuard(connection)
+        self.guard = HandlerSessionGuard(connection)
         self.core = SessionCore(connection, AcknowledgeMode.TRANSACTED, redelivery_delay=0.0, guard=self.guard)
         self.rollback_requested = False
         self._requested: Counter[object] = Counter()  # the current handler's producers, by destination and settings
-        self._left_open: WeakValueDictionary[object, ProducerCore] = WeakValueDictionary()  # the session holds the open ones
+        self._open_producers: WeakValueDictionary[object, ProducerCore] = WeakValueDictionary()  # the session holds the open ones
 
-    def lend(self, thread: int) -> None:
+    def grant_access(self, thread: int) -> None:
         """Lend the session to the handler that is called next in this context, on `thread` or, for 0, on any thread."""
         self._requested.clear()
-        self.guard.lend(thread)
+        self.guard.grant_access(thread)
 
-    def take_back(self, deadline: float | None) -> None:
+    def revoke_access(self, deadline: float | None) -> None:
         """Refuse further calls, and wait until `deadline` for a running one."""
         self.guard.revoke()
-        pause = SystemWakeup()
+        sleeper = SystemWakeup()
         while self.guard.active_thread and self.core.context.clock.remaining(deadline) != 0.0:
-            pause.wait(POLL_INTERVAL)
+            sleeper.wait(POLL_INTERVAL)
 
     def request_rollback(self) -> None:
         """Have the transaction rolled back after the handler returns."""
@@ -116,33 +116,33 @@ class SessionLoan:
         arguments = (None if destination is None else str(parse_destination(destination)), *settings.items())
         self._requested[arguments] += 1
         key = (arguments, self._requested[arguments])  # no handler gets one producer twice, because it may close either
-        producer = self._left_open.get(key)
+        producer = self._open_producers.get(key)
         if producer is None or producer.closed or producer.closing:
-            producer = self._left_open[key] = ProducerCore(self.core, destination, **settings)
+            producer = self._open_producers[key] = ProducerCore(self.core, destination, **settings)
         return producer
 
 
 class HandlerSession(Session):
     """The argument of a handler's `Session` parameter. The handler may send, receive and browse, and the trigger commits."""
 
-    def __init__(self, loan: SessionLoan, connection: ConnectionCore) -> None:
-        super().__init__(loan.core, Connection(connection))
-        self._loan = loan
+    def __init__(self, lane_session: LaneSession, connection: ConnectionCore) -> None:
+        super().__init__(lane_session.core, Connection(connection))
+        self._lane_session = lane_session
         self._producers: WeakValueDictionary[ProducerCore, MessageProducer] = WeakValueDictionary()
 
     def create_producer(self, destination: str | Destination | None = None, **settings: Any) -> MessageProducer:
         """Create a producer as `Session.create_producer` does, or reuse one that an earlier handler left open."""
-        core = self._loan.open_producer(destination, **settings)
+        core = self._lane_session.open_producer(destination, **settings)
         return self._producers.setdefault(core, MessageProducer(core))
 
     def commit(self) -> None:
         """Raise IllegalStateError, because the trigger commits."""
-        raise IllegalStateError(f"commit: {BY_TRIGGER}")
+        raise IllegalStateError(f"commit: {DONE_BY_TRIGGER}")
 
     def rollback(self) -> None:
         """Have the handler's work rolled back after it returns, and its message redelivered as New."""
-        self._loan.guard.run(self._loan.request_rollback)
+        self._lane_session.guard.run(self._lane_session.request_rollback)
 
     def close(self, timeout: Timeout = PER_CALL) -> None:
         """Raise IllegalStateError, because the session belongs to the trigger."""
-        raise IllegalStateError(f"close: {BY_TRIGGER}")
+        raise IllegalStateError(f"close: {DONE_BY_TRIGGER}")

@@ -22,14 +22,14 @@ from jmsclient.trigger.state.call_record import CallRecord
 
 LOOP_TIMEOUT = 0.25
 """Seconds after which an event loop that has not answered counts as blocked."""
-UNKNOWN = "an unknown line"
+UNKNOWN_LINE = "an unknown line"
 
 _EXECUTOR_FILE = inspect.getfile(HandlerExecutor)
 """The innermost frame in this file is the handler's caller. A dump of a thread's stack identifies frames only by file and name."""
 _AWAITED_ARGUMENT = awaited.__code__.co_varnames[0]
 """The variable that holds the handler's coroutine. `awaited` steps it with `send`, so it has no `cr_await` to follow."""
-_LIBRARY = os.path.join(os.path.dirname(os.path.dirname(os.path.dirname(__file__))), "")
-_INSTALLED = (_LIBRARY, sysconfig.get_path("stdlib"), sysconfig.get_path("purelib"))
+_LIBRARY_PATH = os.path.join(os.path.dirname(os.path.dirname(os.path.dirname(__file__))), "")
+_INSTALLED_PATHS = (_LIBRARY_PATH, sysconfig.get_path("stdlib"), sysconfig.get_path("purelib"))
 
 
 def source_lines(calls: Sequence[CallRecord]) -> list[str]:
@@ -42,25 +42,25 @@ def source_lines(calls: Sequence[CallRecord]) -> list[str]:
 def _task_stacks(tasks: Iterable[asyncio.Task[Any]]) -> dict[asyncio.Task[Any], list[FrameSummary]]:
     """Have each task's own loop read its stack. Leave out the tasks whose loop is blocked or closed."""
 
-    def read(task: asyncio.Task[Any], answer: Future[list[FrameSummary]]) -> None:
-        answer.set_result(list(_awaiting(task.get_coro())))
+    def read(task: asyncio.Task[Any], future: Future[list[FrameSummary]]) -> None:
+        future.set_result(list(_coroutine_frames(task.get_coro())))
 
     try:
-        here = asyncio.get_running_loop()
+        current_loop = asyncio.get_running_loop()
     except RuntimeError:
-        here = None
-    answers = {task: Future[list[FrameSummary]]() for task in tasks}
-    for task, answer in answers.items():
-        if task.get_loop() is here:
-            read(task, answer)
+        current_loop = None
+    futures = {task: Future[list[FrameSummary]]() for task in tasks}
+    for task, future in futures.items():
+        if task.get_loop() is current_loop:
+            read(task, future)
         else:
             with suppress(RuntimeError):  # the loop is closed
-                task.get_loop().call_soon_threadsafe(read, task, answer)
-    wait(answers.values(), LOOP_TIMEOUT)
-    return {task: answer.result() for task, answer in answers.items() if answer.done()}
+                task.get_loop().call_soon_threadsafe(read, task, future)
+    wait(futures.values(), LOOP_TIMEOUT)
+    return {task: future.result() for task, future in futures.items() if future.done()}
 
 
-def _awaiting(coroutine: Any) -> Iterator[FrameSummary]:
+def _coroutine_frames(coroutine: Any) -> Iterator[FrameSummary]:
     while (frame := getattr(coroutine, "cr_frame", None) or getattr(coroutine, "gi_frame", None)) is not None:
         yield FrameSummary(frame.f_code.co_filename, frame.f_lineno, frame.f_code.co_name, lookup_line=False)
         is_wrapper = frame.f_code is awaited.__code__
@@ -70,8 +70,12 @@ def _awaiting(coroutine: Any) -> Iterator[FrameSummary]:
 def _describe(stack: list[FrameSummary]) -> str:
     """Name the innermost frame of the application's own code, or the handler's if all its code is installed."""
     if not stack:
-        return UNKNOWN
+        return UNKNOWN_LINE
     stack = stack[max((depth for depth, frame in enumerate(stack) if frame.filename == _EXECUTOR_FILE), default=0) :]
-    own = [frame for frame in stack if not frame.filename.startswith(_INSTALLED)]
-    frame = own[-1] if own else next((one for one in stack if not one.filename.startswith(_LIBRARY)), stack[-1])
+    application_frames = [frame for frame in stack if not frame.filename.startswith(_INSTALLED_PATHS)]
+    frame = (
+        application_frames[-1]
+        if application_frames
+        else next((candidate for candidate in stack if not candidate.filename.startswith(_LIBRARY_PATH)), stack[-1])
+    )
     return f"{frame.name}() at {os.path.basename(frame.filename)}:{frame.lineno}"

@@ -19,7 +19,7 @@ from jmsclient.jms.sending.outgoing import overridden
 from jmsclient.trigger.declaration.joins import messages
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.delivery import PendingMessage
-from jmsclient.trigger.execution.batch import HandlerItem, Item
+from jmsclient.trigger.execution.batch import HandlerJob, Job
 from jmsclient.trigger.middleware import HandlerCall, Middleware
 from jmsclient.trigger.state.call_record import COMMITTED, RECORDED, CallRecord
 from jmsclient.trigger.state.publication import OutgoingMessage
@@ -33,7 +33,7 @@ Prepare = Callable[[str, PendingMessage], OutgoingMessage]
 class WorkCall(HandlerCall):
     """A `HandlerCall` with the work items that the built-in middleware needs."""
 
-    works: Sequence[WorkItem]
+    items: Sequence[WorkItem]
 
 
 class MiddlewareChain:
@@ -43,62 +43,62 @@ class MiddlewareChain:
         self,
         declaration: Declaration,
         middleware: Sequence[Middleware],
-        execute: Callable[[Item], None],
-        execute_async: Callable[[Item], Awaitable[None]],
+        execute: Callable[[Job], None],
+        execute_async: Callable[[Job], Awaitable[None]],
     ) -> None:
         self._declaration = declaration
-        self._hooks: list[Callable[[HandlerCall], Any]] = [one.around_handler for one in middleware]
+        self._hooks: list[Callable[[HandlerCall], Any]] = [layer.around_handler for layer in middleware]
         self._execute = execute
         self._execute_async = execute_async
 
-    def execute(self, item: Item) -> None:
-        if isinstance(item, ResolverCall):
-            self._execute(item)
+    def execute(self, job: Job) -> None:
+        if isinstance(job, ResolverCall):
+            self._execute(job)
             return
-        record, result = item.call, None
+        record, result = job.call, None
         try:
             with ExitStack() as stack:
-                call = self._describe(item, is_async=False)
+                call = self._describe(job, is_async=False)
                 for hook in self._hooks:
                     stack.enter_context(hook(call))
                     stack.push(partial(_fail_on_error, record))
-                self._execute(item)
+                self._execute(job)
                 if record.error is not None:
                     raise record.error
         except BaseException as error:  # noqa: BLE001  whatever application code raises is the result of the call
             result = error
         self._store(record, result)
 
-    async def execute_async(self, item: Item) -> None:
-        if isinstance(item, ResolverCall):
-            await self._execute_async(item)
+    async def execute_async(self, job: Job) -> None:
+        if isinstance(job, ResolverCall):
+            await self._execute_async(job)
             return
-        record, result = item.call, None
+        record, result = job.call, None
         try:
             async with AsyncExitStack() as stack:
-                call = self._describe(item, is_async=True)
+                call = self._describe(job, is_async=True)
                 for hook in self._hooks:
                     if isinstance(manager := hook(call), AbstractAsyncContextManager):
                         await stack.enter_async_context(manager)
                     else:
                         stack.enter_context(manager)
                     stack.push(partial(_fail_on_error, record))
-                await self._execute_async(item)
+                await self._execute_async(job)
                 if record.error is not None:
                     raise record.error
         except BaseException as error:  # noqa: BLE001  as above
             result = error
         self._store(record, result)
 
-    def _describe(self, item: HandlerItem, *, is_async: bool) -> WorkCall:
-        works = item.works
+    def _describe(self, job: HandlerJob, *, is_async: bool) -> WorkCall:
+        items = job.items
         return WorkCall(
             trigger=self._declaration.name,
             destination=self._declaration.destination,
-            messages=[message for work in works for message in messages(work.message)],
-            attempt=max(work.attempt for work in works),
+            messages=[message for item in items for message in messages(item.message)],
+            attempt=max(item.attempt for item in items),
             is_async=is_async,
-            works=works,
+            items=items,
         )
 
     def _store(self, record: CallRecord, result: BaseException | None) -> None:
@@ -121,7 +121,7 @@ def _fail_on_error(record: CallRecord, kind: object, error: BaseException | None
 
 def with_send_middleware(prepare: Prepare, middleware: Sequence[Middleware]) -> Prepare:
     """Wrap the preparation of each outgoing message. Nothing is sent before all are prepared, so an error here sends none."""
-    hooks = [one.around_send for one in middleware if type(one).around_send is not Middleware.around_send]
+    hooks = [layer.around_send for layer in middleware if type(layer).around_send is not Middleware.around_send]
 
     def wrapped(token: str, pending: PendingMessage) -> OutgoingMessage:
         writable = replace(pending, message=overridden(pending.message, {}, None, None, None))  # a forwarded one is read-only

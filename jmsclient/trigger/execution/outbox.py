@@ -10,8 +10,8 @@ from jmsclient.trigger.state.call_record import CallRecord
 from jmsclient.trigger.state.work_item import WorkItem
 
 
-def stage(key_of: OrderKeyFunction, call: CallRecord, works: Sequence[WorkItem]) -> None:
+def stage(key_of: OrderKeyFunction, call: CallRecord, items: Sequence[WorkItem]) -> None:
     """Give each outgoing message its row, under the `order_by` key of the message that it was sent for."""
-    keys = {work.token: key_of(work.arrival) for work in works}
+    keys = {item.token: key_of(item.arrival) for item in items}
     for message in call.outgoing:
         message.row = to_record(message.destination, message.content, keys[message.token])

@@ -27,7 +27,7 @@ from jmsclient.message import Message, PlainContent
 from jmsclient.message.copies import faithful_copy, keep_identity
 from jmsclient.transport.contract import NotAQueueError, Transport, TransportSession
 from jmsclient.trigger.delivery import PendingMessage
-from jmsclient.trigger.execution.send_queue import FIRST_DELAY, MAX_DELAY, ROOM_TIMEOUT, SEND_TIMEOUT, SendMode, SendQueue
+from jmsclient.trigger.execution.send_queue import ATTEMPT_TIMEOUT, FIRST_DELAY, MAX_DELAY, SEND_TIMEOUT, SendMode, SendQueue
 from jmsclient.trigger.execution.send_watch import SendWatch
 from jmsclient.trigger.execution.transaction import RolledBackError
 from jmsclient.trigger.state.call_record import SENDING, CallRecord
@@ -104,16 +104,16 @@ class Publisher:
             self._settings.resolve_reply_to(content)
         return OutgoingMessage(token, destination, content)
 
-    def send_later(self, call: CallRecord, works: Sequence[WorkItem]) -> None:
+    def send_later(self, call: CallRecord, items: Sequence[WorkItem]) -> None:
         """Leave the call's messages for the pipeline to submit. Never blocks."""
         call.publication = self._publication(call)
 
-    def send_and_wait(self, call: CallRecord, works: Sequence[WorkItem]) -> None:
+    def send_and_wait(self, call: CallRecord, items: Sequence[WorkItem]) -> None:
         """Send from inside a history transaction, which must not stay open for a whole outage.
 
         Raises SendInDoubtError, or the broker's error if it refuses all messages permanently."""
-        if call.is_sequel:  # the transaction has ended
-            self.send_later(call, works)
+        if call.is_follow_up:  # the transaction has ended
+            self.send_later(call, items)
             return
         publication, done = self._publication(call), self._clock.wakeup()
         call.advance(SENDING)
@@ -126,7 +126,7 @@ class Publisher:
         if publication.error is not None:
             raise publication.error
 
-    def send_in_transaction(self, senders: SenderCache, call: CallRecord, works: Sequence[WorkItem]) -> None:
+    def send_in_transaction(self, senders: SenderCache, call: CallRecord, items: Sequence[WorkItem]) -> None:
         """Send on a transacted session. Raises what `Sender.send` does, and TransactionRolledBackError for an outage.
 
         Raises RolledBackError if only some messages of a batch cause a refusal. These fail, and the others are redelivered."""
@@ -139,10 +139,10 @@ class Publisher:
                         span.inject(part.contents)
                     self._send_when_resumed(senders, part, call)
             except JmsClientError as error:
-                refused = self._find_refused(senders, part) if len(works) > 1 and is_permanent(error) else {}
-                if refused is not None and len(refused) in (0, len(works)):
+                refused = self._find_refused(senders, part) if len(items) > 1 and is_permanent(error) else {}
+                if refused is not None and len(refused) in (0, len(items)):
                     raise
-                call.failed_alone = {**call.failed_alone, **(refused or {})}
+                call.message_errors = {**call.message_errors, **(refused or {})}
                 raise RolledBackError(f"a send for another message of its batch was refused: {error}") from error
 
     def _send_when_resumed(self, senders: SenderCache, part: PublicationPart, call: CallRecord) -> None:
@@ -167,7 +167,7 @@ class Publisher:
         refused: dict[str, BaseException] = {}
         for token, messages in groupby(part.messages, lambda message: message.token):
             try:
-                senders.send(part.destination, [message.content for message in messages], self._clock.deadline(ROOM_TIMEOUT))
+                senders.send(part.destination, [message.content for message in messages], self._clock.deadline(ATTEMPT_TIMEOUT))
             except JmsClientError as error:
                 if not is_permanent(error):
                     return refused or None
@@ -177,7 +177,7 @@ class Publisher:
     def _publication(self, call: CallRecord) -> Publication:
         """Start the send spans in the handler's context. The send queue ends them."""
         publication = Publication(call.outgoing)
-        publication.doubted = call.is_sequel  # a refusal parks it, because the handler's work has committed
+        publication.maybe_sent = call.is_follow_up  # a refusal parks it, because the handler's work has committed
         if (tracer := instruments.tracer) is not None:
             for part in publication.parts:
                 part.span = tracer.sending(self._transport.peer, part.destination)

@@ -25,7 +25,7 @@ from jmsclient.trigger.state.publication import Publication, SendInDoubtError, S
 
 MAX_THREADS = 4
 """Concurrent sends, each on its own session. Retries never take the last one."""
-ROOM_TIMEOUT = 0.5
+ATTEMPT_TIMEOUT = 0.5
 """Seconds that one attempt waits for credit or a connection before it yields its thread."""
 SEND_TIMEOUT = 30.0
 FIRST_DELAY, MAX_DELAY = 0.02, 1.0
@@ -109,17 +109,19 @@ class SendQueue:
         """Start no further attempt. An attempt in flight ends when its session is closed."""
         with self._lock:
             self._closed = True
-            left = tuple(one for backlog in self._backlogs.values() for one in (*backlog.sending, *backlog.waiting))
+            remaining = tuple(
+                publication for backlog in self._backlogs.values() for publication in (*backlog.sending, *backlog.waiting)
+            )
             idle, self._idle = self._idle, []
         for wakeup in idle:
             wakeup.wake()
-        self.withdraw(left, force=True)
-        if not left:
+        self.withdraw(remaining, force=True)
+        if not remaining:
             for thread in self._threads:
-                thread.join(ROOM_TIMEOUT)
+                thread.join(ATTEMPT_TIMEOUT)
 
     def _run(self) -> None:
-        timer, rest = self._clock.wakeup(), SystemWakeup()  # idleness is real time, so a test's clock sees no waiter
+        timer, idle_wakeup = self._clock.wakeup(), SystemWakeup()  # idleness is real time, so a test's clock sees no waiter
         wakeup = timer
         while True:
             mode = self._mode()
@@ -128,10 +130,10 @@ class SendQueue:
                     return
                 if wakeup in self._idle:
                     self._idle.remove(wakeup)
-                backlog = self._next()
+                backlog = self._next_backlog()
                 delay = None if backlog is None else self._clock.remaining(backlog.retry_at)
                 if backlog is None or delay:
-                    backlog, wakeup = None, timer if delay else rest
+                    backlog, wakeup = None, timer if delay else idle_wakeup
                     self._idle.append(wakeup)
                 else:
                     _begin_attempt(backlog, mode)
@@ -140,7 +142,7 @@ class SendQueue:
                 self._attempt(backlog, mode)
             elif delay:
                 timer.wait(delay)
-            elif not rest.wait(IDLE_TIMEOUT) and self._retire(rest):
+            elif not idle_wakeup.wait(IDLE_TIMEOUT) and self._retire(idle_wakeup):
                 return
 
     def _retire(self, wakeup: Wakeup) -> bool:
@@ -153,9 +155,9 @@ class SendQueue:
         return True
 
     def _attempt(self, backlog: SendBacklog, mode: SendMode) -> None:
-        contents = [message.content for one in backlog.sending for message in one.attempted]
+        contents = [message.content for publication in backlog.sending for message in publication.attempted]
         slow_to_open = isinstance(backlog.error, RequestTimeoutError)  # reopening a sender counts against the same deadline
-        deadline = self._clock.deadline(SEND_TIMEOUT if slow_to_open else ROOM_TIMEOUT)
+        deadline = self._clock.deadline(SEND_TIMEOUT if slow_to_open else ATTEMPT_TIMEOUT)
         atomic = mode is SendMode.ATOMIC and len(contents) > len(backlog.sending)
         error = None
         try:
@@ -163,7 +165,7 @@ class SendQueue:
         except BaseException as failure:  # noqa: BLE001  becomes the result of the publications
             error = failure
         with self._lock:
-            warn = self._record(backlog, error) and not backlog.warned
+            warn = self._record_result(backlog, error) and not backlog.warned
             backlog.warned |= warn
         if warn:
             self.warn_of_delay(backlog.destination, error)
@@ -175,15 +177,15 @@ class SendQueue:
 
     # -- under the lock ---------------------------------------------------------------------------------------------
 
-    def _next(self) -> SendBacklog | None:
+    def _next_backlog(self) -> SendBacklog | None:
         """Return the backlog that is due first, among those that a thread may take."""
         backlogs = self._backlogs.values()
-        may_retry = sum([one.error is not None for one in backlogs if one.sending]) < MAX_THREADS - 1
-        free = [one for one in backlogs if not one.sending and (may_retry or one.error is None)]
-        return min(free, key=lambda one: one.retry_at, default=None)
+        may_retry = sum([backlog.error is not None for backlog in backlogs if backlog.sending]) < MAX_THREADS - 1
+        available = [backlog for backlog in backlogs if not backlog.sending and (may_retry or backlog.error is None)]
+        return min(available, key=lambda backlog: backlog.retry_at, default=None)
 
     def _wake(self) -> None:
-        if self._closed or self._next() is None:
+        if self._closed or self._next_backlog() is None:
             return
         if self._idle:
             self._idle.pop().wake()
@@ -204,38 +206,38 @@ class SendQueue:
                 backlog = self._backlogs[destination.route] = SendBacklog(destination, retry_at=self._clock.monotonic())
             backlog.waiting.append(publication)
 
-    def _record(self, backlog: SendBacklog, error: BaseException | None) -> bool:
+    def _record_result(self, backlog: SendBacklog, error: BaseException | None) -> bool:
         """Apply the result of an attempt. Return whether the destination is blocked."""
         batch, backlog.sending = backlog.sending, []
         confirmed, in_doubt = (set(error.confirmed), set(error.in_doubt)) if isinstance(error, SendError) else (set(), set())
-        again = []
+        to_retry = []
         for publication in batch:
             if publication.on_done is None:  # withdrawn by force
                 continue
-            left = publication.confirm(None if error is None else confirmed)
-            if error is None or not left:
+            unconfirmed = publication.confirm(None if error is None else confirmed)
+            if error is None or not unconfirmed:
                 self._enqueue(publication)
                 continue
-            unknown = any(one.content.message_id in in_doubt for one in left)
+            is_in_doubt = any(message.content.message_id in in_doubt for message in unconfirmed)
             shared = len(batch) > 1 or publication.attempted[0].token != publication.attempted[-1].token
-            if not self._retries(publication, error, in_doubt=unknown, shared=shared):
+            if not self._retry_or_finish(publication, error, in_doubt=is_in_doubt, shared=shared):
                 continue
             if publication.parts[0].destination.route == backlog.destination.route:
-                again.append(publication)
+                to_retry.append(publication)
             else:  # the refused messages were its last for this destination
                 self._enqueue(publication)
-        backlog.waiting[:0] = again
-        blocked = bool(again) and error is not None and not is_permanent(error)
+        backlog.waiting[:0] = to_retry
+        blocked = bool(to_retry) and error is not None and not is_permanent(error)
         backlog.error = error if blocked else None
         backlog.delay = next_delay(backlog.delay, FIRST_DELAY, MAX_DELAY) if blocked and not confirmed else 0.0
         backlog.retry_at = self._clock.monotonic() + backlog.delay
         self._drop_if_empty(backlog)
         return blocked
 
-    def _retries(self, publication: Publication, error: BaseException, *, in_doubt: bool, shared: bool) -> bool:
+    def _retry_or_finish(self, publication: Publication, error: BaseException, *, in_doubt: bool, shared: bool) -> bool:
         """Return True if the publication gets another attempt, and otherwise end it."""
         permanent = is_permanent(error)
-        publication.doubted |= in_doubt
+        publication.maybe_sent |= in_doubt
         if not isinstance(error, JmsClientError):  # a bug in a backend, or a simulated crash
             _finish(publication, error)
         elif in_doubt and not publication.repeatable:
@@ -243,7 +245,7 @@ class SendQueue:
         elif publication.withdrawn:
             _give_up(publication, SendWithdrawnError, error)
         elif permanent and shared:
-            publication.alone = True
+            publication.one_at_a_time = True
         elif permanent:
             _refuse(publication, error)
         elif self._refused_too_long(publication, error):
@@ -266,7 +268,7 @@ class SendQueue:
 
 def _begin_attempt(backlog: SendBacklog, mode: SendMode) -> None:
     """Choose the waiting publications that the next attempt sends."""
-    count = 1 if backlog.waiting[0].alone else len(backlog.waiting)
+    count = 1 if backlog.waiting[0].one_at_a_time else len(backlog.waiting)
     backlog.sending, backlog.waiting = backlog.waiting[:count], backlog.waiting[count:]
     for publication in backlog.sending:
         publication.attempt(singly=mode is SendMode.SINGLY)

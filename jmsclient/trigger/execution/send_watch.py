@@ -15,7 +15,7 @@ from jmsclient.errors import ConnectionLostError, SendError
 from jmsclient.events import emit
 from jmsclient.jms.sending.send_errors import is_permanent
 
-LINGER = 10.0
+STANDSTILL_TTL = 10.0
 """Seconds for which a standstill outlasts a failed attempt. If no other attempt follows, nothing waits any more."""
 
 
@@ -60,7 +60,7 @@ class SendWatch:
         self._end(address)
 
     def _failed(self, address: str, wait: _Wait, error: BaseException) -> None:
-        wait.standstill.cause, wait.expires = f"cannot send to {address}: {error}", self._clock.monotonic() + LINGER
+        wait.standstill.cause, wait.expires = f"cannot send to {address}: {error}", self._clock.monotonic() + STANDSTILL_TTL
         unconfirmed = isinstance(error, SendError) and error.in_doubt and not isinstance(error.__cause__, ConnectionLostError)
         if unconfirmed and not wait.logged:  # the retry or the reconnect logs other errors
             wait.logged = True

@@ -20,7 +20,7 @@ from typing import Any
 from jmsclient.concurrency.event_loops import ApplicationLoop, PrivateLoop
 from jmsclient.errors import IllegalStateError
 from jmsclient.system.fork import awaited
-from jmsclient.trigger.execution.batch import Item
+from jmsclient.trigger.execution.batch import Job
 from jmsclient.trigger.execution.call_chain import CallChain
 from jmsclient.trigger.state.call_record import CANCELLED, FAILED
 from jmsclient.trigger.state.work_item import ResolverCall
@@ -33,15 +33,15 @@ class HandlerLoop:
     def __init__(
         self,
         name: str,
-        number: int,
+        concurrency: int,
         chain: CallChain,
-        done: Callable[[Item], None],
+        done: Callable[[Job], None],
         loop: ApplicationLoop | None = None,
     ) -> None:
         self._chain = chain
         self._done = done
-        self._room = asyncio.Semaphore(number)
-        self._tasks: dict[asyncio.Task[None], Item] = {}  # the loop itself holds tasks weakly
+        self._slots = asyncio.Semaphore(concurrency)
+        self._tasks: dict[asyncio.Task[None], Job] = {}  # the loop itself holds tasks weakly
         self._task_name = f"jmsclient-{name}-handler"
         self._started = 0
         self._ended = 0
@@ -54,7 +54,7 @@ class HandlerLoop:
         return self._started - self._ended
 
     @property
-    def inside(self) -> bool:
+    def owns_current_thread(self) -> bool:
         """True on the loop's thread."""
         return threading.current_thread() is self._loop.thread
 
@@ -62,10 +62,10 @@ class HandlerLoop:
         if isinstance(self._loop, PrivateLoop):
             self._loop.thread.start()
 
-    def start(self, items: Sequence[Item]) -> None:
+    def start(self, jobs: Sequence[Job]) -> None:
         """Raises IllegalStateError where the loop is closed."""
-        self._started += len(items)
-        self._loop.call_soon(partial(self._begin, items))
+        self._started += len(jobs)
+        self._loop.call_soon(partial(self._begin, jobs))
 
     def cancel(self) -> None:
         self._cancelled = True
@@ -78,13 +78,13 @@ class HandlerLoop:
         if isinstance(self._loop, PrivateLoop):
             self._loop.stop(timeout)
 
-    def run_from_thread(self, called: Awaitable[object]) -> None:
+    def run_from_thread(self, awaitable: Awaitable[object]) -> None:
         """Run the awaitable that a plain decorator returned, in the calling thread's context, and wait for it."""
         context, result = contextvars.copy_context(), Future[None]()
 
         async def run() -> None:
             try:
-                await (awaited(called) if asyncio.iscoroutine(called) else called)
+                await (awaited(awaitable) if asyncio.iscoroutine(awaitable) else awaitable)
                 result.set_result(None)
             except BaseException as error:  # noqa: BLE001  raised on the calling thread
                 result.set_exception(error)
@@ -93,49 +93,49 @@ class HandlerLoop:
         self._loop.call_soon(lambda: tasks.append(asyncio.create_task(run(), name=self._task_name, context=context)))
         result.result()
 
-    async def off_loop(self, call: Callable[..., None], *arguments: Any, to_the_end: bool = False) -> None:
+    async def off_loop(self, call: Callable[..., None], *arguments: Any, uninterruptible: bool = False) -> None:
         """Make a call that blocks, such as a commit, on the sender's thread. The call goes on whoever cancels the task, and decides
         what becomes of the message; so only the end of the grace period ends the wait for it.
 
-        A rollback is waited for `to_the_end`: once the work is back, the pipeline may commit whatever the session still holds."""
+        A rollback is waited for `uninterruptible`: once the work is back, the pipeline may commit whatever the session still holds."""
         in_context = contextvars.copy_context().run
-        called = self._sender.submit(in_context, call, *arguments)
+        future = self._sender.submit(in_context, call, *arguments)
         while True:
             try:
-                return await asyncio.wrap_future(called)  # a shield around it would cost each call another turn of the loop
+                return await asyncio.wrap_future(future)  # a shield around it would cost each call another turn of the loop
             except asyncio.CancelledError:
-                if self._cancelled and not to_the_end:
+                if self._cancelled and not uninterruptible:
                     raise
-                if called.cancel():  # the call had not begun, so the cancellation has withdrawn it
-                    called = self._sender.submit(in_context, call, *arguments)
+                if future.cancel():  # the call had not begun, so the cancellation has withdrawn it
+                    future = self._sender.submit(in_context, call, *arguments)
 
-    def _begin(self, items: Sequence[Item]) -> None:
+    def _begin(self, jobs: Sequence[Job]) -> None:
         loop = asyncio.get_running_loop()
-        for item in items:
-            task = loop.create_task(self._one(item), name=self._task_name)
-            self._tasks[task] = item
+        for job in jobs:
+            task = loop.create_task(self._run_job(job), name=self._task_name)
+            self._tasks[task] = job
             task.add_done_callback(self._end)
 
-    async def _one(self, item: Item) -> None:
-        async with self._room:
+    async def _run_job(self, job: Job) -> None:
+        async with self._slots:
             if self._cancelled:  # the loop was blocked for the whole grace period, and the message may be another worker's by now
                 raise asyncio.CancelledError
-            await self._chain.execute_async(item)
+            await self._chain.execute_async(job)
 
     def _end(self, task: asyncio.Task[None]) -> None:
         """Hand the work back. This is a callback, because a task that is cancelled before its first step runs none of its code."""
-        item = self._tasks.pop(task)
+        job = self._tasks.pop(task)
         escaped = asyncio.CancelledError() if task.cancelled() else task.exception()
-        if isinstance(item, ResolverCall):
-            error = item.error = item.error or escaped
-            item.interrupted = self._is_interruption(error, task)
+        if isinstance(job, ResolverCall):
+            error = job.error = job.error or escaped
+            job.interrupted = self._is_interruption(error, task)
         else:
             if escaped is not None:
-                item.call.fail(escaped)
-            error = item.call.error
-            if item.call.state is FAILED and self._is_interruption(error, task):
-                item.call.advance(CANCELLED)
-        self._done(item)  # first: a stop that finds no handler active must find what they have left
+                job.call.fail(escaped)
+            error = job.call.error
+            if job.call.state is FAILED and self._is_interruption(error, task):
+                job.call.advance(CANCELLED)
+        self._done(job)  # first: a stop that finds no handler active must find what they have left
         self._ended += 1
         if isinstance(error, KeyboardInterrupt) and self._is_interruption(error, task):
             raise error  # it struck the handler by chance, and is meant for the application

@@ -89,10 +89,12 @@ def _waits_for_thread(coroutine: object) -> bool:
 
     The attributes of `self` count only in the innermost one: further out, an object's threads have other purposes."""
     frames = list(_frames(coroutine))
-    held = [frame.f_locals.get(name) for frame in frames for name in (*frame.f_code.co_varnames, *frame.f_code.co_cellvars)]
+    values = [frame.f_locals.get(name) for frame in frames for name in (*frame.f_code.co_varnames, *frame.f_code.co_cellvars)]
     if frames and not frames[-1].f_globals.get("__name__", "").startswith("jmsclient."):  # its threads serve the connection
-        held += getattr(frames[-1].f_locals.get("self"), "__dict__", {}).values()
-    threads: list[Any] = [one for one in held if issubclass(type(one), threading.Thread)]  # isinstance would evaluate a lazy proxy
+        values += getattr(frames[-1].f_locals.get("self"), "__dict__", {}).values()
+    threads: list[Any] = [
+        value for value in values if issubclass(type(value), threading.Thread)
+    ]  # isinstance would evaluate a lazy proxy
     return any(thread.is_alive() and thread is not threading.current_thread() for thread in threads)
 
 
@@ -104,4 +106,4 @@ def _frames(awaitable: object) -> Iterator[FrameType]:
             if frame is not None:
                 yield frame
         else:  # what `__await__` and `anext` return has no attribute for the coroutine inside
-            awaitable = next((one for one in gc.get_referents(awaitable) if type(one) in _FRAME_AND_AWAITED), None)
+            awaitable = next((referent for referent in gc.get_referents(awaitable) if type(referent) in _FRAME_AND_AWAITED), None)

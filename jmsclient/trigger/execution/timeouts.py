@@ -23,7 +23,7 @@ from jmsclient.clock import Clock
 from jmsclient.errors import HandlerTimeoutError, JmsClientError
 from jmsclient.events import emit
 from jmsclient.system.fork import awaited
-from jmsclient.trigger.execution.batch import HandlerItem, Item
+from jmsclient.trigger.execution.batch import HandlerJob, Job
 from jmsclient.trigger.execution.thread_jobs import tracking_thread_jobs
 from jmsclient.trigger.execution.thread_stacks import thread_stacks
 from jmsclient.trigger.execution.transaction import HandlerTransaction
@@ -79,7 +79,7 @@ class HandlerTimeout:
         self._stopped = False
 
     @property
-    def inside(self) -> bool:
+    def owns_current_thread(self) -> bool:
         """Whether the current thread runs this lane's handler."""
         thread = threading.current_thread()
         return isinstance(thread, CallThread) and thread.idle is self._idle
@@ -91,31 +91,31 @@ class HandlerTimeout:
             thread.calls.put(None)
             thread.join(timeout)
 
-    def execute(self, execute: Callable[[Item], None], item: Item) -> None:
-        """Run `execute(item)` on another thread, and wait until it returns or is abandoned."""
-        if isinstance(item, ResolverCall):
-            execute(item)
+    def execute(self, execute: Callable[[Job], None], job: Job) -> None:
+        """Run `execute(job)` on another thread, and wait until it returns or is abandoned."""
+        if isinstance(job, ResolverCall):
+            execute(job)
             return
         done = self._clock.wakeup()
 
         def call() -> None:
             try:
-                execute(item)
+                execute(job)
             except BaseException as error:  # noqa: BLE001  the waiting thread must not take this for a success
-                item.call.fail(error)
+                job.call.fail(error)
             done.wake()
 
         thread = self._idle_thread()
         if thread is None:
             thread = CallThread(f"jmsclient-{self._trigger}-handler-timed", self._idle)
             thread.start()
-        deadline = self._stuck.deadlines[item] = self._clock.monotonic() + self._seconds
+        deadline = self._stuck.deadlines[job] = self._clock.monotonic() + self._seconds
         thread.calls.put(call)
         try:
             if not done.wait(self._clock.remaining(deadline)):
                 error = HandlerAbandonedError(self._text).with_traceback(_traceback_of(thread))
-                if item.call.fail(error, state=ABANDONED):
-                    self._stuck.abandoned[thread] = item.works
+                if job.call.fail(error, state=ABANDONED):
+                    self._stuck.abandoned[thread] = job.items
                     thread.calls.put(partial(self._returned_late, thread))
                     thread.calls.put(None)
                     if self._transaction is not None:
@@ -123,50 +123,50 @@ class HandlerTimeout:
                     return
                 done.wait()  # sends and commits have their own timeouts
         finally:
-            del self._stuck.deadlines[item]
+            del self._stuck.deadlines[job]
         self._idle.append(thread)
         if self._stopped:
             self.stop(0.0)
 
-    async def execute_async(self, execute: Callable[[Item], Awaitable[None]], item: Item) -> None:
-        """Run `execute(item)`, and let the liveness check notice if it blocks the loop or ignores its cancellation."""
-        if not isinstance(item, ResolverCall):
-            self._stuck.deadlines[item] = self._clock.monotonic() + self._seconds
+    async def execute_async(self, execute: Callable[[Job], Awaitable[None]], job: Job) -> None:
+        """Run `execute(job)`, and let the liveness check notice if it blocks the loop or ignores its cancellation."""
+        if not isinstance(job, ResolverCall):
+            self._stuck.deadlines[job] = self._clock.monotonic() + self._seconds
         try:
-            await execute(item)
+            await execute(job)
         finally:
-            self._stuck.deadlines.pop(item, None)
+            self._stuck.deadlines.pop(job, None)
 
-    async def wait_for(self, called: Coroutine[Any, Any, object], item: HandlerItem) -> None:
+    async def wait_for(self, coroutine: Coroutine[Any, Any, object], job: HandlerJob) -> None:
         """Await an async handler. Raises HandlerTimeoutError after cancelling it.
 
         A cancellation does not stop a thread, so the call is abandoned if the handler has left a job on one."""
         loop, limit = asyncio.get_running_loop(), asyncio.timeout(None)
         deadline = self._clock.monotonic() + self._seconds
         handle: asyncio.TimerHandle
-        left_running = False
+        has_running_thread = False
 
         def check() -> None:
-            nonlocal handle, left_running
-            if (left := deadline - self._clock.monotonic()) > 0:
-                handle = loop.call_later(min(left, CLOCK_INTERVAL), check)
+            nonlocal handle, has_running_thread
+            if (remaining := deadline - self._clock.monotonic()) > 0:
+                handle = loop.call_later(min(remaining, CLOCK_INTERVAL), check)
             else:
                 limit.reschedule(loop.time())
-                left_running = jobs.are_running()
+                has_running_thread = thread_jobs.are_running()
 
         handle = loop.call_later(min(self._seconds, CLOCK_INTERVAL), check)
         try:
-            with tracking_thread_jobs(loop, called) as jobs:
+            with tracking_thread_jobs(loop, coroutine) as thread_jobs:
                 async with limit:
-                    await awaited(called)
+                    await awaited(coroutine)
         except Exception as error:
             if not limit.expired():
                 raise
             waited_at = (error.__cause__ or error).__traceback__  # that of the cancellation
-            if left_running or jobs.are_running():
+            if has_running_thread or thread_jobs.are_running():
                 text = f"{self._text}, and a blocking call that it started may still take effect"
                 abandoned = HandlerAbandonedError(text).with_traceback(waited_at)
-                item.call.fail(abandoned, state=ABANDONED)
+                job.call.fail(abandoned, state=ABANDONED)
                 raise abandoned from None
             if isinstance(error, TimeoutError):
                 raise HandlerTimeoutError(self._text).with_traceback(waited_at) from None
@@ -181,9 +181,9 @@ class HandlerTimeout:
             return None
 
     def _returned_late(self, thread: CallThread) -> None:
-        for work in self._stuck.abandoned.pop(thread):
-            text = f"trigger {self._trigger!r}: the handler of message {work.id} ended after its timeout; its sends are dropped"
-            emit("trigger", "handler_ended_late", text, level=logging.WARNING, trigger=self._trigger, id=work.id)
+        for item in self._stuck.abandoned.pop(thread):
+            text = f"trigger {self._trigger!r}: the handler of message {item.id} ended after its timeout; its sends are dropped"
+            emit("trigger", "handler_ended_late", text, level=logging.WARNING, trigger=self._trigger, id=item.id)
 
 
 def _traceback_of(thread: threading.Thread) -> TracebackType | None:

@@ -1,7 +1,7 @@
 """The transactions around a handler call: the broker's and the history's.
 
 `HandlerTransaction` commits a transacted handler's sends with the acknowledgement of its message, or rolls back if it raises.
-The lane owns the session and lends it to the handler. `recording` commits a handler's database changes with the history's
+The lane owns the session and lends it to the handler. `history_transaction` commits a handler's database changes with the history's
 `completed` entry, on the handler's thread.
 
 Rules: TR-36, TR-37, TR-62.
@@ -35,11 +35,11 @@ from jmsclient.jms.session import Session
 from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.transport.contract import ACCEPT, Transport
 from jmsclient.trigger.delivery import Delivery
-from jmsclient.trigger.execution.handler_session import HandlerSession, SessionLoan
+from jmsclient.trigger.execution.handler_session import HandlerSession, LaneSession
 from jmsclient.trigger.state.call_record import COMMITTED, COMMITTING, RECORDED, CallPhase
 from jmsclient.trigger.state.work_item import WorkItem
 
-CLOSED_BEFORE = "the trigger was disabled or stopped before the commit"
+CLOSED_BEFORE_COMMIT = "the trigger was disabled or stopped before the commit"
 
 
 class UnrecordedError(JmsClientError):
@@ -52,24 +52,26 @@ class UnrecordedError(JmsClientError):
 
 
 @contextmanager
-def recording(history: DocumentHistory, work: WorkItem, delivery: Delivery, completion: Complete | None) -> Iterator[None]:
+def history_transaction(
+    history: DocumentHistory, item: WorkItem, delivery: Delivery, completion: Complete | None
+) -> Iterator[None]:
     """Have the handler run inside this. `completion` None: there is no claim, and only the effects commit. What the handler
     raises passes; raises UnrecordedError for what the history raises."""
-    call = work.call
-    own: BaseException | None = None
+    call = item.call
+    handler_error: BaseException | None = None
     try:
         with history.transaction(completion) as transaction:
             delivery.transaction = transaction
             try:
                 yield
             except BaseException as error:
-                own = error
+                handler_error = error
                 raise
             call.advance(COMMITTING)
             if completion is not None:
-                completion.outgoing = work.outgoing
+                completion.outgoing = item.outgoing
     except BaseException as error:
-        if error is own:
+        if error is handler_error:
             raise
         failure = _unrecorded(error)
         call.fail(failure, CallPhase.TRANSACTION)
@@ -91,7 +93,7 @@ class RolledBackError(IllegalStateError):
 
 
 class HandlerTransaction:
-    """A lane's transactions, one at a time. `commit` and `failed` are called where the handler ran, `settle_now` by the
+    """A lane's transactions, one at a time. `commit` and `failed` are called where the handler ran, `commit_settlements` by the
     pipeline while no handler runs; never two at once."""
 
     def __init__(
@@ -102,32 +104,32 @@ class HandlerTransaction:
         self._connection = ConnectionCore.borrow(transport, name, clock, request_timeout)
         self._connection.destination_settings = settings
         try:
-            self.loan = SessionLoan(self._connection)
+            self.lane_session = LaneSession(self._connection)
         except BaseException:
             self._connection.background.stop()
             raise
-        self.session = self.loan.core
+        self.session = self.lane_session.core
         self.transport_session = self.session.transport_session
-        self._handler_session = HandlerSession(self.loan, self._connection)
-        self._ended = False  # by a commit that failed
+        self._handler_session = HandlerSession(self.lane_session, self._connection)
+        self._commit_failed = False  # by a commit that failed
         self._closed = False
 
-    def lend(self, *, to_one_thread: bool) -> Session | AsyncSession:
+    def grant_access(self, *, current_thread_only: bool) -> Session | AsyncSession:
         """The session, for the handler that is called next; by its thread, and only on that if so asked."""
-        self.loan.lend(get_ident() if to_one_thread else 0)
+        self.lane_session.grant_access(get_ident() if current_thread_only else 0)
         return self._handler_session
 
-    def returned(self) -> None:
+    def on_handler_return(self) -> None:
         """An `async def` handler has returned or raised; called on its loop, before any other task has a turn."""
 
     def wait_for_sends(self) -> None:
         """Wait for the sends that the handler left under way, which only a handler with an `aio.Session` can do."""
 
-    def take_back(self) -> None:
+    def revoke_access(self) -> None:
         """The handler has ended, or is not called after all."""
-        self.loan.take_back(self._clock.deadline(self._timeout))
+        self.lane_session.revoke_access(self._clock.deadline(self._timeout))
 
-    def waits(self) -> bool:
+    def is_in_session_call(self) -> bool:
         """Return whether a running call is inside its session, and not in the handler's own code."""
         return bool(self.session.guard.active_thread)
 
@@ -151,29 +153,29 @@ class HandlerTransaction:
         rolled_back.__cause__ = error
         return rolled_back
 
-    def commit(self, works: Sequence[WorkItem]) -> None:
+    def commit(self, items: Sequence[WorkItem]) -> None:
         """Accept these, and commit all that was sent. Raises RolledBackError where the handler asked for that (nothing is accepted
         then), TransactionRolledBackError where the provider did it (it has the messages back), TransactionInDoubtError."""
-        self.take_back()
-        if self.loan.rollback_requested:
+        self.revoke_access()
+        if self.lane_session.rollback_requested:
             raise RolledBackError("the handler rolled its transaction back")
         try:
-            self._accept_and_commit(works)
+            self._accept_and_commit(items)
         except IllegalStateError as error:
             if self._closed:
-                raise TransactionRolledBackError(f"{CLOSED_BEFORE}: {error}") from error
+                raise TransactionRolledBackError(f"{CLOSED_BEFORE_COMMIT}: {error}") from error
             raise
 
-    def _accept_and_commit(self, works: Sequence[WorkItem]) -> None:
-        for work in works:
-            if work.parked is None:  # a parked copy is the history's
-                self.transport_session.enlist(work.arrival)
-                work.arrival.receiver.settle((work.arrival,), ACCEPT)
-        self._ended = True
+    def _accept_and_commit(self, items: Sequence[WorkItem]) -> None:
+        for item in items:
+            if item.parked is None:  # a parked copy is the history's
+                self.transport_session.enlist(item.arrival)
+                item.arrival.receiver.settle((item.arrival,), ACCEPT)
+        self._commit_failed = True
         self._commit()
-        self._ended = False
+        self._commit_failed = False
 
-    def settle_now(self) -> None:
+    def commit_settlements(self) -> None:
         """Commit what was accepted without a handler: Duplicates, parked and dead-lettered messages. Where that fails they come
         again, and are what they were."""
         try:
@@ -192,9 +194,9 @@ class HandlerTransaction:
     def failed(self, error: BaseException) -> None:
         """The handler raised, or its commit did: undo what it sent and received, unless the provider has or nobody knows. The
         message itself is not in the transaction then."""
-        self.take_back()
-        self.loan.rollback_requested = False
-        ended, self._ended = self._ended, False
+        self.revoke_access()
+        self.lane_session.rollback_requested = False
+        ended, self._commit_failed = self._commit_failed, False
         if self._closed:
             return  # its close has undone it
         if ended and isinstance(error, TransactionRolledBackError | TransactionInDoubtError):
@@ -206,7 +208,7 @@ class HandlerTransaction:
 
     def abandon(self, error: BaseException) -> None:
         """Roll back while a timed-out handler still runs. Closing the consumers ends a `receive` that it may be blocked in."""
-        self.loan.take_back(self._clock.monotonic())
+        self.lane_session.revoke_access(self._clock.monotonic())
         for consumer in self.session.consumers:
             with suppress(JmsClientError):  # the rollback reports a lost connection
                 consumer.close(timeout=self._timeout)

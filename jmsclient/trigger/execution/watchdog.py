@@ -13,10 +13,10 @@ from collections.abc import Callable
 
 from jmsclient.clock import Clock
 
-LONGEST_PAUSE = 0.5
-SHORTEST_PAUSE = 0.01
+MAX_INTERVAL = 0.5
+MIN_INTERVAL = 0.01
 
-TakeTurn = Callable[[], float | None]
+WatchdogStep = Callable[[], float | None]
 """Does what is due, if the pipeline's thread is in a handler. Returns the seconds until something is due again, None where that
 is not known."""
 
@@ -27,26 +27,26 @@ class InlineWatchdog:
     def __init__(self, name: str, clock: Clock) -> None:
         self._name = name
         self._wakeup = clock.wakeup()
-        self._turns: tuple[TakeTurn, ...] = ()
-        self._interval = LONGEST_PAUSE
+        self._steps: tuple[WatchdogStep, ...] = ()
+        self._interval = MAX_INTERVAL
         self._lock = threading.Lock()  # guards the start of the thread and the list, held for that only
         self._thread: threading.Thread | None = None
         self._stopping = False
 
-    def add(self, turn: TakeTurn, interval: float) -> None:
+    def add(self, step: WatchdogStep, interval: float) -> None:
         """Watch one more pipeline, every `interval` seconds at least."""
         with self._lock:
-            self._turns = (*self._turns, turn)
-            self._interval = max(SHORTEST_PAUSE, min(self._interval, interval))
+            self._steps = (*self._steps, step)
+            self._interval = max(MIN_INTERVAL, min(self._interval, interval))
             if self._thread is None:
                 self._thread = threading.Thread(target=self._run, name=f"jmsclient-{self._name}-watchdog", daemon=True)
                 self._thread.start()
         self._wakeup.wake()
 
-    def remove(self, turn: TakeTurn) -> None:
+    def remove(self, step: WatchdogStep) -> None:
         """Watch this pipeline no longer: it has ended."""
         with self._lock:
-            self._turns = tuple(one for one in self._turns if one != turn)
+            self._steps = tuple(other for other in self._steps if other != step)
 
     def wake(self) -> None:
         """Something was asked of a pipeline: look at once."""
@@ -62,10 +62,10 @@ class InlineWatchdog:
             thread.join(5.0)
 
     def _run(self) -> None:
-        pause = self._interval
+        timeout = self._interval
         while True:
-            self._wakeup.wait(pause)
+            self._wakeup.wait(timeout)
             if self._stopping:
                 return
-            due = [left for turn in self._turns if (left := turn()) is not None]
-            pause = min(self._interval, max(SHORTEST_PAUSE, min(due, default=LONGEST_PAUSE)))
+            delays = [remaining for step in self._steps if (remaining := step()) is not None]
+            timeout = min(self._interval, max(MIN_INTERVAL, min(delays, default=MAX_INTERVAL)))

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from jmsclient.trigger.execution.executor import HandlerExecutor
 from jmsclient.trigger.pipeline.claims import ClaimBatcher
-from jmsclient.trigger.pipeline.deferred import Deferred
+from jmsclient.trigger.pipeline.deferred import DeferredMessages
 from jmsclient.trigger.pipeline.flow_control import FlowControl
 from jmsclient.trigger.pipeline.key_order import KeyOrder
 from jmsclient.trigger.pipeline.parked import DecidedCopies
@@ -40,7 +40,7 @@ class AdmissionControl:
         executor: HandlerExecutor,
         sends: PendingSends,
         decided: DecidedCopies,
-        deferred: Deferred,
+        deferred: DeferredMessages,
         flow_control: FlowControl,
         suspension: Suspension,
         shutdown: Shutdown,
@@ -75,28 +75,28 @@ class AdmissionControl:
         if self.is_paused():
             return
         free = self.free_slots() if throttle is None else throttle.permits(now, self.free_slots())
-        may_run = None if self._key_order is None else self._key_order.gate()
-        if self._may_take_decided() and (not self.one_per_commit or self._flow_control.hold_off()):
+        may_run = None if self._key_order is None else self._key_order.create_filter()
+        if self._may_take_decided() and (not self.one_per_commit or self._flow_control.pause_fetching()):
             for arrival in self._decided.take(free, may_run):
-                self._claim_batcher.consider_parked(arrival)
+                self._claim_batcher.submit_parked(arrival)
                 free = min(free - 1, self.free_slots())
         if free > 0:
-            self._flow_control.ask(now, free)
+            self._flow_control.request(now, free)
         arrivals = self._deferred.take(now, free)
         if throttle is not None and not arrivals:
             free = throttle.fill(now, free)
         if free > len(arrivals) and not self._is_buffer_blocked():
             if self._key_order is None or may_run is None:
-                arrivals += self._flow_control.stamped(self._intake.take(free - len(arrivals)))
+                arrivals += self._flow_control.set_hold_deadlines(self._intake.take(free - len(arrivals)))
             else:
                 arrivals += self._key_order.take(free - len(arrivals), may_run)
         if self._in_flight.stopping:
-            arrivals = self._shutdown.taken_ahead(arrivals)
+            arrivals = self._shutdown.filter_taken(arrivals)
         if self.one_per_commit and arrivals:
-            self._flow_control.hold_off()
+            self._flow_control.pause_fetching()
         if throttle is not None and arrivals:
-            throttle.took(now)
-        self._claim_batcher.consider(arrivals)
+            throttle.on_taken(now)
+        self._claim_batcher.submit(arrivals)
 
     def could_take(self) -> bool:
         """Return whether another `take` would take or request a message, because a slot has become free since the last one."""
@@ -111,16 +111,16 @@ class AdmissionControl:
 
     def fetch_between_commits(self) -> None:
         """Let an unoccupied `one_per_commit` lane fetch again, unless a decided copy comes first or the trigger is stopping."""
-        if not (self._decided or self._shutdown.asked):
-            self._flow_control.fetch_again()
+        if not (self._decided or self._shutdown.requested):
+            self._flow_control.resume_fetching()
 
     def free_slots(self) -> int:
         """Return how many more messages the handlers could take."""
         if self._in_flight.replacing:
             return 0
         if self._is_serial:
-            for work in self._in_flight.running.values():
-                if (work.call.error is not None or work.copying) and not work.unsendable:
+            for item in self._in_flight.running.values():
+                if (item.call.error is not None or item.copying) and not item.unsendable:
                     return 0  # keeps the order, because the failed message may be retried or released
         calls = self._executor.busy + len(self._sends)
         capacity = max(0, self._concurrency - calls) * self._batch if self._batch > 1 else self._capacity - calls
@@ -128,10 +128,10 @@ class AdmissionControl:
 
     def is_paused(self) -> bool:
         """Return whether a suspension forbids taking messages. A stop still runs taken messages until its grace period ends."""
-        return self._shutdown.grace_is_over if self._in_flight.stopping else self._suspension.withheld
+        return self._shutdown.grace_is_over if self._in_flight.stopping else self._suspension.blocks_buffer
 
     def _may_take_decided(self) -> bool:
-        return bool(self._decided) and not self._shutdown.asked and not (self.one_per_commit and self._intake.buffer.checked_out)
+        return bool(self._decided) and not self._shutdown.requested and not (self.one_per_commit and self._intake.buffer.checked_out)
 
     def _is_buffer_blocked(self) -> bool:
         """Return whether the buffered messages have to wait for an earlier one.
@@ -141,4 +141,4 @@ class AdmissionControl:
         """
         if self._decided.sends_in_order and not self._in_flight.stopping:
             return True
-        return self._is_serial and (bool(self._in_flight.heads_back) or len(self._deferred) > 0)
+        return self._is_serial and (bool(self._in_flight.released_heads) or len(self._deferred) > 0)

@@ -11,8 +11,8 @@ from jmsclient.jms.sending.sender_cache import SenderCache
 from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Transport, TransportSession
-from jmsclient.trigger.declaration.binding import call_of
-from jmsclient.trigger.execution.dead_letters import DeadLetters
+from jmsclient.trigger.declaration.binding import bind_handler
+from jmsclient.trigger.execution.dead_letters import DeadLetterSender
 from jmsclient.trigger.execution.executor import HandlerExecutor, Send
 from jmsclient.trigger.execution.outbox import stage
 from jmsclient.trigger.execution.publisher import Publisher
@@ -20,9 +20,9 @@ from jmsclient.trigger.execution.timeouts import HandlerTimeout
 from jmsclient.trigger.execution.transaction import HandlerTransaction
 from jmsclient.trigger.pipeline.admission import AdmissionControl
 from jmsclient.trigger.pipeline.claims import ClaimBatcher
-from jmsclient.trigger.pipeline.deferred import Deferred
+from jmsclient.trigger.pipeline.deferred import DeferredMessages
 from jmsclient.trigger.pipeline.flow_control import FlowControl
-from jmsclient.trigger.pipeline.history_outage import Outage
+from jmsclient.trigger.pipeline.history_outage import HistoryOutage
 from jmsclient.trigger.pipeline.history_status import HistoryStatus
 from jmsclient.trigger.pipeline.leases import Leases
 from jmsclient.trigger.pipeline.loop import Pipeline, PipelineParts
@@ -31,12 +31,12 @@ from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
 from jmsclient.trigger.pipeline.results import CallResults
 from jmsclient.trigger.pipeline.sends import PendingSends
 from jmsclient.trigger.pipeline.shutdown import Shutdown
-from jmsclient.trigger.pipeline.suspension import Monitor, Suspension
+from jmsclient.trigger.pipeline.suspension import MonitorPoller, Suspension
 from jmsclient.trigger.pipeline.waker import Waker
 from jmsclient.trigger.pipeline.wind_down import WindDown
 from jmsclient.trigger.policies.duplicates import DuplicatePolicy
 from jmsclient.trigger.state.context import TriggerContext
-from jmsclient.trigger.state.in_flight import InFlight, Unseen
+from jmsclient.trigger.state.in_flight import InFlight, UnseenMessages
 from jmsclient.trigger.state.lane_group import LaneGroup
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
@@ -52,7 +52,7 @@ class MessageSource:
     session: TransportSession
     transaction: HandlerTransaction | None
     intake: Intake
-    unseen: Unseen
+    unseen: UnseenMessages
     error_destination: Destination | None
     """The broker's own destination for failed messages."""
     idle_timeout: float
@@ -73,20 +73,20 @@ def build_pipeline(
 
     executor = _build_executor(context, source, publisher, waker)
     sends = PendingSends(declaration, publisher.queue, waker.wake)
-    dead_letters = DeadLetters(declaration.name, context.clock, publisher.dead_letter, waker.wake)
+    dead_letters = DeadLetterSender(declaration.name, context.clock, publisher.dead_letter, waker.wake)
     in_flight = InFlight(
         context,
         intake,
         source.unseen,
-        awaited=lane_group.awaited,
+        copy_waiters=lane_group.copy_waiters,
         peer=lambda: transport.peer,
         flush=source.session.flush,
-        commit=None if transaction is None else transaction.settle_now,
+        commit=None if transaction is None else transaction.commit_settlements,
         is_handler_running=lambda: executor.busy > 0,
     )
     suspension = Suspension(context, in_flight, lane_group, capabilities)
-    deferred = Deferred(context, in_flight, waker.wake, capabilities().hold_limit)
-    decided = DecidedCopies(context, in_flight, looks=is_first)
+    deferred = DeferredMessages(context, in_flight, waker.wake, capabilities().hold_limit)
+    decided = DecidedCopies(context, in_flight, polls=is_first)
     flow_control = FlowControl(context, in_flight, capabilities, source.idle_timeout)
     leases = Leases(context, in_flight)
     history_status = HistoryStatus(declaration, in_flight)
@@ -111,7 +111,7 @@ def build_pipeline(
         duplicate_policy=duplicate_policy,
         ready=ready,
         sends=sends,
-        delays=lambda: capabilities().delayed_release,
+        can_delay=lambda: capabilities().delayed_release,
     )
     claim_batcher = ClaimBatcher(
         context,
@@ -122,7 +122,7 @@ def build_pipeline(
         policy_runner=policy_runner,
         start=ready.extend,
     )
-    outage = Outage(context, in_flight, history_status, suspension, policy_runner, on_refused=claim_batcher.refused)
+    outage = HistoryOutage(context, in_flight, history_status, suspension, policy_runner, on_refused=claim_batcher.refused)
 
     shutdown = Shutdown(
         context,
@@ -179,12 +179,12 @@ def build_pipeline(
         leases=leases,
         flow_control=flow_control,
         suspension=suspension,
-        monitor=Monitor(context, in_flight, suspension, waker.wakeup, recovered=lane_group.recovered, asks=is_first),
+        monitor=MonitorPoller(context, in_flight, suspension, waker.wakeup, recovered=lane_group.recovered, polls=is_first),
         shutdown=shutdown,
         lane_group=lane_group,
         waker=waker,
     )
-    lane_group.awaited.join(in_flight.running, claim_batcher.waiting)
+    lane_group.copy_waiters.add_lane(in_flight.running, claim_batcher.waiting)
     return Pipeline(context, parts, error_destination=error_destination, durations=durations)
 
 
@@ -195,7 +195,7 @@ def _build_executor(context: TriggerContext, source: MessageSource, publisher: P
         timeout = HandlerTimeout(declaration.name, declaration.timeout, context.clock, context.stuck_calls, transaction)
     return HandlerExecutor(
         declaration,
-        call_of(declaration.function, batch=declaration.batch, join=declaration.join, transacted=declaration.transacted),
+        bind_handler(declaration.function, batch=declaration.batch, join=declaration.join, transacted=declaration.transacted),
         publisher.prepare,
         _choose_send(context, source, publisher),
         waker.wakeup,

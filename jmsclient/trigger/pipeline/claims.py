@@ -28,7 +28,7 @@ from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.work_item import WorkItem, body_hash, history_id, is_usable_id
 
-AT_ONCE = 64
+MAX_GROUP_SIZE = 64
 """Messages that are made ready before their claims go on their way."""
 
 
@@ -56,64 +56,64 @@ class ClaimBatcher:
         self._duplicate_policy = duplicate_policy
         self._policy_runner = policy_runner
         self._start = start
-        self._new_token = in_flight.awaited.new_token
+        self._new_token = in_flight.copy_waiters.new_token
         self._warned_no_id = False
         declaration = self._declaration = context.declaration  # looked at once, not once a message
         self._checks_persistent = context.history is not None
         self._checks_all = context.history is not None and declaration.non_persistent == "check"
-        self._most = 0 if duplicate_policy.join_spec is not None else duplicate_policy.most
+        self._max_deliveries = 0 if duplicate_policy.join_spec is not None else duplicate_policy.max_deliveries
         """A message that was delivered more often is not run at once: it may have to join a set first, or it was delivered too
         often."""
         self._id_from = None if declaration.id_from is None else key_function("id_from", declaration.id_from)
         self._body_check = declaration.options.body_check
         self._reads_identity = self._id_from is not None or (callable(self._body_check) and context.history is not None)
         self._computes_keys = self._reads_identity or declaration.order_key is not None
-        self._says_run = declaration.in_doubt == "run"
-        self._takes_over = duplicate_policy.join_spec is not None or declaration.runs_abandoned or self._says_run
+        self._runs_in_doubt = declaration.in_doubt == "run"
+        self._takes_over = duplicate_policy.join_spec is not None or declaration.runs_abandoned or self._runs_in_doubt
         """An abandoned run is no hindrance; to join twice is to join once."""
 
-    def consider(self, arrivals: Iterable[Arrival]) -> None:
+    def submit(self, arrivals: Iterable[Arrival]) -> None:
         """Claim what is to be checked by the history, those that are alike together; decide the rest at once."""
-        alike: list[WorkItem] = []
+        group: list[WorkItem] = []
         source, count = None, 0
         received, new_token = Message.received, self._new_token
         for arrival in arrivals:
             content, delivery_count = arrival.content, arrival.delivery_count
             message = received(content, delivery_count, _refuse_acknowledge, arrival)
-            if self._computes_keys and self._set_aside(arrival, message):
+            if self._computes_keys and self._reject_unsafe_key(arrival, message):
                 continue
             try:
                 key = history_id(content) if self._id_from is None else self._business_key(arrival)
             except MessageFormatError as error:
-                work = WorkItem(arrival, message, None, None, new_token())
+                item = WorkItem(arrival, message, None, None, new_token())
                 policy = self._duplicate_policy.failure_policy
-                self._policy_runner.begin(work, policy.failed(work, error) if self._id_from is None else policy.no_key(work, error))
+                self._policy_runner.begin(item, policy.failed(item, error) if self._id_from is None else policy.no_key(item, error))
                 continue
             checked = self._checks_all or (self._checks_persistent and arrival.persistent)
             if key is None or not checked:
                 id_, source_of_id = key or (None, None)
                 self._decide_unclaimed(WorkItem(arrival, message, id_, source_of_id, new_token()), checked=checked)
                 continue
-            work = WorkItem(arrival, message, key[0], key[1], new_token())
+            item = WorkItem(arrival, message, key[0], key[1], new_token())
             if self._body_check:
-                self._claim_checked(work)
+                self._claim_with_body_hash(item)
                 continue
-            if work.source != source or delivery_count != count or len(alike) == AT_ONCE:
-                if alike:
-                    self._claim_alike(alike)
-                alike, source, count = [], work.source, delivery_count
-            alike.append(work)
-        if alike:
-            self._claim_alike(alike)
+            if item.source != source or delivery_count != count or len(group) == MAX_GROUP_SIZE:
+                if group:
+                    self._claim_group(group)
+                group, source, count = [], item.source, delivery_count
+            group.append(item)
+        if group:
+            self._claim_group(group)
 
-    def _set_aside(self, arrival: Arrival, message: Message) -> bool:
+    def _reject_unsafe_key(self, arrival: Arrival, message: Message) -> bool:
         """Dead-letter a message whose keys are unsafe to compute, and return whether it is one."""
         exceeded = getattr(arrival, "exceeded_limit", None)
-        if exceeded is None and (not self._reads_identity or may_compute_key(arrival, self._duplicate_policy.most)):
+        if exceeded is None and (not self._reads_identity or may_compute_key(arrival, self._duplicate_policy.max_deliveries)):
             return False
-        work, policy = WorkItem(arrival, message, None, None, self._new_token()), self._duplicate_policy.failure_policy
-        steps = policy.key_not_computed(work) if exceeded is None else policy.no_key(work, MessageLimitError(exceeded))
-        self._policy_runner.begin(work, steps)
+        item, policy = WorkItem(arrival, message, None, None, self._new_token()), self._duplicate_policy.failure_policy
+        steps = policy.key_not_computed(item) if exceeded is None else policy.no_key(item, MessageLimitError(exceeded))
+        self._policy_runner.begin(item, steps)
         return True
 
     def _business_key(self, arrival: Arrival) -> tuple[str, str]:
@@ -132,123 +132,128 @@ class ClaimBatcher:
             key = f"{self._declaration.destination.address} {key}"
         return stored_id(key), "key"
 
-    def consider_parked(self, arrival: Arrival) -> None:
+    def submit_parked(self, arrival: Arrival) -> None:
         """A stored copy that somebody decided about is claimed under the id that it is parked with."""
         parked: ParkedMessage = arrival.tag
         message = Message.received(arrival.content, arrival.delivery_count, _refuse_acknowledge, arrival)
-        work = WorkItem(arrival, message, parked.id, parked.source, self._new_token())
-        work.parked = parked
+        item = WorkItem(arrival, message, parked.id, parked.source, self._new_token())
+        item.parked = parked
         if parked.decision == "join":  # a set that is not complete, and has waited long enough
-            self._policy_runner.begin(work, self._duplicate_policy.in_doubt(work, "join_expired"))
+            self._policy_runner.begin(item, self._duplicate_policy.in_doubt(item, "join_expired"))
         else:
-            self._claim(work, take_over=self._declaration.runs_abandoned)
+            self._claim(item, take_over=self._declaration.runs_abandoned)
 
     # -- with the history or without it -----------------------------------------------------------------------------
 
-    def _decide_unclaimed(self, work: WorkItem, *, checked: bool) -> None:
+    def _decide_unclaimed(self, item: WorkItem, *, checked: bool) -> None:
         """The history is not to be asked about this message, or cannot be, for the message has no id."""
         in_flight = self._in_flight
         if checked:
-            self._tell_no_id()
+            self._report_no_id()
             if self._declaration.options.strict:
-                self._policy_runner.begin(work, self._duplicate_policy.disposal.dead_letter(work, "no_id"))
+                self._policy_runner.begin(item, self._duplicate_policy.disposal.dead_letter(item, "no_id"))
                 return
-        if in_flight.heard or not 0 < work.arrival.delivery_count <= min(1, self._most):
-            self._policy_runner.begin(work, self._duplicate_policy.found(work, None))
+        if in_flight.has_debug_listeners or not 0 < item.arrival.delivery_count <= min(1, self._max_deliveries):
+            self._policy_runner.begin(item, self._duplicate_policy.decide(item, None))
             return
-        in_flight.running[id(work)] = work
+        in_flight.running[id(item)] = item
         self._counters.new += 1
-        work.started = self._clock.monotonic()
-        self._start((work,))
+        item.started = self._clock.monotonic()
+        self._start((item,))
 
-    def _claim_checked(self, work: WorkItem) -> None:
+    def _claim_with_body_hash(self, item: WorkItem) -> None:
         """The claim says what stands for the body of the message (TR-47)."""
         try:
-            work.body_hash = body_hash(work.message, self._body_check)
+            item.body_hash = body_hash(item.message, self._body_check)
         except BaseException as error:  # noqa: BLE001  a body that cannot be read, or the application's own function
-            self._policy_runner.begin(work, self._duplicate_policy.failure_policy.failed(work, error))
+            self._policy_runner.begin(item, self._duplicate_policy.failure_policy.failed(item, error))
             return
-        self._claim(work, take_over=self._takes_over)
+        self._claim(item, take_over=self._takes_over)
 
-    def _claim(self, work: WorkItem, *, take_over: bool) -> None:
+    def _claim(self, item: WorkItem, *, take_over: bool) -> None:
         assert self._context.history is not None
         if self._history_status.is_bypassed:
-            self._policy_runner.decide_without_history(work)
+            self._policy_runner.decide_without_history(item)
             return
-        self.waiting[work.token] = work
+        self.waiting[item.token] = item
         command = self._context.commands.claim(
-            work, take_over=take_over, despite_loss=self._says_run, decided=work.parked is not None
+            item, take_over=take_over, despite_loss=self._runs_in_doubt, decided=item.parked is not None
         )
-        self._context.history.add(command, work, lambda work, reply: self._answered((work,), reply), self._unanswered)
+        self._context.history.add(command, item, lambda item, reply: self._on_reply((item,), reply), self._on_unconfirmed)
 
-    def _claim_alike(self, works: Sequence[WorkItem]) -> None:
+    def _claim_group(self, items: Sequence[WorkItem]) -> None:
         history = self._context.history
         assert history is not None
         if self._history_status.is_bypassed:
-            for work in works:
-                self._policy_runner.decide_without_history(work)
+            for item in items:
+                self._policy_runner.decide_without_history(item)
             return
-        asked = self._context.commands.claims(works, take_over=self._takes_over, despite_loss=self._says_run)
-        self.waiting.update(zip(asked.tokens, works, strict=True))
-        history.add_all(asked, works, self._all_answered, self._unanswered)
+        claims = self._context.commands.claims(items, take_over=self._takes_over, despite_loss=self._runs_in_doubt)
+        self.waiting.update(zip(claims.tokens, items, strict=True))
+        history.add_all(claims, items, self._on_replies, self._on_unconfirmed)
 
-    def _unanswered(self, work: WorkItem) -> None:
-        del self.waiting[work.token]
-        self._history_status.add_unclaimed(work)
+    def _on_unconfirmed(self, item: WorkItem) -> None:
+        del self.waiting[item.token]
+        self._history_status.add_unclaimed(item)
 
-    def refused(self, work: WorkItem, command: Command, error: HistoryDataError) -> None:
+    def refused(self, item: WorkItem, command: Command, error: HistoryDataError) -> None:
         """Fail a message because the history refuses the data of one of its commands."""
-        self.waiting.pop(work.token, None)
-        self._policy_runner.begin(work, self._duplicate_policy.failure_policy.history_policy.refused(work, command, error))
+        self.waiting.pop(item.token, None)
+        self._policy_runner.begin(item, self._duplicate_policy.failure_policy.history_policy.refused(item, command, error))
 
     # -- what the claims say ----------------------------------------------------------------------------------------
 
-    def _all_answered(self, works: Sequence[WorkItem], replies: Sequence[Reply]) -> None:
+    def _on_replies(self, items: Sequence[WorkItem], replies: Sequence[Reply]) -> None:
         """The history has answered; most often with one reply for all."""
         reply = replies[0]
         if replies.count(reply) == len(replies):
-            self._answered(works, reply)
+            self._on_reply(items, reply)
         else:
-            for work, own in zip(works, replies, strict=True):
-                self._answered((work,), own)
+            for item, own_reply in zip(items, replies, strict=True):
+                self._on_reply((item,), own_reply)
 
-    def _answered(self, works: Sequence[WorkItem], reply: Reply) -> None:
+    def _on_reply(self, items: Sequence[WorkItem], reply: Reply) -> None:
         """The history has given one reply for messages that are alike."""
         in_flight, waiting = self._in_flight, self.waiting
-        if reply is KNOWN and not in_flight.hears_duplicates:
-            works = self._accept_duplicates(works)
+        if reply is KNOWN and not in_flight.has_info_listeners:
+            items = self._accept_duplicates(items)
         running = in_flight.running
-        for work in works:
-            running[id(work)] = work  # first: another lane may look for it at any time (`Awaited.was_here`)
-            del waiting[work.token]
-        if reply.done and reply.entry is None and works[0].arrival.delivery_count <= self._most and not in_flight.heard:
-            self._leases.begin_all(works, reply)
-            self._counters.new += len(works)
-            self._start(works)
+        for item in items:
+            running[id(item)] = item  # first: another lane may look for it at any time (`CopyWaiters.has_run_ended`)
+            del waiting[item.token]
+        if (
+            reply.done
+            and reply.entry is None
+            and items[0].arrival.delivery_count <= self._max_deliveries
+            and not in_flight.has_debug_listeners
+        ):
+            self._leases.begin_all(items, reply)
+            self._counters.new += len(items)
+            self._start(items)
             return
-        for work in works:
+        for item in items:
             if reply.done:
-                self._leases.begin(work, reply)
-            self._policy_runner.begin(work, self._duplicate_policy.found(work, reply))
+                self._leases.begin(item, reply)
+            self._policy_runner.begin(item, self._duplicate_policy.decide(item, reply))
 
-    def _accept_duplicates(self, works: Sequence[WorkItem]) -> list[WorkItem]:
+    def _accept_duplicates(self, items: Sequence[WorkItem]) -> list[WorkItem]:
         """Accept messages that were completed before, where nobody wants to hear of that. Returns the dead letters among them,
         which go on: perhaps somebody has put them back (TR-70)."""
-        put_back = [work for work in works if FAILED_AT in work.arrival.content.properties()]
-        duplicates = [work for work in works if work not in put_back] if put_back else works
-        for work in duplicates:
-            del self.waiting[work.token]
+        requeued = [item for item in items if FAILED_AT in item.arrival.content.properties()]
+        duplicates = [item for item in items if item not in requeued] if requeued else items
+        for item in duplicates:
+            del self.waiting[item.token]
         self._counters.duplicate += len(duplicates)
         self._in_flight.accept_all(duplicates)
-        return put_back
+        return requeued
 
-    def _tell_no_id(self) -> None:
+    def _report_no_id(self) -> None:
         self._counters.no_id += 1
         if not self._warned_no_id:  # once, not once a message
             self._warned_no_id = True
             name = self._declaration.name
-            fate = "refused" if self._declaration.options.strict else "run without duplicate detection"
-            text = f"trigger {name!r}: a message has neither a uuid property nor a message id; such messages are {fate}"
+            treatment = "refused" if self._declaration.options.strict else "run without duplicate detection"
+            text = f"trigger {name!r}: a message has neither a uuid property nor a message id; such messages are {treatment}"
             emit("trigger", "no_id", text, level=logging.WARNING, trigger=name)
 
 

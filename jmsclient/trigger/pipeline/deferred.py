@@ -20,7 +20,7 @@ from jmsclient.trigger.state.lane_group import Key
 from jmsclient.trigger.state.work_item import WorkItem
 
 
-class Deferred:
+class DeferredMessages:
     """At most half the window waits here. Beyond that a message goes back at once, and no more are asked for until one is due.
 
     A copy of a message that runs in this trigger is due as soon as that run has ended. `hold_limit` in seconds is the
@@ -36,119 +36,121 @@ class Deferred:
         self._declaration = context.declaration
         self._intake = in_flight.intake
         self._wake = wake
-        self._most = max(1, context.declaration.window // 2)
-        self._hold = math.inf if hold_limit is None else hold_limit / 2
-        self._withholds = False  # demand: for too many are held
-        self._order = count()
-        self._heap: list[tuple[float, int, Arrival, Key]] = []
+        self._max_size = max(1, context.declaration.window // 2)
+        self._max_hold = math.inf if hold_limit is None else hold_limit / 2
+        self._has_paused_fetching = False  # demand: for too many are held
+        self._sequence = count()
+        self._copies: list[tuple[float, int, Arrival, Key]] = []
         self._failed: list[tuple[float, int, WorkItem, Outcome]] = []
-        self._left: deque[Key] = deque()  # of whose first deliveries have ended; any thread adds
-        self._told: deque[str | None] = deque(maxlen=context.declaration.window)
+        self._ended_keys: deque[Key] = deque()  # of whose first deliveries have ended; any thread adds
+        self._reported: deque[str | None] = deque(maxlen=context.declaration.window)
         """Messages of which it was said that others wait for them."""
-        self._asked_again: deque[str] = deque(maxlen=context.declaration.window)
+        self._rechecked_tokens: deque[str] = deque(maxlen=context.declaration.window)
         """Tokens of runs that had ended when a copy came. If the copy is in progress all the same, because that run left its
         entry In Doubt, it waits as for another worker's."""
 
     def __len__(self) -> int:
-        return len(self._heap) + len(self._failed)
+        return len(self._copies) + len(self._failed)
 
-    @property
-    def _full(self) -> bool:
+    def _pause_if_full(self) -> bool:
         """There is no room for another message: no more are asked for until one is due."""
-        if len(self) < self._most:
+        if len(self) < self._max_size:
             return False
         self._intake.stop()
-        self._withholds = True
+        self._has_paused_fetching = True
         return True
 
     @property
     def arrivals(self) -> list[Arrival]:
         """All that wait here, in no order."""
-        return [arrival for _, _, arrival, _ in self._heap] + [work.arrival for _, _, work, _ in self._failed]
+        return [arrival for _, _, arrival, _ in self._copies] + [item.arrival for _, _, item, _ in self._failed]
 
-    def add_failed(self, work: WorkItem, outcome: Outcome, wait: float) -> None:
+    def add_failed(self, item: WorkItem, outcome: Outcome, wait: float) -> None:
         """Give the message back with `outcome` when `wait` seconds are over; at once where too many wait."""
-        if self._full:
-            self._in_flight.give_back(work, outcome)
+        if self._pause_if_full():
+            self._in_flight.release(item, outcome)
             return
-        self._tell_others_wait(work, wait, "failed and will be redelivered")
-        self._in_flight.drop(work)
-        due = min(self._clock.monotonic() + wait, self._release_at(work.arrival))
-        heapq.heappush(self._failed, (due, next(self._order), work, outcome))
+        self._report_blocking(item, wait, "failed and will be redelivered")
+        self._in_flight.untrack(item)
+        due = min(self._clock.monotonic() + wait, self._release_at(item.arrival))
+        heapq.heappush(self._failed, (due, next(self._sequence), item, outcome))
 
-    def add(self, work: WorkItem, delay: float) -> None:
+    def add(self, item: WorkItem, delay: float) -> None:
         """Have the message decided again when `delay` seconds are over; give it back at once where too many wait."""
-        in_flight, arrival = self._in_flight, work.arrival
-        if self._full:
-            in_flight.leave(arrival, RELEASE, head=True)
+        in_flight, arrival = self._in_flight, item.arrival
+        if self._pause_if_full():
+            in_flight.queue_settlement(arrival, RELEASE, head=True)
             return
-        owner = None if work.entry is None else work.entry.owner
-        self._tell_others_wait(work, delay, f"is running in {owner or 'another worker'} and will be checked again")
-        key = (work.id, work.source)
-        in_flight.awaited.add(key, self._has_left)
-        if self._left_meanwhile(work):
+        owner = None if item.entry is None else item.entry.owner
+        self._report_blocking(item, delay, f"is running in {owner or 'another worker'} and will be checked again")
+        key = (item.id, item.source)
+        in_flight.copy_waiters.add(key, self._on_original_ended)
+        if self._has_just_ended(item):
             delay = 0.0
-        heapq.heappush(self._heap, (self._clock.monotonic() + delay, next(self._order), arrival, key))
+        heapq.heappush(self._copies, (self._clock.monotonic() + delay, next(self._sequence), arrival, key))
 
     def take(self, now: float, limit: int) -> list[Arrival]:
         """Up to `limit` messages that are to be decided again now."""
-        if self._left:
-            self._advance(now)
+        if self._ended_keys:
+            self._make_ended_due(now)
         arrivals: list[Arrival] = []
-        while self._heap and self._heap[0][0] <= now and len(arrivals) < limit:
-            _, _, arrival, key = heapq.heappop(self._heap)
-            self._in_flight.awaited.remove(key, self._has_left)
+        while self._copies and self._copies[0][0] <= now and len(arrivals) < limit:
+            _, _, arrival, key = heapq.heappop(self._copies)
+            self._in_flight.copy_waiters.remove(key, self._on_original_ended)
             arrivals.append(arrival)
         return arrivals
 
     def take_all(self) -> list[Arrival]:
         """Take all of them out: nothing waits here any more."""
-        failed, self._failed = sorted(self._failed, key=lambda one: one[:2]), []
-        return [work.arrival for _, _, work, _ in failed] + self._taken(lambda _: True)
+        failed, self._failed = sorted(self._failed, key=lambda entry: entry[:2]), []
+        return [item.arrival for _, _, item, _ in failed] + self._take_matching(lambda _: True)
 
-    def watch(self, now: float, *, withheld: bool, may_ask: bool) -> None:
+    def tick(self, now: float, *, release_all: bool, may_fetch: bool) -> None:
         """Give back what may be tried again, and what may not be held any longer; where the trigger takes nothing for now
-        (`withheld`), all of it. Ask for messages again, if the trigger may, when one is due."""
-        if len(self) and withheld:
+        (`release_all`), all of it. Ask for messages again, if the trigger may, when one is due."""
+        if len(self) and release_all:
             for arrival in self.take_all():
-                self._in_flight.leave(arrival, RELEASE)
-        elif self._heap and self._hold < math.inf and self._first_release() <= now:
+                self._in_flight.queue_settlement(arrival, RELEASE)
+        elif self._copies and self._max_hold < math.inf and self._first_release() <= now:
             self._release(now)
-        due = not len(self) or bool(self._heap and (self._left or self._heap[0][0] <= now))
+        due = not len(self) or bool(self._copies and (self._ended_keys or self._copies[0][0] <= now))
         while self._failed and self._failed[0][0] <= now:
-            _, _, work, outcome = heapq.heappop(self._failed)
-            self._in_flight.give_back(work, outcome)
+            _, _, item, outcome = heapq.heappop(self._failed)
+            self._in_flight.release(item, outcome)
             due = True
-        if self._withholds and may_ask and due:
-            self._withholds = False
+        if self._has_paused_fetching and may_fetch and due:
+            self._has_paused_fetching = False
             self._intake.start()
 
-    def due(self, *, able: bool) -> list[float]:
-        """When to look again; `able`: a handler is free to take what is due."""
-        due = [self._failed[0][0]] if self._failed else []
-        if not self._heap:
-            return due
-        due += [] if self._hold == math.inf else [self._first_release()]
-        if able:
-            due.append(0.0 if self._left else self._heap[0][0])
-        return due
+    def deadlines(self, *, can_take: bool) -> list[float]:
+        """When to look again; `can_take`: a handler is free to take what is due."""
+        deadlines = [self._failed[0][0]] if self._failed else []
+        if not self._copies:
+            return deadlines
+        deadlines += [] if self._max_hold == math.inf else [self._first_release()]
+        if can_take:
+            deadlines.append(0.0 if self._ended_keys else self._copies[0][0])
+        return deadlines
 
-    def _tell_others_wait(self, work: WorkItem, seconds: float, what: str) -> None:
+    def _report_blocking(self, item: WorkItem, seconds: float, description: str) -> None:
         """Say, once a message, for whom others wait and how long (TR-62, TR-71)."""
-        message_id = work.arrival.content.message_id
-        if not self._in_flight.in_order(work.arrival) or message_id in self._told:
+        message_id = item.arrival.content.message_id
+        if not self._in_flight.is_ordered(item.arrival) or message_id in self._reported:
             return
-        self._told.append(message_id)
+        self._reported.append(message_id)
         name, order_key = self._declaration.name, self._declaration.order_key
         others = "all others" if order_key is None else f"others with the same {order_key!r}"
-        lease_left = round(work.entry.lease_left, 3) if work.entry is not None and work.entry.lease_alive else None
-        at_most = "" if lease_left is None else f"; if that worker dies, its lease ends in {lease_left:.0f} s"
-        text = f"trigger {name!r} keeps its order: {others} wait for message {message_id}, which {what} in {seconds:.3g} s{at_most}"
-        passing = "; ordered=False lets them pass" if order_key is None else ""
+        lease_left = round(item.entry.lease_left, 3) if item.entry is not None and item.entry.lease_alive else None
+        lease_hint = "" if lease_left is None else f"; if that worker dies, its lease ends in {lease_left:.0f} s"
+        text = (
+            f"trigger {name!r} keeps its order: {others} wait for message {message_id}, "
+            f"which {description} in {seconds:.3g} s{lease_hint}"
+        )
+        ordering_hint = "; ordered=False lets them pass" if order_key is None else ""
         emit(
             "trigger",
             "order_waits",
-            text + passing,
+            text + ordering_hint,
             trigger=name,
             message_id=message_id,
             seconds=round(seconds, 3),
@@ -156,56 +158,56 @@ class Deferred:
             order_by=order_key,
         )
 
-    def _left_meanwhile(self, work: WorkItem) -> bool:
+    def _has_just_ended(self, item: WorkItem) -> bool:
         """The run that this copy was to wait for was in this trigger, and has ended since the history said that it goes on;
         said once a run."""
-        entry = work.entry
+        entry = item.entry
         if (
             entry is None
             or not entry.lease_alive
-            or entry.token in self._asked_again
-            or not self._in_flight.awaited.was_here(entry.token)
+            or entry.token in self._rechecked_tokens
+            or not self._in_flight.copy_waiters.has_run_ended(entry.token)
         ):
             return False
-        self._asked_again.append(entry.token)
+        self._rechecked_tokens.append(entry.token)
         return True
 
-    def _has_left(self, key: Key) -> None:
+    def _on_original_ended(self, key: Key) -> None:
         """A message with this id has left the trigger; called on the thread of whichever lane had it."""
-        self._left.append(key)
+        self._ended_keys.append(key)
         self._wake()
 
-    def _advance(self, now: float) -> None:
+    def _make_ended_due(self, now: float) -> None:
         """Copies whose originals have left the trigger need not wait any longer."""
-        left = {self._left.popleft() for _ in range(len(self._left))}
-        self._heap = [(now if key in left else due, order, arrival, key) for due, order, arrival, key in self._heap]
-        heapq.heapify(self._heap)
+        ended = {self._ended_keys.popleft() for _ in range(len(self._ended_keys))}
+        self._copies = [(now if key in ended else due, order, arrival, key) for due, order, arrival, key in self._copies]
+        heapq.heapify(self._copies)
 
-    def _taken(self, which: Callable[[Arrival], bool]) -> list[Arrival]:
-        """Take those out for which `which` is true, in the order in which they are due."""
-        gone = sorted((one for one in self._heap if which(one[2])), key=lambda one: one[:2])
-        self._heap = [one for one in self._heap if not which(one[2])]
-        heapq.heapify(self._heap)
-        for _, _, _, key in gone:
-            self._in_flight.awaited.remove(key, self._has_left)
-        return [arrival for _, _, arrival, _ in gone]
+    def _take_matching(self, predicate: Callable[[Arrival], bool]) -> list[Arrival]:
+        """Take those out for which `predicate` is true, in the order in which they are due."""
+        removed = sorted((entry for entry in self._copies if predicate(entry[2])), key=lambda entry: entry[:2])
+        self._copies = [entry for entry in self._copies if not predicate(entry[2])]
+        heapq.heapify(self._copies)
+        for _, _, _, key in removed:
+            self._in_flight.copy_waiters.remove(key, self._on_original_ended)
+        return [arrival for _, _, arrival, _ in removed]
 
     def _first_release(self) -> float:
-        return min(self._release_at(arrival) for _, _, arrival, _ in self._heap)
+        return min(self._release_at(arrival) for _, _, arrival, _ in self._copies)
 
     def _release_at(self, arrival: Arrival) -> float:
         if arrival.locked_until is None:
             return math.inf
         limit = self._intake.hold_limit
-        return arrival.locked_until - (limit / 2 if limit else self._hold)
+        return arrival.locked_until - (limit / 2 if limit else self._max_hold)
 
     def _release(self, now: float) -> None:
         in_flight, name = self._in_flight, self._declaration.name
-        over = self._taken(lambda arrival: self._release_at(arrival) <= now)
-        for arrival in over:
-            in_flight.leave(arrival, RELEASE, head=True)
+        overdue = self._take_matching(lambda arrival: self._release_at(arrival) <= now)
+        for arrival in overdue:
+            in_flight.queue_settlement(arrival, RELEASE, head=True)
         text = (
-            f"trigger {name!r}: released {len(over)} waiting messages after half of the broker's time limit for "
+            f"trigger {name!r}: released {len(overdue)} waiting messages after half of the broker's time limit for "
             "unacknowledged messages"
         )
         emit(
@@ -214,5 +216,5 @@ class Deferred:
             text,
             level=logging.WARNING,
             trigger=name,
-            released=len(over),
+            released=len(overdue),
         )

@@ -23,19 +23,19 @@ from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
 from jmsclient.trigger.pipeline.suspension import Suspension
 from jmsclient.trigger.state.call_record import SUCCEEDED, UNCONFIRMED
 from jmsclient.trigger.state.context import TriggerContext
-from jmsclient.trigger.state.history_client import Refused
+from jmsclient.trigger.state.history_client import OnRefused
 from jmsclient.trigger.state.in_flight import InFlight
 
-FIRST_PROBE = 1.0
-LONGEST_PROBE = 30.0
-LONGEST_PROBE_SUSPENDED = 2.0
+FIRST_PROBE_DELAY = 1.0
+MAX_PROBE_DELAY = 30.0
+MAX_SUSPENDED_PROBE_DELAY = 2.0
 """A probe blocks the pipeline for up to the operation timeout, which only costs throughput if the trigger is still working."""
-RECORD_FOR = 60.0
+RECORD_TIMEOUT = 60.0
 """Seconds for which a message waits for its history write, if its trigger goes on without the history."""
 REASON = "history_unavailable"
 
 
-class Outage:
+class HistoryOutage:
     """Exchanges a lane's commands with the history, and handles an outage. For `on_refused`, see `HistoryClient.exchange`."""
 
     def __init__(
@@ -46,7 +46,7 @@ class Outage:
         suspension: Suspension,
         policy_runner: PolicyRunner,
         *,
-        on_refused: Refused,
+        on_refused: OnRefused,
     ) -> None:
         self._context = context
         self._in_flight = in_flight
@@ -59,16 +59,16 @@ class Outage:
         self._policy_runner = policy_runner
         self._on_refused = on_refused
         self._policy = context.declaration.history_unavailable
-        self._pause = FIRST_PROBE
+        self._probe_delay = FIRST_PROBE_DELAY
         self._refuses_writes = False
         self._record_until: dict[str, float] = {}
         """Until when it is tried for each message that ran, by token."""
 
-    def due(self) -> list[float]:
+    def deadlines(self) -> list[float]:
         if self._status.probe_at is not None:
             return [self._status.probe_at]
         history = self._context.history
-        return [0.0] if history is not None and history.pressing else []  # asked for after this turn's exchange
+        return [0.0] if history is not None and history.awaits_reply else []  # asked for after this turn's exchange
 
     def exchange(self, now: float) -> None:
         """Tell the history all that waits; while it does not answer, only when the next probe is due."""
@@ -82,96 +82,96 @@ class Outage:
                 probe_writes(self._declaration.history, self._declaration.name)
             self._context.history.exchange(self._on_refused)
         except HistoryUnavailableError as error:
-            self._failed(error)
+            self._on_failure(error)
             return
         finally:
             self._counters.store_time += self._context.history.time_spent()
         if probing:
-            self._ended()
+            self._on_recovery()
 
-    def _failed(self, error: HistoryUnavailableError) -> None:
+    def _on_failure(self, error: HistoryUnavailableError) -> None:
         in_flight = self._in_flight
         self._counters.store_errors += 1
-        first = self._status.probe_at is None
-        self._note_cause(error, first)
-        if first:
-            self._pause = FIRST_PROBE
-        self._status.probe_at = self._clock.monotonic() + self._pause
-        self._pause = next_delay(self._pause, FIRST_PROBE, LONGEST_PROBE)
+        is_first = self._status.probe_at is None
+        self._record_cause(error, is_first)
+        if is_first:
+            self._probe_delay = FIRST_PROBE_DELAY
+        self._status.probe_at = self._clock.monotonic() + self._probe_delay
+        self._probe_delay = next_delay(self._probe_delay, FIRST_PROBE_DELAY, MAX_PROBE_DELAY)
         unclaimed = self._status.take_unclaimed()
         if self._policy == "suspend":
-            self._pause = min(LONGEST_PROBE_SUSPENDED, self._pause)
-            for work in unclaimed:
-                in_flight.drop(work)
-            self._intake.put_back([work.arrival for work in unclaimed])
-            if first:
+            self._probe_delay = min(MAX_SUSPENDED_PROBE_DELAY, self._probe_delay)
+            for item in unclaimed:
+                in_flight.untrack(item)
+            self._intake.put_back([item.arrival for item in unclaimed])
+            if is_first:
                 self._suspension.begin(REASON, f"the history is unavailable ({error}); the trigger resumes automatically")
             elif unclaimed:
                 self._suspension.pause()
         else:
-            if first and self._suspension.lane_group.outages.begin(REASON, self):
-                self._tell(
+            if is_first and self._suspension.lane_group.outages.begin(REASON, self):
+                self._emit(
                     "history_outage",
                     f"the history is unavailable ({error}); applying history_unavailable={self._policy}",
                     logging.WARNING,
                 )
-            for work in unclaimed:
-                self._policy_runner.decide_without_history(work)
+            for item in unclaimed:
+                self._policy_runner.decide_without_history(item)
         if not self._declaration.needs_history:
-            self._stop_waiting(self._clock.monotonic())
+            self._settle_overdue(self._clock.monotonic())
 
-    def _note_cause(self, error: HistoryUnavailableError, first: bool) -> None:
+    def _record_cause(self, error: HistoryUnavailableError, is_first: bool) -> None:
         """Update the standstill. If an outage began with another error, such as a lost connection, log once that the database now
         responds but accepts no writes, because that needs a different remedy."""
         standstills = self._suspension.lane_group.history_standstills
         standstills.setdefault(self, Standstill(self._clock, "")).cause = str(error)
         if not self._refuses_writes and any(map(is_write_outage, causes(error))):
             self._refuses_writes = True
-            if not first and next(iter(standstills.copy())) is self:  # one lane logs for all
-                self._tell("history_refuses_writes", f"the history responds, but accepts no writes ({error})", logging.WARNING)
+            if not is_first and next(iter(standstills.copy())) is self:  # one lane logs for all
+                self._emit("history_refuses_writes", f"the history responds, but accepts no writes ({error})", logging.WARNING)
 
-    def _stop_waiting(self, now: float) -> None:
+    def _settle_overdue(self, now: float) -> None:
         """Settle the messages whose history writes are overdue, so that they do not block a trigger that runs on (TR-50).
 
         Parked copies and unconfirmed sends keep waiting, because only the history can take them."""
         in_flight, history = self._in_flight, self._context.history
         assert history is not None
-        for work in list(in_flight.running.values()):
-            if not work.claimed or work.renew_at is not None or work.parked is not None or work.call.state is UNCONFIRMED:
+        for item in list(in_flight.running.values()):
+            if not item.claimed or item.renew_at is not None or item.parked is not None or item.call.state is UNCONFIRMED:
                 continue
-            if self._record_until.setdefault(work.token, now + RECORD_FOR) > now or not history.forget(work.token):
+            if self._record_until.setdefault(item.token, now + RECORD_TIMEOUT) > now or not history.forget(item.token):
                 continue
-            if work.call.state is SUCCEEDED:
+            if item.call.state is SUCCEEDED:
                 text = "ran and is acknowledged; its completion is recorded when the history is available again"
-                in_flight.tell("completed_not_recorded", work, logging.WARNING, text)
-                work.claimed, work.unrecorded = False, True
-                in_flight.complete(work, work.outcome)
+                in_flight.emit("completed_not_recorded", item, logging.WARNING, text)
+                item.claimed, item.unrecorded = False, True
+                in_flight.complete(item, item.outcome)
             else:
                 text = "has an outcome that could not be recorded in the history; it is released to the broker"
-                in_flight.tell("completed_not_recorded", work, logging.ERROR, text)
-                in_flight.give_back(work, RETRY)
+                in_flight.emit("completed_not_recorded", item, logging.ERROR, text)
+                in_flight.release(item, RETRY)
 
     def close(self) -> None:
         """Report the results that are lost because the pipeline ends during an outage."""
         self._suspension.lane_group.history_standstills.pop(self, None)
         if self._status.probe_at is None:
             return
-        for work in self._in_flight.running.values():
-            if work.call.state in (SUCCEEDED, UNCONFIRMED):
+        for item in self._in_flight.running.values():
+            if item.call.state in (SUCCEEDED, UNCONFIRMED):
                 text = "ran, but the trigger stopped before the history could record that; another delivery will be In Doubt"
-                if unsent := sum(not one.confirmed for one in work.call.outgoing_of(work.token)):
+                if unsent := sum(not message.confirmed for message in item.call.outgoing_of(item.token)):
                     text += f", and its {unsent} unconfirmed outgoing messages are dropped: run it again to send them"
-                self._in_flight.tell("completed_not_recorded", work, logging.ERROR, text)
+                self._in_flight.emit("completed_not_recorded", item, logging.ERROR, text)
 
-    def _ended(self) -> None:
+    def _on_recovery(self) -> None:
         self._status.probe_at, self._refuses_writes = None, False
         self._record_until.clear()
         self._suspension.lane_group.history_standstills.pop(self, None)
         if self._policy == "suspend":
             self._suspension.end(REASON, "the history is available again", actor="probe")
         elif self._suspension.lane_group.outages.end(REASON, self):
-            self._tell("history_back", "the history is available again", logging.INFO)
+            self._emit("history_back", "the history is available again", logging.INFO)
 
-    def _tell(self, name: str, text: str, level: int) -> None:
+    def _emit(self, name: str, text: str, level: int) -> None:
         trigger = self._declaration.name
         emit("trigger", name, f"trigger {trigger!r}: {text}", level=level, trigger=trigger, policy=self._policy)

@@ -1,6 +1,6 @@
 """Records whether a lane's history is available, and the claims that it has not confirmed.
 
-`ClaimBatcher` and `PolicyRunner` consult this before they claim, and `Outage` updates it after each exchange.
+`ClaimBatcher` and `PolicyRunner` consult this before they claim, and `HistoryOutage` updates it after each exchange.
 
 Requires the pipeline lock. Rules: TR-49.
 """
@@ -28,12 +28,12 @@ class HistoryStatus:
         """Whether messages are decided without a claim, because the history is unavailable."""
         return self.probe_at is not None and not self._suspends
 
-    def add_unclaimed(self, work: WorkItem) -> None:
+    def add_unclaimed(self, item: WorkItem) -> None:
         """Record a claim that the history did not confirm. A parked message stays in the history."""
-        if work.parked is not None:
-            self._in_flight.give_back(work, RELEASE)
+        if item.parked is not None:
+            self._in_flight.release(item, RELEASE)
         else:
-            self._unclaimed.append(work)
+            self._unclaimed.append(item)
 
     def take_unclaimed(self) -> list[WorkItem]:
         """Remove and return the messages whose claims were not confirmed."""

@@ -15,7 +15,7 @@ from jmsclient.events import emit
 from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.declaration.keys import is_expression
 from jmsclient.trigger.pipeline.claims import ClaimBatcher
-from jmsclient.trigger.pipeline.deferred import Deferred
+from jmsclient.trigger.pipeline.deferred import DeferredMessages
 from jmsclient.trigger.pipeline.flow_control import FlowControl
 from jmsclient.trigger.state.call_record import SUCCEEDED
 from jmsclient.trigger.state.context import TriggerContext
@@ -33,7 +33,7 @@ class KeyOrder:
         in_flight: InFlight,
         *,
         claim_batcher: ClaimBatcher,
-        deferred: Deferred,
+        deferred: DeferredMessages,
         flow_control: FlowControl,
     ) -> None:
         self._context = context
@@ -44,13 +44,13 @@ class KeyOrder:
         self._flow_control = flow_control
         self._warned_no_key = False
 
-    def gate(self) -> MayRun:
+    def create_filter(self) -> MayRun:
         """Asked about one message after the other, in order: may it run now, together with those before it that may?"""
         in_flight = self._in_flight
-        works = (*self._claim_batcher.waiting.values(), *in_flight.running.values())
-        arrivals = [work.arrival for work in works if work.call.state is not SUCCEEDED]
+        items = (*self._claim_batcher.waiting.values(), *in_flight.running.values())
+        arrivals = [item.arrival for item in items if item.call.state is not SUCCEEDED]
         arrivals += self._deferred.arrivals
-        arrivals += in_flight.heads_back
+        arrivals += in_flight.released_heads
         busy = set(map(in_flight.key_of, arrivals)) - {None}
 
         def may_run(arrival: Arrival) -> bool:
@@ -66,7 +66,7 @@ class KeyOrder:
 
     def take(self, limit: int, may_run: MayRun) -> list[Arrival]:
         """Up to `limit` messages from the buffer that may run. Where too few may, more are asked for, behind those that wait."""
-        waiting = self._flow_control.stamped(list(self._intake.queue.copy()))
+        waiting = self._flow_control.set_hold_deadlines(list(self._intake.queue.copy()))
         chosen: list[Arrival] = []
         for arrival in waiting:
             if len(chosen) == limit:
@@ -75,23 +75,23 @@ class KeyOrder:
                 chosen.append(arrival)
         taken = self._intake.take_selected(chosen) if chosen else []
         if len(chosen) < limit and len(waiting) > len(chosen):
-            self._flow_control.ask_behind(limit - len(chosen))
+            self._flow_control.request_more(limit - len(chosen))
         if not self._warned_no_key:
-            self._look_for_keys(taken)
+            self._warn_of_missing_key(taken)
         return taken
 
     def could_take(self) -> bool:
         """Some message that is buffered may run."""
-        return any(map(self.gate(), self._intake.queue.copy()))
+        return any(map(self.create_filter(), self._intake.queue.copy()))
 
-    def _look_for_keys(self, taken: Collection[Arrival]) -> None:
+    def _warn_of_missing_key(self, taken: Collection[Arrival]) -> None:
         """Say once that there are messages without a key: perhaps its name is misspelt, and nothing is in order."""
-        without = next((arrival for arrival in taken if self._in_flight.key_of(arrival) is None), None)
-        if without is None:
+        keyless = next((arrival for arrival in taken if self._in_flight.key_of(arrival) is None), None)
+        if keyless is None:
             return
         self._warned_no_key = True
         name, order_by = self._context.declaration.name, self._context.declaration.order_key
-        message_id = without.content.message_id
+        message_id = keyless.content.message_id
         is_computed = callable(self._context.declaration.order_by) or is_expression(order_by)
         missing = f"key, because {order_by} returned none or raised" if is_computed else f"property {order_by!r}"
         text = f"trigger {name!r}: message {message_id} has no {missing}; such messages run unordered"

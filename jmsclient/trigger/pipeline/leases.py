@@ -25,68 +25,68 @@ class Leases:
         self._declaration = context.declaration
         self._lease = context.declaration.lease
         self._max_run_time = context.declaration.options.max_run_time
-        self._first = math.inf
+        self._next_renewal = math.inf
         """No renewal is due before this time. Perhaps none is due then either, for the message has been completed."""
 
-    def begin(self, work: WorkItem, reply: Reply) -> None:
+    def begin(self, item: WorkItem, reply: Reply) -> None:
         """A claim was made: what the reply says of it, and when it has to be renewed."""
-        work.entry = reply.entry
-        if reply.attempt > work.attempt:
-            work.attempt = reply.attempt
-        self.begin_all([work], reply)
+        item.entry = reply.entry
+        if reply.attempt > item.attempt:
+            item.attempt = reply.attempt
+        self.begin_all([item], reply)
 
-    def begin_all(self, works: Sequence[WorkItem], reply: Reply) -> None:
+    def begin_all(self, items: Sequence[WorkItem], reply: Reply) -> None:
         """Claims were made, all with this reply."""
         now = self._clock.monotonic()
         renew_at, fencing_token = now + self._lease / 3, reply.fencing_token
-        for work in works:
-            work.claimed = True
-            work.fencing_token = fencing_token
-            work.renew_at = renew_at
-            work.started = now
+        for item in items:
+            item.claimed = True
+            item.fencing_token = fencing_token
+            item.renew_at = renew_at
+            item.started = now
         if self._max_run_time is not None:
-            for work in works:
-                work.renew_until = now + self._max_run_time
+            for item in items:
+                item.renew_until = now + self._max_run_time
         if reply.cautious and reply.entry is None:  # TR-53
-            for work in works:
-                work.history_lost = True
-        self._first = min(self._first, renew_at)
+            for item in items:
+                item.history_lost = True
+        self._next_renewal = min(self._next_renewal, renew_at)
 
-    def watch(self, now: float) -> None:
+    def tick(self, now: float) -> None:
         """Renew what is due."""
-        if now < self._first:
+        if now < self._next_renewal:
             return
-        self._first = math.inf
-        for work in self._in_flight.running.values():
-            if work.renew_at is not None:
-                if work.renew_at <= now:
-                    self._renew(work, now)
-                elif work.renew_at < self._first:
-                    self._first = work.renew_at
+        self._next_renewal = math.inf
+        for item in self._in_flight.running.values():
+            if item.renew_at is not None:
+                if item.renew_at <= now:
+                    self._renew(item, now)
+                elif item.renew_at < self._next_renewal:
+                    self._next_renewal = item.renew_at
 
-    def due(self) -> list[float]:
-        return [] if self._first == math.inf else [self._first]
+    def deadlines(self) -> list[float]:
+        return [] if self._next_renewal == math.inf else [self._next_renewal]
 
-    def _renew_at(self, work: WorkItem, at: float) -> None:
-        work.renew_at = at
-        if at < self._first:
-            self._first = at
+    def _schedule_renewal(self, item: WorkItem, deadline: float) -> None:
+        item.renew_at = deadline
+        if deadline < self._next_renewal:
+            self._next_renewal = deadline
 
-    def _renew(self, work: WorkItem, now: float) -> None:
-        if work.freed or (work.renew_until is not None and now >= work.renew_until):
-            work.renew_at = None
+    def _renew(self, item: WorkItem, now: float) -> None:
+        if item.freed or (item.renew_until is not None and now >= item.renew_until):
+            item.renew_at = None
             return
         in_flight = self._in_flight
         assert self._context.history is not None
-        work.renew_at = math.inf
+        item.renew_at = math.inf
 
-        def answered(work: WorkItem, reply: Reply) -> None:
-            if work.renew_at is None:  # it has finished meanwhile
+        def on_reply(item: WorkItem, reply: Reply) -> None:
+            if item.renew_at is None:  # it has finished meanwhile
                 return
             if not reply.lease_lost:
-                self._renew_at(work, now + self._lease / 3)
+                self._schedule_renewal(item, now + self._lease / 3)
                 return
-            work.renew_at = None
-            in_flight.tell("lease_lost", work, logging.WARNING, "lost its lease to another worker while its handler was running")
+            item.renew_at = None
+            in_flight.emit("lease_lost", item, logging.WARNING, "lost its lease to another worker while its handler was running")
 
-        self._context.history.add(self._context.commands.renew(work), work, answered)
+        self._context.history.add(self._context.commands.renew(item), item, on_reply)

@@ -5,7 +5,7 @@ sends completions and claims in one history call, settles, starts handlers and c
 another message. `policies/` handles the exceptional cases, and `build.py` creates the parts.
 
 Each unsettled message is in exactly one place: the buffer (or the history, if parked), `ClaimBatcher.waiting`,
-`InFlight.running`, `Deferred`, or `Shutdown` (if it arrived after demand was withdrawn).
+`InFlight.running`, `DeferredMessages`, or `Shutdown` (if it arrived after demand was withdrawn).
 
 Rules: TR-28, TR-37, TR-59, TR-61 to TR-66.
 """
@@ -23,26 +23,26 @@ from jmsclient.destination import Destination
 from jmsclient.errors import ConnectionLostError
 from jmsclient.events import emit, wanted
 from jmsclient.prefetch.intake import Intake
-from jmsclient.trigger.execution.dead_letters import DeadLetters
+from jmsclient.trigger.execution.dead_letters import DeadLetterSender
 from jmsclient.trigger.execution.executor import HandlerExecutor
 from jmsclient.trigger.pipeline.admission import AdmissionControl
 from jmsclient.trigger.pipeline.claims import ClaimBatcher
-from jmsclient.trigger.pipeline.deferred import Deferred
+from jmsclient.trigger.pipeline.deferred import DeferredMessages
 from jmsclient.trigger.pipeline.flow_control import FlowControl
-from jmsclient.trigger.pipeline.history_outage import Outage
+from jmsclient.trigger.pipeline.history_outage import HistoryOutage
 from jmsclient.trigger.pipeline.leases import Leases
 from jmsclient.trigger.pipeline.parked import DecidedCopies
 from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
 from jmsclient.trigger.pipeline.results import CallResults
 from jmsclient.trigger.pipeline.sends import PendingSends
 from jmsclient.trigger.pipeline.shutdown import Shutdown, TriggerReport
-from jmsclient.trigger.pipeline.suspension import APPLICATION, Monitor, Suspension
+from jmsclient.trigger.pipeline.suspension import APPLICATION, MonitorPoller, Suspension
 from jmsclient.trigger.pipeline.suspension import REASON as RETRY_FAILURE
 from jmsclient.trigger.pipeline.waker import Waker
 from jmsclient.trigger.policies.failures import FailurePolicy
 from jmsclient.trigger.state.call_record import RUNNING
 from jmsclient.trigger.state.context import TriggerContext
-from jmsclient.trigger.state.in_flight import QUIET, InFlight
+from jmsclient.trigger.state.in_flight import DETAIL_LEVEL, InFlight
 from jmsclient.trigger.state.lane_group import LaneGroup
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
@@ -55,7 +55,7 @@ class PipelineParts:
     intake: Intake
     admission: AdmissionControl
     claim_batcher: ClaimBatcher
-    outage: Outage
+    outage: HistoryOutage
     ready: list[WorkItem | ResolverCall]
     """The calls to start at the end of this iteration."""
     executor: HandlerExecutor
@@ -66,15 +66,15 @@ class PipelineParts:
     # Messages that fail, wait or are parked.
     policy_runner: PolicyRunner
     failure_policy: FailurePolicy
-    dead_letters: DeadLetters
-    deferred: Deferred
+    dead_letters: DeadLetterSender
+    deferred: DeferredMessages
     decided: DecidedCopies
 
     # Timers and control.
     leases: Leases
     flow_control: FlowControl
     suspension: Suspension
-    monitor: Monitor
+    monitor: MonitorPoller
     shutdown: Shutdown
     lane_group: LaneGroup
     waker: Waker
@@ -119,7 +119,7 @@ class Pipeline:
         return self._parts.executor.busy + len(self._parts.sends)
 
     @property
-    def at_hand(self) -> int:
+    def active_messages(self) -> int:
         """The number of messages that have left the buffer and are not finished, including those that wait for a retry."""
         parts = self._parts
         return len(parts.claim_batcher.waiting) + len(parts.in_flight.running)  # a message moves in this order, so none is missed
@@ -127,12 +127,12 @@ class Pipeline:
     @property
     def is_occupied(self) -> bool:
         """Whether a message has left the buffer and is not settled."""
-        return bool(self._parts.intake.buffer.checked_out or self.at_hand)
+        return bool(self._parts.intake.buffer.checked_out or self.active_messages)
 
     @property
     def is_idle(self) -> bool:
         """Whether the pipeline holds no message and has nothing to write to the history."""
-        return not (self._parts.intake.buffered or self.is_occupied or self._parts.outage.due())
+        return not (self._parts.intake.buffered or self.is_occupied or self._parts.outage.deadlines())
 
     @property
     def alive(self) -> bool:
@@ -140,30 +140,30 @@ class Pipeline:
         return self._thread.is_alive() and not self._is_finished
 
     @property
-    def inside(self) -> bool:
+    def owns_current_thread(self) -> bool:
         """Whether the current thread is the pipeline's, or runs its handlers or their event loop."""
-        return threading.current_thread() is self._thread or self._parts.executor.inside
+        return threading.current_thread() is self._thread or self._parts.executor.owns_current_thread
 
     @property
     def rerun_standstill(self) -> Standstill | None:
         """See `HistoryFailurePolicy.standstill`."""
         return self._parts.failure_policy.history_policy.standstill
 
-    def running_for(self, least: float) -> list[tuple[WorkItem, float]]:
-        """Return the messages whose handler has been running for `least` seconds or more, each with its seconds."""
-        now, works = self._clock.monotonic(), self._parts.in_flight.running.copy().values()
-        running = (work for work in works if work.call.state is RUNNING and not work.freed)
-        return [(work, now - work.started) for work in running if work.started <= now - least]
+    def running_for(self, min_seconds: float) -> list[tuple[WorkItem, float]]:
+        """Return the messages whose handler has been running for `min_seconds` seconds or more, each with its seconds."""
+        now, items = self._clock.monotonic(), self._parts.in_flight.running.copy().values()
+        running = (item for item in items if item.call.state is RUNNING and not item.freed)
+        return [(item, now - item.started) for item in running if item.started <= now - min_seconds]
 
     # -- requests, from any thread ----------------------------------------------------------------------------------
 
     def suspend(self, actor: str) -> None:
         """Stop fetching. Buffered messages still run (TR-59)."""
-        self.ask(lambda: self._parts.suspension.begin(APPLICATION, f"requested by {actor}", actor=actor))
+        self.post(lambda: self._parts.suspension.begin(APPLICATION, f"requested by {actor}", actor=actor))
 
-    def suspend_too(self, why: str) -> None:
+    def suspend_exhausted(self, reason: str) -> None:
         """Suspend because retries are exhausted in some lane of the trigger."""
-        self.ask(lambda: self._parts.suspension.retries_exhausted(why))
+        self.post(lambda: self._parts.suspension.retries_exhausted(reason))
 
     def resume(self, actor: str) -> None:
         """End a suspension that the application or exhausted retries began, if there is one (TR-59)."""
@@ -172,13 +172,13 @@ class Pipeline:
             for reason in (RETRY_FAILURE, APPLICATION):
                 self._parts.suspension.end(reason, f"requested by {actor}", actor=actor)
 
-        self.ask(end)
+        self.post(end)
 
-    def look(self) -> None:
+    def poll_decided(self) -> None:
         """Poll for decided copies at once."""
-        self.ask(self._parts.decided.look_now)
+        self.post(self._parts.decided.poll_now)
 
-    def ask(self, request: Callable[[], None]) -> None:
+    def post(self, request: Callable[[], None]) -> None:
         """Have the next iteration call `request` under the pipeline lock. Does not block."""
         self._requests.append(request)
         self._parts.waker.wake()
@@ -193,14 +193,14 @@ class Pipeline:
         if executor.inline and watchdog is not None:
             watchdog.add(self._watchdog_step, self.declaration.lease / 6)
 
-    def stop(self, deadline: float | None, *, patient: bool = False) -> None:
+    def stop(self, deadline: float | None, *, default_grace: bool = False) -> None:
         """Begin to stop. No more handlers start, except for taken messages under DELIVER_ALL.
 
-        Running handlers have until `deadline` (monotonic; None for no limit). `patient` marks it as a default, which does not
+        Running handlers have until `deadline` (monotonic; None for no limit). `default_grace` marks it as a default, which does not
         apply while taken messages remain. May be called again, also from a signal handler: the earliest deadline holds, and a
         call that is not patient overrides one that is.
         """
-        self._parts.shutdown.ask(deadline, patient=patient)
+        self._parts.shutdown.request(deadline, default_grace=default_grace)
         self._parts.waker.wake()
 
     def detach(self, grace: float) -> None:
@@ -209,13 +209,13 @@ class Pipeline:
         The receiver is closed then, which returns all messages to the broker. The handlers keep their leases, and their completions
         are recorded.
         """
-        self._parts.shutdown.ask(self._clock.deadline(grace), lingers=True)
+        self._parts.shutdown.request(self._clock.deadline(grace), detach=True)
         self._parts.waker.wake()
 
-    def wait_until_gone(self) -> bool:
+    def wait_until_released(self) -> bool:
         """After `detach`, wait until no call runs or the grace period ends. Return whether a handler or resolver still runs."""
         parts = self._parts
-        parts.shutdown.wait_until_gone()
+        parts.shutdown.wait_until_released()
         return bool(parts.in_flight.running or parts.executor.busy) and self.alive
 
     def join(self) -> TriggerReport:
@@ -230,7 +230,7 @@ class Pipeline:
     def leave_group(self) -> None:
         """After `join`, remove this lane from the state that it shares with the others."""
         parts = self._parts
-        parts.lane_group.awaited.leave(parts.in_flight.running)
+        parts.lane_group.copy_waiters.remove_lane(parts.in_flight.running)
         parts.lane_group.suspended.forget(parts.suspension)
         parts.lane_group.outages.forget(parts.outage)
 
@@ -245,7 +245,7 @@ class Pipeline:
         """Iterate until the pipeline ends. Return False if another thread has taken over the loop, and with it the lock."""
         parts = self._parts
         try:
-            while not self._is_finished and not parts.shutdown.ended():
+            while not self._is_finished and not parts.shutdown.has_ended():
                 if not self.step():
                     return False
             if not self._is_finished:
@@ -271,9 +271,9 @@ class Pipeline:
             self._park_sends()
             raise parts.intake.closed_error or ConnectionLostError("the broker closed the consumer")
         now = self._clock.monotonic()
-        in_flight.heard = wanted("trigger", QUIET)
-        in_flight.hears_duplicates = in_flight.heard or wanted("trigger", logging.INFO)
-        parts.shutdown.watch()
+        in_flight.has_debug_listeners = wanted("trigger", DETAIL_LEVEL)
+        in_flight.has_info_listeners = in_flight.has_debug_listeners or wanted("trigger", logging.INFO)
+        parts.shutdown.tick()
         parts.results.collect_calls()
         self._run_due(now)
         admission.take(now)
@@ -288,9 +288,9 @@ class Pipeline:
             admission.throttle.finish(parts.ready)
         if not self._dispatch():
             return False
-        if not self._is_finished and not executor.finished and not admission.could_take() and not parts.shutdown.ended():
+        if not self._is_finished and not executor.finished and not admission.could_take() and not parts.shutdown.has_ended():
             if not self.calls:
-                executor.rest()
+                executor.on_idle()
             parts.waker.wakeup.wait(self._time_until_due())
         return True
 
@@ -303,11 +303,11 @@ class Pipeline:
             if self._is_finished or not parts.waker.in_handler or parts.intake.ended != parts.in_flight.detached:
                 return None
             now = self._clock.monotonic()
-            parts.shutdown.watch()
+            parts.shutdown.tick()
             self._run_due(now)
             parts.outage.exchange(now)
             parts.in_flight.settle()
-            if parts.shutdown.ended():
+            if parts.shutdown.has_ended():
                 self._finish()
             return self._time_until_due()
         except BaseException as error:  # noqa: BLE001  as in _loop
@@ -324,15 +324,15 @@ class Pipeline:
             self._requests.popleft()()
         if parts.sends:
             parts.results.collect_sends()
-        parts.dead_letters.watch()
-        parts.monitor.watch(now)
-        parts.leases.watch(now)
-        parts.policy_runner.watch(now)
-        parts.decided.watch(now)
+        parts.dead_letters.tick()
+        parts.monitor.tick(now)
+        parts.leases.tick(now)
+        parts.policy_runner.tick(now)
+        parts.decided.tick(now)
         releases = parts.admission.is_paused() and not parts.suspension.release_counts()
-        parts.deferred.watch(now, withheld=releases, may_ask=not parts.shutdown.asked and not parts.suspension)
-        if not parts.in_flight.heads_back:  # releasing a head also releases the messages behind it
-            parts.flow_control.watch(now)
+        parts.deferred.tick(now, release_all=releases, may_fetch=not parts.shutdown.requested and not parts.suspension)
+        if not parts.in_flight.released_heads:  # releasing a head also releases the messages behind it
+            parts.flow_control.tick(now)
 
     def _time_until_due(self) -> float | None:
         """Return the seconds until the next timer, or None if there is none."""
@@ -341,14 +341,14 @@ class Pipeline:
         can_take = not parts.waker.in_handler and admission.free_slots() > 0 and not admission.is_paused()
         wake_at = admission.throttle.wake_at if can_take and admission.throttle is not None else None
         due = (
-            parts.leases.due()
+            parts.leases.deadlines()
             + ([] if wake_at is None else [wake_at])
-            + parts.policy_runner.due()
-            + parts.deferred.due(able=can_take and wake_at is None)
-            + parts.outage.due()
-            + parts.monitor.due()
+            + parts.policy_runner.deadlines()
+            + parts.deferred.deadlines(can_take=can_take and wake_at is None)
+            + parts.outage.deadlines()
+            + parts.monitor.deadlines()
         )
-        due += parts.decided.due() + parts.flow_control.due() + parts.shutdown.due()
+        due += parts.decided.deadlines() + parts.flow_control.deadlines() + parts.shutdown.deadlines()
         return max(0.0, min(due) - self._clock.monotonic()) if due else None
 
     def _dispatch(self) -> bool:
@@ -359,10 +359,10 @@ class Pipeline:
         ready, executor = parts.ready.copy(), parts.executor
         parts.ready.clear()
         parts.intake.handing_over(
-            [work.arrival for work in ready if isinstance(work, WorkItem) and not work.retries and work.parked is None]
+            [item.arrival for item in ready if isinstance(item, WorkItem) and not item.retries and item.parked is None]
         )
-        if executor.quick:
-            return executor.run_here(ready, self._loop)
+        if executor.prefers_inline:
+            return executor.run_inline(ready, self._loop)
         if not executor.inline:
             executor.start(ready)
             return True
@@ -400,11 +400,11 @@ class Pipeline:
         parts.dead_letters.stop()
         parts.sends.withdraw(force=True)
         parts.outage.close()
-        parts.shutdown.give_back_all(parts.ready)
+        parts.shutdown.release_all(parts.ready)
         if parts.waker.watchdog is not None:
             parts.waker.watchdog.remove(self._watchdog_step)
         parts.executor.stop(0.0 if parts.in_flight.running or parts.executor.busy else 1.0)
-        parts.shutdown.gone.wake()
+        parts.shutdown.all_released.wake()
         if self.error is not None:
             parts.lane_group.failed()
         self._finished.wake()

@@ -19,13 +19,13 @@ from jmsclient.history.contract import DocumentHistory, ParkedMessage
 from jmsclient.message import Content
 from jmsclient.message.envelope import decode
 from jmsclient.transport.contract import Arrival, Outcome, Receiver
-from jmsclient.trigger.declaration.joins import SOURCE, SetContent
+from jmsclient.trigger.declaration.joins import SET_SOURCE, SetContent
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.parked_sends import has_sends_pending, predecessor_of
 
-LOOK_INTERVAL = 5.0
-LOOK_LIMIT = 100
+POLL_INTERVAL = 5.0
+POLL_LIMIT = 100
 Key = tuple[str, str]
 """The id and source of a parked message."""
 
@@ -33,14 +33,14 @@ Key = tuple[str, str]
 class DecidedCopies(Receiver):
     """Copies wait here until a handler is free; an arrival's `tag` is the ParkedMessage."""
 
-    def __init__(self, context: TriggerContext, in_flight: InFlight, *, looks: bool) -> None:
-        """`looks` is False in all lanes of a trigger but one."""
+    def __init__(self, context: TriggerContext, in_flight: InFlight, *, polls: bool) -> None:
+        """`polls` is False in all lanes of a trigger but one."""
         self._in_flight = in_flight
         self._declaration = context.declaration
-        self._history = context.declaration.history if looks else None
-        self._look_at = 0.0
+        self._history = context.declaration.history if polls else None
+        self._poll_at = 0.0
         self._waiting: list[ParkedMessage] = []
-        self._in_hand: set[Key] = set()
+        self._active: set[Key] = set()
         self._predecessors: dict[Key, Key] = {}
         self._pending: set[Key] = set()
         """The copies that are known to be unfinished, here or on another worker."""
@@ -53,58 +53,58 @@ class DecidedCopies(Receiver):
     @property
     def sends_in_order(self) -> bool:
         """Whether the stored sends of a batch are going out here, so that the sends of a new call would come between them."""
-        return bool(self._in_hand) and any(not self._in_hand.isdisjoint(pair) for pair in self._predecessors.items())
+        return bool(self._active) and any(not self._active.isdisjoint(pair) for pair in self._predecessors.items())
 
-    def watch(self, now: float) -> None:
+    def tick(self, now: float) -> None:
         """Look for decisions when it is time. What waits since the last look is looked up anew, so that it is never stale."""
         self._blocked = False
-        if self._history is None or now < self._look_at or self._in_flight.stopping:
+        if self._history is None or now < self._poll_at or self._in_flight.stopping:
             return
-        self._look_at = now + LOOK_INTERVAL
+        self._poll_at = now + POLL_INTERVAL
         try:
-            found = self._look(self._history)
+            decided = self._poll(self._history)
         except HistoryUnavailableError:  # whoever has something to tell it finds out too, and says so
             return
-        self._waiting = [one for one in found if (one.id, one.source) not in self._in_hand]
-        self._pending = {(one.id, one.source) for one in found} | self._in_hand
-        self._predecessors = {(one.id, one.source): key for one in found if (key := predecessor_of(one)) is not None}
+        self._waiting = [parked for parked in decided if (parked.id, parked.source) not in self._active]
+        self._pending = {(parked.id, parked.source) for parked in decided} | self._active
+        self._predecessors = {(parked.id, parked.source): key for parked in decided if (key := predecessor_of(parked)) is not None}
 
-    def _look(self, history: DocumentHistory) -> list[ParkedMessage]:
+    def _poll(self, history: DocumentHistory) -> list[ParkedMessage]:
         """List decided copies, and enough of them to include the first of a large batch."""
-        limit = LOOK_LIMIT
-        while len(found := history.decided(self._declaration.name, limit=limit)) == limit and all(map(predecessor_of, found)):
+        limit = POLL_LIMIT
+        while len(decided := history.decided(self._declaration.name, limit=limit)) == limit and all(map(predecessor_of, decided)):
             limit *= 2
-        return found
+        return decided
 
-    def look_now(self) -> None:
+    def poll_now(self) -> None:
         """Somebody may have decided about a copy: do not wait for the next look."""
-        self._look_at = 0.0
+        self._poll_at = 0.0
 
-    def due(self) -> list[float]:
-        return [] if self._history is None or self._in_flight.stopping else [self._look_at]
+    def deadlines(self) -> list[float]:
+        return [] if self._history is None or self._in_flight.stopping else [self._poll_at]
 
     def take(self, limit: int, may_run: Callable[[Arrival], bool] | None = None) -> list[Arrival]:
         """Up to `limit` decided copies, oldest first. Those of which `may_run` is not true wait for a later turn."""
         taken: list[Arrival] = []
         blocked: list[ParkedMessage] = []
         while self._waiting and len(taken) < limit:
-            one = self._waiting.pop(0)
-            if self._is_behind(one):
-                blocked.append(one)
+            parked = self._waiting.pop(0)
+            if self._waits_for_predecessor(parked):
+                blocked.append(parked)
                 continue
-            arrival = self._arrival(one)
+            arrival = self._arrival(parked)
             if arrival is None:
                 continue
             if may_run is None or may_run(arrival):
                 taken.append(arrival)
             else:
-                self._in_hand.discard((one.id, one.source))
-                blocked.append(one)
+                self._active.discard((parked.id, parked.source))
+                blocked.append(parked)
         self._blocked = bool(blocked) and not self._waiting
         self._waiting = blocked + self._waiting
         return taken
 
-    def _is_behind(self, parked: ParkedMessage) -> bool:
+    def _waits_for_predecessor(self, parked: ParkedMessage) -> bool:
         """Return whether the copy's sends have to wait for those of the previous message of its batch."""
         predecessor = self._predecessors.get((parked.id, parked.source))
         if predecessor is None or self._history is None:
@@ -117,11 +117,11 @@ class DecidedCopies(Receiver):
         return True
 
     def _arrival(self, parked: ParkedMessage) -> Arrival | None:
-        self._in_hand.add((parked.id, parked.source))
+        self._active.add((parked.id, parked.source))
         content: Content
         try:
-            whole = parked.source == SOURCE
-            content = SetContent(parked.id, parked.envelope) if whole else decode(parked.envelope)
+            is_set = parked.source == SET_SOURCE
+            content = SetContent(parked.id, parked.envelope) if is_set else decode(parked.envelope)
         except MessageFormatError as error:  # stays in hand: it is said once
             name = self._declaration.name
             text = f"trigger {name!r}: the parked copy of {parked.id!r} cannot be read: {error}"
@@ -141,7 +141,7 @@ class DecidedCopies(Receiver):
         for arrival in arrivals:
             arrival.settled = True
             key = arrival.tag.id, arrival.tag.source
-            self._in_hand.discard(key)
+            self._active.discard(key)
             self._pending.discard(key)
         self._blocked = False
 

@@ -15,8 +15,8 @@ from typing import Any
 from jmsclient.history.entries import Claim, Reply
 from jmsclient.transport.contract import RELEASE
 from jmsclient.trigger.declaration.joins import messages
-from jmsclient.trigger.execution.dead_letters import DeadLetters
-from jmsclient.trigger.pipeline.deferred import Deferred
+from jmsclient.trigger.execution.dead_letters import DeadLetterSender
+from jmsclient.trigger.pipeline.deferred import DeferredMessages
 from jmsclient.trigger.pipeline.history_status import HistoryStatus
 from jmsclient.trigger.pipeline.leases import Leases
 from jmsclient.trigger.pipeline.sends import PendingSends
@@ -25,7 +25,7 @@ from jmsclient.trigger.state.call_record import CLAIMED
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.effects import (
     Defer,
-    Ending,
+    FinalAction,
     MarkCompleted,
     PolicySteps,
     QueryHistory,
@@ -37,7 +37,7 @@ from jmsclient.trigger.state.effects import (
 from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
-TOGETHER = 0.001
+TIMER_SLACK = 0.001
 """Seconds. Pauses that end within them end together, so that a batch stays one."""
 
 
@@ -52,14 +52,14 @@ class PolicyRunner:
         context: TriggerContext,
         in_flight: InFlight,
         *,
-        deferred: Deferred,
+        deferred: DeferredMessages,
         leases: Leases,
-        dead_letters: DeadLetters,
+        dead_letters: DeadLetterSender,
         history_status: HistoryStatus,
         duplicate_policy: DuplicatePolicy,
         ready: list[WorkItem | ResolverCall],
         sends: PendingSends,
-        delays: Callable[[], bool],
+        can_delay: Callable[[], bool],
     ) -> None:
         self._context = context
         self._in_flight = in_flight
@@ -74,158 +74,158 @@ class PolicyRunner:
         self._duplicate_policy = duplicate_policy
         self._ready = ready
         self._sends = sends
-        self._delays = delays
+        self._can_delay = can_delay
         self._resolver_timeout = context.declaration.options.resolver_timeout
         self._one_at_a_time = context.declaration.window == 1
-        self._pauses: dict[WorkItem, tuple[float, Wait]] = {}
-        self._shared_at, self._chance = 0.0, 0.0
-        self._calls: dict[ResolverCall, float] = {}
+        self._waits: dict[WorkItem, tuple[float, Wait]] = {}
+        self._jitter_at, self._jitter = 0.0, 0.0
+        self._resolver_deadlines: dict[ResolverCall, float] = {}
         """Until when each call of the resolver is waited for."""
 
-    def begin(self, work: WorkItem, way: PolicySteps) -> None:
+    def begin(self, item: WorkItem, steps: PolicySteps) -> None:
         """The message is on this way from here on, whatever it was on before."""
-        self._in_flight.keep(work)
-        work.way = way
-        self._go_on(work, None)
+        self._in_flight.track(item)
+        item.policy_steps = steps
+        self._resume(item, None)
 
-    def decide_without_history(self, work: WorkItem) -> None:
+    def decide_without_history(self, item: WorkItem) -> None:
         """Apply `history_unavailable` to a message that cannot be claimed. A parked message stays in the history."""
-        if work.parked is not None:
-            self._in_flight.give_back(work, RELEASE)
+        if item.parked is not None:
+            self._in_flight.release(item, RELEASE)
         else:
-            self.begin(work, self._duplicate_policy.without_history(work))
+            self.begin(item, self._duplicate_policy.without_history(item))
 
-    def answered(self, call: ResolverCall) -> None:
+    def on_resolver_ended(self, call: ResolverCall) -> None:
         """The resolver returned or raised. Where that took too long, the message was decided without the answer."""
         self._counters.resolver_time += self._clock.monotonic() - call.started
-        if not call.given_up:
-            del self._calls[call]
-            self._go_on(call.work, call)
+        if not call.timed_out:
+            del self._resolver_deadlines[call]
+            self._resume(call.item, call)
 
     def forget(self, call: ResolverCall) -> None:
         """The resolver was cancelled because the trigger ends: its message is on no way any more."""
-        del self._calls[call]
+        del self._resolver_deadlines[call]
 
-    def watch(self, now: float) -> None:
+    def tick(self, now: float) -> None:
         """End the pauses that are over, and give up on a resolver that takes too long."""
-        for work, (due, _) in list(self._pauses.items()):
-            if due <= now + TOGETHER:
-                del self._pauses[work]
-                self._go_on(work, True)
-        for call, due in list(self._calls.items()):
+        for item, (due, _) in list(self._waits.items()):
+            if due <= now + TIMER_SLACK:
+                del self._waits[item]
+                self._resume(item, True)
+        for call, due in list(self._resolver_deadlines.items()):
             if due <= now:  # its thread stays busy until it returns; the message does not wait for it
-                del self._calls[call]
-                call.given_up = True
-                self._go_on(call.work, call)
+                del self._resolver_deadlines[call]
+                call.timed_out = True
+                self._resume(call.item, call)
 
-    def due(self) -> list[float]:
-        return [due for due, _ in self._pauses.values()] + list(self._calls.values())
+    def deadlines(self) -> list[float]:
+        return [due for due, _ in self._waits.values()] + list(self._resolver_deadlines.values())
 
     def interrupt(self) -> None:
         """The trigger stops: end the pauses that it may end."""
-        for work, (_, pause) in list(self._pauses.items()):
+        for item, (_, pause) in list(self._waits.items()):
             if pause.interruptible:
-                del self._pauses[work]
-                self._go_on(work, False)
+                del self._waits[item]
+                self._resume(item, False)
 
     # -- what a way waits for ---------------------------------------------------------------------------------------
 
-    def _go_on(self, work: WorkItem, came: Any) -> None:
-        assert work.way is not None
+    def _resume(self, item: WorkItem, result: Any) -> None:
+        assert item.policy_steps is not None
         try:
-            wanted = work.way.send(came)
-        except StopIteration as end:
-            self._end(work, end.value)
+            effect = item.policy_steps.send(result)
+        except StopIteration as stop:
+            self._apply(item, stop.value)
             return
-        match wanted:
+        match effect:
             case QueryHistory():
-                self._ask(work, wanted)
+                self._query_history(item, effect)
             case Resolve(request=request):
-                call = ResolverCall(work, request, self._clock.monotonic())
-                self._calls[call] = call.started + self._resolver_timeout
+                call = ResolverCall(item, request, self._clock.monotonic())
+                self._resolver_deadlines[call] = call.started + self._resolver_timeout
                 self._ready.append(call)
             case SendCopy(destination=destination, properties=properties):
-                self._dead_letters.send(destination, messages(work.message), properties, lambda error: self._go_on(work, error))
+                self._dead_letters.send(destination, messages(item.message), properties, lambda error: self._resume(item, error))
             case Wait(interruptible=True) if self._in_flight.stopping:
-                self._go_on(work, False)
-            case Wait(seconds=seconds, shorter=shorter):
+                self._resume(item, False)
+            case Wait(seconds=seconds, jitter=jitter):
                 now = self._clock.monotonic()
-                self._pauses[work] = (now + (seconds * self._share(now) if shorter else seconds), wanted)
+                self._waits[item] = (now + (seconds * self._jitter_factor(now) if jitter else seconds), effect)
 
-    def _share(self, now: float) -> float:
+    def _jitter_factor(self, now: float) -> float:
         """How much of a pause is waited for: by chance, and the same for the messages of a batch."""
-        if now > self._shared_at + TOGETHER:
-            self._shared_at, self._chance = now, random()  # noqa: S311  no secret
-        return 1 - self._chance / 4
+        if now > self._jitter_at + TIMER_SLACK:
+            self._jitter_at, self._jitter = now, random()  # noqa: S311  no secret
+        return 1 - self._jitter / 4
 
-    def _ask(self, work: WorkItem, wanted: QueryHistory) -> None:
+    def _query_history(self, item: WorkItem, effect: QueryHistory) -> None:
         history = self._context.history
         assert history is not None
-        answered = self._claimed if isinstance(wanted.command, Claim) else self._answered
-        if wanted.patient:
-            history.add(wanted.command, work, answered)
+        on_reply = self._on_claim_reply if isinstance(effect.command, Claim) else self._on_reply
+        if effect.resend:
+            history.add(effect.command, item, on_reply)
         elif self._history_status.is_bypassed:
-            self.decide_without_history(work)
+            self.decide_without_history(item)
         else:
-            history.add(wanted.command, work, answered, self._history_status.add_unclaimed)
+            history.add(effect.command, item, on_reply, self._history_status.add_unclaimed)
 
-    def _claimed(self, work: WorkItem, reply: Reply) -> None:
+    def _on_claim_reply(self, item: WorkItem, reply: Reply) -> None:
         if reply.done:
-            self._leases.begin(work, reply)
-        self._go_on(work, reply)
+            self._leases.begin(item, reply)
+        self._resume(item, reply)
 
-    def _answered(self, work: WorkItem, reply: Reply) -> None:
+    def _on_reply(self, item: WorkItem, reply: Reply) -> None:
         if reply.lease_lost:
-            self._end(work, Ending.LEASE_LOST)
+            self._apply(item, FinalAction.LEASE_LOST)
         else:
-            self._go_on(work, reply)
+            self._resume(item, reply)
 
     # -- how a way ends ---------------------------------------------------------------------------------------------
 
-    def _end(self, work: WorkItem, end: Ending | MarkCompleted | Redeliver | Defer) -> None:
-        in_flight, work.way = self._in_flight, None
-        match end:
-            case Ending.RUN:
-                self._start(work)
-            case Ending.ACCEPT:
-                in_flight.accept(work)
-            case Ending.REPLACED:
-                in_flight.accept_now(work)
-            case Ending.GONE:
-                in_flight.forget(work)
-            case Ending.LEASE_LOST:
-                in_flight.lease_lost(work)
+    def _apply(self, item: WorkItem, action: FinalAction | MarkCompleted | Redeliver | Defer) -> None:
+        in_flight, item.policy_steps = self._in_flight, None
+        match action:
+            case FinalAction.RUN:
+                self._start(item)
+            case FinalAction.ACCEPT:
+                in_flight.accept(item)
+            case FinalAction.REPLACED:
+                in_flight.accept_now(item)
+            case FinalAction.SETTLED:
+                in_flight.mark_settled(item)
+            case FinalAction.LEASE_LOST:
+                in_flight.lease_lost(item)
             case MarkCompleted(outcome=outcome):
-                in_flight.complete(work, outcome)
+                in_flight.complete(item, outcome)
             case Redeliver():
-                self._give_back(work, end)
+                self._redeliver(item, action)
             case Defer(seconds=seconds):
-                self._decide_later(work, seconds)
+                self._decide_later(item, seconds)
 
-    def _start(self, work: WorkItem) -> None:
+    def _start(self, item: WorkItem) -> None:
         """Schedule the handler, or only the sends of a parked message whose handler has already run."""
-        work.started = self._clock.monotonic()
-        if work.call.state is CLAIMED and work.call.publication is not None:
-            self._sends.submit([work])
+        item.started = self._clock.monotonic()
+        if item.call.state is CLAIMED and item.call.publication is not None:
+            self._sends.submit([item])
         else:
-            self._ready.append(work)
+            self._ready.append(item)
 
-    def _give_back(self, work: WorkItem, back: Redeliver) -> None:
+    def _redeliver(self, item: WorkItem, redelivery: Redeliver) -> None:
         """Whoever can keep the message for as long as it has to wait does so (TR-67); the client where order was asked for, by a
         serial trigger, by key or by a window of one, for then what is behind the message has to wait (IF-12)."""
-        in_flight, arrival = self._in_flight, work.arrival
-        if back.counted and not arrival.handed_over and not in_flight.detached:
+        in_flight, arrival = self._in_flight, item.arrival
+        if redelivery.counted and not arrival.handed_over and not in_flight.detached:
             self._intake.handing_over([arrival])
-        if not back.wait or arrival.settled or in_flight.detached:
-            in_flight.give_back(work, back.outcome, then=back.then)
-        elif (back.in_order and (self._one_at_a_time or in_flight.in_order(arrival))) or not self._delays():
-            self._deferred.add_failed(work, back.outcome, back.wait)
+        if not redelivery.wait or arrival.settled or in_flight.detached:
+            in_flight.release(item, redelivery.outcome, after_release=redelivery.after_release)
+        elif (redelivery.in_order and (self._one_at_a_time or in_flight.is_ordered(arrival))) or not self._can_delay():
+            self._deferred.add_failed(item, redelivery.outcome, redelivery.wait)
         else:
-            in_flight.give_back(work, replace(back.outcome, back_off=back.wait))
+            in_flight.release(item, replace(redelivery.outcome, back_off=redelivery.wait))
 
-    def _decide_later(self, work: WorkItem, seconds: float) -> None:
-        self._in_flight.drop(work)
-        if self._delays() and not self._in_flight.in_order(work.arrival):
-            self._in_flight.leave(work.arrival, replace(RELEASE, delay=seconds))
+    def _decide_later(self, item: WorkItem, seconds: float) -> None:
+        self._in_flight.untrack(item)
+        if self._can_delay() and not self._in_flight.is_ordered(item.arrival):
+            self._in_flight.queue_settlement(item.arrival, replace(RELEASE, delay=seconds))
         else:
-            self._deferred.add(work, seconds)
+            self._deferred.add(item, seconds)

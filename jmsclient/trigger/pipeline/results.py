@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import deque
 
-from jmsclient.trigger.execution.batch import HandlerItem, Item, WorkBatch
+from jmsclient.trigger.execution.batch import HandlerJob, Job, WorkBatch
 from jmsclient.trigger.execution.executor import HandlerExecutor
 from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
 from jmsclient.trigger.pipeline.sends import PendingSends
@@ -48,66 +48,66 @@ class CallResults:
     def collect_calls(self) -> None:
         """Act on the handler and resolver calls that have ended."""
         succeeded: list[WorkItem] = []
-        sending: list[HandlerItem] = []
-        others: list[Item] = []
-        items = self._executor.collect()
+        sending: list[HandlerJob] = []
+        others: list[Job] = []
+        jobs = self._executor.collect()
         if self._has_batches:
-            items = [part for item in items for part in (item.split() if isinstance(item, WorkBatch) else (item,))]
-        for item in items:
-            if isinstance(item, ResolverCall) or (call := item.call).error is not None:
-                others.append(item)
+            jobs = [part for job in jobs for part in (job.split() if isinstance(job, WorkBatch) else (job,))]
+        for job in jobs:
+            if isinstance(job, ResolverCall) or (call := job.call).error is not None:
+                others.append(job)
                 continue
-            if call.sequel is not None:
-                call = call.sequel
-                self._failure_policy.send_policy.continue_after_commit(item.works[0], call)
+            if call.follow_up is not None:
+                call = call.follow_up
+                self._failure_policy.send_policy.continue_after_commit(job.items[0], call)
             if call.publication is not None:
-                sending.append(item)
+                sending.append(job)
                 continue
             if call.state is not RECORDED:
                 call.advance(SUCCEEDED)
-            if isinstance(item, WorkItem):
-                succeeded.append(item)
+            if isinstance(job, WorkItem):
+                succeeded.append(job)
             else:
-                succeeded += item.works
+                succeeded += job.items
         if sending:
             self._sends.submit(sending)
         self._complete(succeeded)
-        for item in others:
-            if isinstance(item, ResolverCall):
-                self._resolver_ended(item)
+        for job in others:
+            if isinstance(job, ResolverCall):
+                self._resolver_ended(job)
             else:
-                for work in item.works:
-                    self._fail(work)
+                for item in job.items:
+                    self._fail(item)
 
     def collect_sends(self) -> None:
         """Act on the calls whose sends have been confirmed or have failed."""
-        works = self._sends.collect()
-        self._complete([work for work in works if work.call.error is None])
-        for work in works:
-            if work.call.error is not None:
-                self._fail(work)
+        items = self._sends.collect()
+        self._complete([item for item in items if item.call.error is None])
+        for item in items:
+            if item.call.error is not None:
+                self._fail(item)
 
-    def _complete(self, works: list[WorkItem]) -> None:
-        if works:
+    def _complete(self, items: list[WorkItem]) -> None:
+        if items:
             in_flight = self._in_flight
             if in_flight.failures.ongoing_errors:
                 in_flight.failures.ongoing_errors.clear()
             if self._counters.retrying:
-                self._failure_policy.tell_of_retried(works)
-            in_flight.finished += len(works)
-            self._durations.append(self._clock.monotonic() - works[0].started)
-            in_flight.complete_all(works)
+                self._failure_policy.report_retry_successes(items)
+            in_flight.finished += len(items)
+            self._durations.append(self._clock.monotonic() - items[0].started)
+            in_flight.complete_all(items)
 
-    def _fail(self, work: WorkItem) -> None:
-        assert work.call.error is not None
-        if work.call.state is CANCELLED:
-            self._shutdown.release_cancelled(work)
+    def _fail(self, item: WorkItem) -> None:
+        assert item.call.error is not None
+        if item.call.state is CANCELLED:
+            self._shutdown.release_cancelled(item)
         else:
-            self._policy_runner.begin(work, self._failure_policy.handler_failed(work, work.call.error))
+            self._policy_runner.begin(item, self._failure_policy.handler_failed(item, item.call.error))
 
     def _resolver_ended(self, call: ResolverCall) -> None:
-        if call.interrupted and not call.given_up:
+        if call.interrupted and not call.timed_out:
             self._policy_runner.forget(call)
-            self._shutdown.release_cancelled(call.work)
+            self._shutdown.release_cancelled(call.item)
         else:
-            self._policy_runner.answered(call)
+            self._policy_runner.on_resolver_ended(call)

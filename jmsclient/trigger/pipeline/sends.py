@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 
 from jmsclient.trigger.declaration.spec import Declaration
-from jmsclient.trigger.execution.batch import HandlerItem
+from jmsclient.trigger.execution.batch import HandlerJob
 from jmsclient.trigger.execution.send_queue import SendQueue
 from jmsclient.trigger.state.call_record import FAILED, SENDING, SUCCEEDED, UNCONFIRMED
 from jmsclient.trigger.state.publication import Publication, SendInDoubtError
@@ -27,22 +27,22 @@ class PendingSends:
         self._wake = wake
         self._repeatable = declaration.in_doubt == "run" or declaration.options.abandoned == "retry"
         self._ordered = declaration.ordered
-        self._items: dict[Publication, HandlerItem] = {}
+        self._jobs: dict[Publication, HandlerJob] = {}
         self._done: deque[Publication] = deque()  # append and popleft are atomic: no lock
 
     def __len__(self) -> int:
         """Count the handler calls that wait for a confirmation."""
-        return len(self._items)
+        return len(self._jobs)
 
-    def submit(self, items: Sequence[HandlerItem]) -> None:
+    def submit(self, jobs: Sequence[HandlerJob]) -> None:
         """Submit the publications of these calls together."""
         publications = []
-        for item in items:
-            publication = item.call.publication
+        for job in jobs:
+            publication = job.call.publication
             assert publication is not None
-            item.call.advance(SENDING)
+            job.call.advance(SENDING)
             publication.repeatable = self._repeatable
-            self._items[publication] = item
+            self._jobs[publication] = job
             publications.append(publication)
         self._queue.submit(publications, self._on_done)
 
@@ -51,28 +51,28 @@ class PendingSends:
         ended: list[WorkItem] = []
         while self._done:
             publication = self._done.popleft()
-            item = self._items.pop(publication)
+            job = self._jobs.pop(publication)
             if publication.error is None and not publication.refused:
-                item.call.advance(SUCCEEDED)
+                job.call.advance(SUCCEEDED)
             else:
-                self._record_apart(item.works, publication)
-            ended += item.works
+                self._record_per_message(job.items, publication)
+            ended += job.items
         return ended
 
     def withdraw(self, *, force: bool) -> None:
         """Stop sending: see `SendQueue.withdraw`."""
-        self._queue.withdraw(list(self._items), force=force)
+        self._queue.withdraw(list(self._jobs), force=force)
 
-    def _record_apart(self, works: Sequence[WorkItem], publication: Publication) -> None:
+    def _record_per_message(self, items: Sequence[WorkItem], publication: Publication) -> None:
         """Give each message of a call the result of its own sends."""
         previous = None
-        for work in works:
-            call = work.call = work.call.part_of(work.token)
-            error = publication.refused.get(work.token)
+        for item in items:
+            call = item.call = item.call.part_of(item.token)
+            error = publication.refused.get(item.token)
             if error is None and not all(message.confirmed for message in call.outgoing):
-                error, call.follows = publication.error, previous
-                if self._ordered and work.id is not None and work.source is not None:
-                    previous = work.id, work.source
+                error, call.predecessor = publication.error, previous
+                if self._ordered and item.id is not None and item.source is not None:
+                    previous = item.id, item.source
             if error is None:
                 call.advance(SUCCEEDED)
             else:

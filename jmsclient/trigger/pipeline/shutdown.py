@@ -1,6 +1,6 @@
 """Stops a pipeline: waits for handlers during the grace period, releases messages and reports unfinished work.
 
-Any thread may call `ask` and `wait_until_gone`. `report` is for the thread that waits for the stop. The rest requires the
+Any thread may call `ask` and `wait_until_released`. `report` is for the thread that waits for the stop. The rest requires the
 pipeline lock.
 
 Rules: TR-61, TR-66.
@@ -21,7 +21,7 @@ from jmsclient.transport.contract import RELEASE, RETRY, Arrival
 from jmsclient.trigger.execution.executor import HandlerExecutor
 from jmsclient.trigger.execution.transaction import HandlerTransaction
 from jmsclient.trigger.pipeline.claims import ClaimBatcher
-from jmsclient.trigger.pipeline.deferred import Deferred
+from jmsclient.trigger.pipeline.deferred import DeferredMessages
 from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
 from jmsclient.trigger.pipeline.sends import PendingSends
 from jmsclient.trigger.pipeline.wind_down import WindDown
@@ -31,7 +31,7 @@ from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
-GRACE = 30.0
+DEFAULT_GRACE = 30.0
 """Seconds that handlers have when a trigger stops, where nobody said how many."""
 CLOSE_TIMEOUT = 5.0
 STOPPED_WAITING = "the trigger stopped waiting for the broker before the commit"
@@ -50,15 +50,15 @@ class TriggerReport:
     cut_short: bool = False
 
     @classmethod
-    def of_all(cls, reports: Sequence[TriggerReport]) -> TriggerReport:
+    def combine(cls, reports: Sequence[TriggerReport]) -> TriggerReport:
         """The sum of those of one trigger."""
         return cls(
             trigger=reports[0].trigger,
-            finished=sum(one.finished for one in reports),
-            released=sum(one.released for one in reports),
-            discarded=sum(one.discarded for one in reports),
-            unfinished=sum(one.unfinished for one in reports),
-            cut_short=any(one.cut_short for one in reports),
+            finished=sum(report.finished for report in reports),
+            released=sum(report.released for report in reports),
+            discarded=sum(report.discarded for report in reports),
+            unfinished=sum(report.unfinished for report in reports),
+            cut_short=any(report.cut_short for report in reports),
         )
 
 
@@ -73,7 +73,7 @@ class Shutdown:
         executor: HandlerExecutor,
         sends: PendingSends,
         claim_batcher: ClaimBatcher,
-        deferred: Deferred,
+        deferred: DeferredMessages,
         policy_runner: PolicyRunner,
         failure_policy: FailurePolicy,
         transaction: HandlerTransaction | None,
@@ -95,16 +95,16 @@ class Shutdown:
         self._wind_down = wind_down
         self._capabilities = capabilities
         self._winds_down = False
-        self._asked_at = 0.0
-        self.asked = False
+        self._requested_at = 0.0
+        self.requested = False
         """Somebody wants the trigger to stop; `InFlight.stopping` follows with the next turn, or after the wind-down."""
-        self.gone = context.clock.wakeup()
+        self.all_released = context.clock.wakeup()
         """Rung when the provider has everything back, though a handler may still run."""
         self._deadline: float | None = None
-        self._patient = False
-        self._lingers = False
+        self._has_default_grace = False
+        self._detaches = False
         self._cancelled_at: float | None = None
-        self._late: list[Arrival] = []
+        self._late_arrivals: list[Arrival] = []
         self._finished_before = 0
         self._released = 0
         self._discarded = 0
@@ -113,20 +113,20 @@ class Shutdown:
 
     # -- from any thread --------------------------------------------------------------------------------------------
 
-    def ask(self, deadline: float | None, *, patient: bool = False, lingers: bool = False) -> None:
-        """Somebody wants the trigger to stop: see `Pipeline.stop`, and for `lingers` `Pipeline.detach`."""
-        self._lingers = lingers
-        if not self.asked:
-            self._asked_at = self._clock.monotonic()
+    def request(self, deadline: float | None, *, default_grace: bool = False, detach: bool = False) -> None:
+        """Somebody wants the trigger to stop: see `Pipeline.stop`, and for `detach` `Pipeline.detach`."""
+        self._detaches = detach
+        if not self.requested:
+            self._requested_at = self._clock.monotonic()
         if self._deadline is None or (deadline is not None and deadline < self._deadline):
             self._deadline = deadline
-        self._patient = patient and (self._patient or not self.asked)
-        self.asked = True
+        self._has_default_grace = default_grace and (self._has_default_grace or not self.requested)
+        self.requested = True
 
-    def wait_until_gone(self) -> None:
+    def wait_until_released(self) -> None:
         """Until the provider has everything back."""
-        self.gone.wait()
-        self.gone.wake()  # for whoever else waits
+        self.all_released.wait()
+        self.all_released.wake()  # for whoever else waits
 
     def report(self) -> TriggerReport:
         """What became of it all. Closes the receiver, if that is not done yet."""
@@ -142,17 +142,17 @@ class Shutdown:
 
     # -- in the pipeline's turns ------------------------------------------------------------------------------------
 
-    def watch(self) -> None:
+    def tick(self) -> None:
         """Begin, once it was asked for: no more demand; kept messages go back uncounted; taken ones are run first under DELIVER_ALL
         (RA-16, TR-67)."""
         in_flight = self._in_flight
-        if not self.asked or in_flight.stopping:
+        if not self.requested or in_flight.stopping:
             return
         if not self._winds_down:
             self._finished_before = in_flight.finished
             if self._intake.release_counts(self._capabilities()):
                 self._winds_down = True
-                self._wind_down.begin(self._asked_at, drains=self._capabilities().drain == "yes")
+                self._wind_down.begin(self._requested_at, drains=self._capabilities().drain == "yes")
         if (deadline := self._wind_down_deadline()) is not None:
             if self._clock.monotonic() < self._wind_down.ends_at(deadline):
                 return
@@ -163,30 +163,30 @@ class Shutdown:
         self._intake.settle(self._deferred.take_all(), RELEASE)
         if self._declaration.destination.read_ahead_close_policy is ReadAheadClosePolicy.DELIVER_CURRENT:
             self._discarded += self._intake.discard_taken()
-        elif left := self._intake.buffered_taken:
-            self._tell_left(left)
+        elif taken_count := self._intake.buffered_taken:
+            self._warn_of_taken_messages(taken_count)
 
     def _wind_down_deadline(self) -> float | None:
         """Return the end of the grace period during a wind-down, else None."""
         if not self._winds_down or self._in_flight.stopping:
             return None
-        return self._asked_at + GRACE if self._deadline is None else self._deadline
+        return self._requested_at + DEFAULT_GRACE if self._deadline is None else self._deadline
 
-    def taken_ahead(self, arrivals: list[Arrival]) -> list[Arrival]:
+    def filter_taken(self, arrivals: list[Arrival]) -> list[Arrival]:
         """The messages that are still run. The others came although demand was taken back, and go back at the end."""
-        self._late += [arrival for arrival in arrivals if not arrival.settled]
+        self._late_arrivals += [arrival for arrival in arrivals if not arrival.settled]
         return [arrival for arrival in arrivals if arrival.settled]
 
-    def ended(self) -> bool:
+    def has_ended(self) -> bool:
         """Nothing is left to be done, or to be waited for."""
-        if not self.asked:
+        if not self.requested:
             return False
         in_flight = self._in_flight
-        if self._is_late():
+        if self._is_past_deadline():
             if self._intake.release_counts(self._capabilities()):
-                self.watch()  # ends the wind-down, with its warning
-            if not self._lingers:
-                return self._past_the_grace(self._clock.monotonic())
+                self.tick()  # ends the wind-down, with its warning
+            if not self._detaches:
+                return self._cancel_after_grace(self._clock.monotonic())
             self._close_receiver()
         if (
             not in_flight.stopping
@@ -196,26 +196,26 @@ class Shutdown:
             or self._intake.buffered
         ):
             return False
-        return self._context.history is None or not self._context.history.pressing
+        return self._context.history is None or not self._context.history.awaits_reply
 
-    def due(self) -> list[float]:
+    def deadlines(self) -> list[float]:
         if self._cancelled_at is not None:
             return [self._cancelled_at + LAST_MOMENT]
         if (deadline := self._wind_down_deadline()) is not None:
             return [self._wind_down.ends_at(deadline)]
-        return [self._deadline] if self.asked and self._deadline is not None else []
+        return [self._deadline] if self.requested and self._deadline is not None else []
 
-    def release_cancelled(self, work: WorkItem) -> None:
+    def release_cancelled(self, item: WorkItem) -> None:
         """Release a message whose handler or resolver was cancelled at the end of the grace period or by the application."""
-        if self.asked:
+        if self.requested:
             self._unfinished += 1
-        transaction, phase = self._transaction, work.call.failed_in
+        transaction, phase = self._transaction, item.call.failed_in
         if transaction is not None and (phase is CallPhase.SEND or (phase is CallPhase.HANDLER and transaction.is_disconnected())):
-            self._roll_back(work, TransactionRolledBackError(STOPPED_WAITING))
+            self._roll_back(item, TransactionRolledBackError(STOPPED_WAITING))
             return
-        why = "at the end of the grace period" if self.grace_is_over else "by the application"
-        self._in_flight.tell("cancelled", work, logging.WARNING, f"was cancelled {why} and is released to the broker")
-        self._in_flight.give_back(work, RETRY)
+        cause = "at the end of the grace period" if self.grace_is_over else "by the application"
+        self._in_flight.emit("cancelled", item, logging.WARNING, f"was cancelled {cause} and is released to the broker")
+        self._in_flight.release(item, RETRY)
 
     def roll_back_waiting_call(self) -> bool:
         """At the end: fail a transacted call that waits for the broker and has not begun its commit. Return whether there is one.
@@ -223,35 +223,35 @@ class Shutdown:
         Its messages are New when they come back, as after any rollback. A handler that is busy with its own work stays In Doubt."""
         if self._transaction is None:
             return False
-        waiting = (RETURNED, SENDING, RUNNING) if self._transaction.waits() else (RETURNED, SENDING)
-        works = [work for work in self._in_flight.running.values() if work.call.state in waiting]
+        waiting = (RETURNED, SENDING, RUNNING) if self._transaction.is_in_session_call() else (RETURNED, SENDING)
+        items = [item for item in self._in_flight.running.values() if item.call.state in waiting]
         error = TransactionRolledBackError(STOPPED_WAITING)
-        call = works[0].call if works else None  # a transacted lane has one at a time
+        call = items[0].call if items else None  # a transacted lane has one at a time
         if not isinstance(call, SharedCallRecord) or not call.fail_before_commit(error):
             return False
-        self._unfinished += len(works)
-        for work in works:
-            self._roll_back(work, error)
+        self._unfinished += len(items)
+        for item in items:
+            self._roll_back(item, error)
         return True
 
-    def _roll_back(self, work: WorkItem, error: TransactionRolledBackError) -> None:
-        self._policy_runner.begin(work, self._failure_policy.handler_failed(work, error))
+    def _roll_back(self, item: WorkItem, error: TransactionRolledBackError) -> None:
+        self._policy_runner.begin(item, self._failure_policy.handler_failed(item, error))
 
-    def give_back_all(self, ready: Iterable[WorkItem | ResolverCall]) -> None:
+    def release_all(self, ready: Iterable[WorkItem | ResolverCall]) -> None:
         """The last word on every delivery this pipeline still has, whatever ended it (TR-66). Those that still run are left to
         the close of the receiver, which counts them."""
         try:
             self._in_flight.settle()
-            taken = self._taken_here()  # before the others are settled, too
-            unstarted = [work.arrival for work in self._claim_batcher.waiting.values()]
-            unstarted += [one.work.arrival if isinstance(one, ResolverCall) else one.arrival for one in ready]
-            unstarted += self._deferred.take_all() + self._late
+            taken = self._taken_in_flight()  # before the others are settled, too
+            unstarted = [item.arrival for item in self._claim_batcher.waiting.values()]
+            unstarted += [job.item.arrival if isinstance(job, ResolverCall) else job.arrival for job in ready]
+            unstarted += self._deferred.take_all() + self._late_arrivals
             if unstarted:
                 self._intake.settle(unstarted, RELEASE)
             if taken:
                 address = self._declaration.destination.address
                 text = f"of {address} discarded (read ahead, and not handled when the worker stopped)"
-                emit_messages("trigger", "discarded", text, [one.content.message_id for one in taken], destination=address)
+                emit_messages("trigger", "discarded", text, [arrival.content.message_id for arrival in taken], destination=address)
         except JmsClientError as error:
             emit("trigger", "give_back_failed", f"trigger {self._declaration.name!r}: {error}", level=logging.ERROR)
 
@@ -262,24 +262,24 @@ class Shutdown:
         """Whether turns are only taken to collect the handlers that have ended, so that no other may begin."""
         return self._cancelled_at is not None
 
-    def _is_late(self) -> bool:
+    def _is_past_deadline(self) -> bool:
         """The grace is over. One that nobody gave begins anew while there are messages that were taken ahead."""
         now = self._clock.monotonic()
         if self._deadline is None or now < self._deadline:
             return False
-        if self._patient and (self._intake.buffered_taken or self._taken_here()):
-            self._deadline = now + GRACE
+        if self._has_default_grace and (self._intake.buffered_taken or self._taken_in_flight()):
+            self._deadline = now + DEFAULT_GRACE
             return False
         return True
 
-    def _taken_here(self) -> list[Arrival]:
+    def _taken_in_flight(self) -> list[Arrival]:
         """Messages that were taken ahead, so that the provider has them no more, and that are neither in the buffer nor done."""
         if self._declaration.transacted:  # nothing is taken ahead there: what is settled belongs to a transaction
             return []
-        works = (*self._claim_batcher.waiting.values(), *self._in_flight.running.values())
-        return [work.arrival for work in works if work.arrival.settled and work.parked is None]
+        items = (*self._claim_batcher.waiting.values(), *self._in_flight.running.values())
+        return [item.arrival for item in items if item.arrival.settled and item.parked is None]
 
-    def _past_the_grace(self, now: float) -> bool:
+    def _cancel_after_grace(self, now: float) -> bool:
         """Async handlers are cancelled, and have a last moment to come back in. True when that is over."""
         if self._cancelled_at is None:
             self._cancelled_at = now
@@ -297,18 +297,20 @@ class Shutdown:
         self._in_flight.settle()
         self._close_intake()
         self._in_flight.detached = True
-        self.gone.wake()
+        self.all_released.wake()
 
     def _close_intake(self) -> None:
         report = self._intake.close(self._clock.monotonic() + CLOSE_TIMEOUT)
         self._released += report.released
         self._discarded += report.discarded
 
-    def _tell_left(self, left: int) -> None:
+    def _warn_of_taken_messages(self, count: int) -> None:
         name = self._declaration.name
         seconds = self._clock.remaining(self._deadline)
-        end = "a second signal, or request_stop(0), drops them"
-        if not self._patient and seconds is not None:
-            end = f"any left after {seconds:.0f} s are dropped"
-        text = f"trigger {name!r} is stopping, but first handles {left} read-ahead messages that the broker cannot redeliver; {end}"
-        emit("trigger", "taken_left", text, level=logging.WARNING, trigger=name, count=left)
+        hint = "a second signal, or request_stop(0), drops them"
+        if not self._has_default_grace and seconds is not None:
+            hint = f"any left after {seconds:.0f} s are dropped"
+        text = (
+            f"trigger {name!r} is stopping, but first handles {count} read-ahead messages that the broker cannot redeliver; {hint}"
+        )
+        emit("trigger", "taken_left", text, level=logging.WARNING, trigger=name, count=count)

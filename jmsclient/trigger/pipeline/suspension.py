@@ -3,7 +3,7 @@
 A suspension lasts until its cause ends or the worker restarts. If the application requested it, buffered messages still run.
 Each lane has a `Suspension`, but events are emitted once per trigger.
 
-After retries are exhausted, `Monitor` polls the application's monitor function, on a separate thread because it may block.
+After retries are exhausted, `MonitorPoller` polls the application's monitor function, on a separate thread because it may block.
 Everything else requires the pipeline lock.
 
 Rules: TR-59, TR-60.
@@ -50,7 +50,7 @@ class Suspension:
         return reason in self._reasons
 
     @property
-    def withheld(self) -> bool:
+    def blocks_buffer(self) -> bool:
         """What is buffered is not run either."""
         return bool(self._reasons) and any(reason != APPLICATION for reason in self._reasons)
 
@@ -79,17 +79,17 @@ class Suspension:
         else:
             self.pause()
 
-    def retries_exhausted(self, why: str) -> None:
+    def retries_exhausted(self, reason: str) -> None:
         """Suspend this lane because retries are exhausted."""
-        self.begin(REASON, f"retries are exhausted ({why})")
+        self.begin(REASON, f"retries are exhausted ({reason})")
 
-    def suspend_all_lanes(self, why: str) -> None:
+    def suspend_all_lanes(self, reason: str) -> None:
         """Suspend the whole trigger because retries are exhausted in this lane.
 
         The other lanes get their request first, so that a `resume` in response to the suspension is queued behind it.
         """
-        self.lane_group.used_up(why)
-        self.retries_exhausted(why)
+        self.lane_group.retries_exhausted(reason)
+        self.retries_exhausted(reason)
 
     def pause(self) -> None:
         """Stop fetching, and release the buffer to other workers unless the broker would count that as a delivery."""
@@ -113,7 +113,7 @@ class Suspension:
         return self._intake.release_counts(self._capabilities())
 
 
-class Monitor:
+class MonitorPoller:
     """`recovered` is called when the monitor said True. `asks` is False in all lanes of a trigger but one. Without a monitor
     function the trigger waits for `resume` or a restart."""
 
@@ -125,58 +125,58 @@ class Monitor:
         wakeup: Wakeup,
         *,
         recovered: Callable[[], None],
-        asks: bool,
+        polls: bool,
     ) -> None:
-        self._function = context.declaration.monitor if asks else None
+        self._function = context.declaration.monitor if polls else None
         self._interval = context.declaration.options.monitor_interval
-        self._tries = context.declaration.options.monitor_tries
+        self._max_calls = context.declaration.options.monitor_tries
         self._name = context.declaration.name
         self._in_flight = in_flight
         self._suspension = suspension
         self._wakeup = wakeup
         self._recovered = recovered
-        self._ask_at: float | None = None
-        self._asked = 0
+        self._call_at: float | None = None
+        self._call_count = 0
         self._thread: threading.Thread | None = None
-        self._answer: bool | None = None
+        self._result: bool | None = None
 
-    def watch(self, now: float) -> None:
+    def tick(self, now: float) -> None:
         """Ask when it is time; take the answer."""
         if self._function is None:
             return
         if REASON not in self._suspension or self._in_flight.stopping:
-            self._ask_at = None
-            self._asked = 0
+            self._call_at = None
+            self._call_count = 0
             return
         if self._thread is not None:
-            self._take_answer(now)
-        elif self._ask_at is None:
-            self._ask_at = now + self._interval
-        elif self._ask_at <= now and not self._used_up:
-            self._asked += 1
-            self._answer = None
-            self._thread = call_on_daemon(f"jmsclient-{self._name}-monitor", self._ask, self._answered, self._failed)
+            self._collect_result(now)
+        elif self._call_at is None:
+            self._call_at = now + self._interval
+        elif self._call_at <= now and not self._is_exhausted:
+            self._call_count += 1
+            self._result = None
+            self._thread = call_on_daemon(f"jmsclient-{self._name}-monitor", self._call, self._set_result, self._on_error)
 
-    def due(self) -> list[float]:
-        return [] if self._ask_at is None or self._thread is not None or self._used_up else [self._ask_at]
+    def deadlines(self) -> list[float]:
+        return [] if self._call_at is None or self._thread is not None or self._is_exhausted else [self._call_at]
 
     @property
-    def _used_up(self) -> bool:
-        return self._tries is not None and self._asked >= self._tries
+    def _is_exhausted(self) -> bool:
+        return self._max_calls is not None and self._call_count >= self._max_calls
 
-    def _take_answer(self, now: float) -> None:
-        if self._answer is None:
+    def _collect_result(self, now: float) -> None:
+        if self._result is None:
             return
         self._thread = None
-        self._ask_at = now + self._interval
-        if self._answer:
+        self._call_at = now + self._interval
+        if self._result:
             self._recovered()
 
-    def _ask(self) -> bool:
+    def _call(self) -> bool:
         assert self._function is not None
         return bool(contained(self._function))
 
-    def _failed(self, error: BaseException) -> None:
+    def _on_error(self, error: BaseException) -> None:
         """Report the error and count it as False, so that the monitor is called again."""
         emit(
             "trigger",
@@ -185,8 +185,8 @@ class Monitor:
             level=logging.WARNING,
             trigger=self._name,
         )
-        self._answered(False)
+        self._set_result(False)
 
-    def _answered(self, answer: bool) -> None:
-        self._answer = answer
+    def _set_result(self, result: bool) -> None:
+        self._result = result
         self._wakeup.wake()

@@ -23,7 +23,9 @@ class Throttle:
         self._in_flight = in_flight
         self._limiter = limiter = context.rate_limiter
         self._batch_wait = declaration.batch_wait
-        self._full = min(declaration.batch, declaration.window, declaration.batch if limiter is None else limiter.at_once)
+        self._full_batch_size = min(
+            declaration.batch, declaration.window, declaration.batch if limiter is None else limiter.burst_size
+        )
         self._granted = 0
         self._fill_until: float | None = None
         self.wake_at: float | None = None
@@ -43,9 +45,9 @@ class Throttle:
         buffered = self._in_flight.intake.buffered
         if not self._batch_wait or self._in_flight.stopping:
             return free
-        if not 0 < buffered < min(self._full, free):
+        if not 0 < buffered < min(self._full_batch_size, free):
             self._fill_until = None
-            return free if buffered >= free else buffered - buffered % self._full
+            return free if buffered >= free else buffered - buffered % self._full_batch_size
         if self._fill_until is None:
             self._fill_until = now + self._batch_wait
         if now >= self._fill_until:
@@ -53,7 +55,7 @@ class Throttle:
         self.wake_at = self._fill_until
         return 0
 
-    def took(self, now: float) -> None:
+    def on_taken(self, now: float) -> None:
         """Start the next batch's wait afresh, and have the loop run again to request more messages."""
         self._fill_until = None
         self.wake_at = now
@@ -61,6 +63,6 @@ class Throttle:
     def finish(self, ready: Sequence[WorkItem | ResolverCall]) -> None:
         """Refund the permits that start no call, such as those of Duplicates. Retries have reserved their own."""
         if self._limiter is not None and self._granted:
-            started = sum(isinstance(one, ResolverCall) or not one.retries for one in ready)
+            started = sum(isinstance(job, ResolverCall) or not job.retries for job in ready)
             self._limiter.refund(max(0, self._granted - started))
             self._granted = 0

@@ -12,16 +12,16 @@ import logging
 from collections.abc import Collection
 
 from jmsclient.events import emit
-from jmsclient.trigger.pipeline.deferred import Deferred
+from jmsclient.trigger.pipeline.deferred import DeferredMessages
 from jmsclient.trigger.pipeline.suspension import Suspension
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.in_flight import InFlight
 
-RESERVE = 0.2
+RESERVED_FRACTION = 0.2
 """The last share of the grace period, in which no handler starts: a handler that is cut off leaves its message In Doubt."""
-MARGIN = 1.5
+DURATION_MARGIN = 1.5
 """A handler starts only if this multiple of its usual duration is left."""
-IN_TRANSIT = 0.2
+IN_TRANSIT_TIMEOUT = 0.2
 """Seconds to wait for messages in transit if the broker cannot confirm that there are none."""
 
 
@@ -29,7 +29,12 @@ class WindDown:
     """Decides how long a stopping lane keeps starting handlers. `durations` holds the seconds that recent calls took."""
 
     def __init__(
-        self, context: TriggerContext, in_flight: InFlight, deferred: Deferred, suspension: Suspension, durations: Collection[float]
+        self,
+        context: TriggerContext,
+        in_flight: InFlight,
+        deferred: DeferredMessages,
+        suspension: Suspension,
+        durations: Collection[float],
     ) -> None:
         self._clock = context.clock
         self._declaration = context.declaration
@@ -38,25 +43,27 @@ class WindDown:
         self._deferred = deferred
         self._suspension = suspension
         self._durations = durations
-        self._began = self._quiet_at = 0.0
+        self._started_at = self._drained_at = 0.0
         self._released_before = 0
 
-    def begin(self, asked_at: float, *, drains: bool) -> None:
+    def begin(self, requested_at: float, *, drains: bool) -> None:
         """Stop fetching for good. `drains`: the broker can confirm that no message is in transit."""
-        self._began = asked_at
+        self._started_at = requested_at
         self._released_before = self._intake.buffer.released
         expected = self._intake.buffer.granted
         self._intake.demand_suspended = True
         self._in_flight.demand.withdraw()
         if expected and not drains:
-            self._quiet_at = self._clock.monotonic() + IN_TRANSIT
+            self._drained_at = self._clock.monotonic() + IN_TRANSIT_TIMEOUT
 
     def ends_at(self, deadline: float) -> float:
         """Return when this phase ends as things stand, if the grace period ends at `deadline` (monotonic)."""
-        if self._suspension.withheld:
+        if self._suspension.blocks_buffer:
             return 0.0
-        last_start = deadline - max(RESERVE * max(0.0, deadline - self._began), MARGIN * self._call_duration())
-        return last_start if self._waiting() else min(last_start, self._quiet_at)
+        last_start = deadline - max(
+            RESERVED_FRACTION * max(0.0, deadline - self._started_at), DURATION_MARGIN * self._call_duration()
+        )
+        return last_start if self._waiting() else min(last_start, self._drained_at)
 
     def end(self, deadline: float) -> None:
         """Warn about the messages that have to be released after all."""
@@ -65,8 +72,8 @@ class WindDown:
         if not count:
             return
         name, prefetch = self._declaration.name, self._intake.buffer.window
-        grace, seconds = round(max(0.0, deadline - self._began), 1), round(self._call_duration(), 3)
-        if self._suspension.withheld:
+        grace, seconds = round(max(0.0, deadline - self._started_at), 1), round(self._call_duration(), 3)
+        if self._suspension.blocks_buffer:
             cause = f"it is suspended ({self._suspension.reason}); resume it before stopping it"
         elif not waiting or len(self._deferred):
             cause = "they wait for a message that failed or is running elsewhere"
@@ -91,7 +98,7 @@ class WindDown:
 
     def _waiting(self) -> int:
         """Count the unacknowledged messages that no handler has seen."""
-        copies = sum(not (one.handed_over or one.settled) for one in self._deferred.arrivals)
+        copies = sum(not (arrival.handed_over or arrival.settled) for arrival in self._deferred.arrivals)
         return copies + self._intake.buffered - self._intake.buffered_taken
 
     def _call_duration(self) -> float:
@@ -99,4 +106,4 @@ class WindDown:
         if self._durations:
             return sorted(self._durations)[len(self._durations) * 9 // 10]
         now = self._clock.monotonic()
-        return max((now - work.started for work in self._in_flight.running.values() if work.started), default=0.0)
+        return max((now - item.started for item in self._in_flight.running.values() if item.started), default=0.0)

@@ -17,7 +17,7 @@ from jmsclient.message.copy_rules import ROUNDS
 from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.execution.dead_letters import ORIGINAL_DESTINATION, TRIGGER
 
-_EXIT = Queue("DLQ")
+_EXIT_QUEUE = Queue("DLQ")
 """Not the queue's own dead letter route, which is usually the loop."""
 
 
@@ -30,7 +30,7 @@ class DeadLetterLoop:
         annotations = wire.annotations if wire else {}
         self._is_rabbitmq = arrival.count_derived or "x-exchange" in annotations
         deaths = annotations.get("x-opt-deaths")
-        self._deaths: list[dict[str, Any]] = [one for one in deaths if type(one) is dict] if type(deaths) is list else []
+        self._deaths: list[dict[str, Any]] = [death for death in deaths if type(death) is dict] if type(deaths) is list else []
         """The queues that the message has left, the latest first."""
 
     @property
@@ -45,12 +45,14 @@ class DeadLetterLoop:
         if not self._deaths and not self._arrival.count_derived:  # RabbitMQ 3 shows no deaths, nor does a renewed message
             return 0
         counts = [
-            one.get("count") for one in self._deaths if one.get("queue") == self._queue.name and one.get("reason") != "expired"
+            death.get("count")
+            for death in self._deaths
+            if death.get("queue") == self._queue.name and death.get("reason") != "expired"
         ]
         properties = self._properties()
         if properties.get(TRIGGER, self._trigger) == self._trigger:
             counts.append(properties.get(ROUNDS))
-        return sum(one for one in counts if isinstance(one, int) and 0 < one < 1 << 31)
+        return sum(count for count in counts if isinstance(count, int) and 0 < count < 1 << 31)
 
     def has_ended(self, max_deliveries: int) -> bool:
         """Return whether the message is in a loop, and this was its last permitted delivery."""
@@ -59,7 +61,7 @@ class DeadLetterLoop:
 
     def exits(self) -> list[Destination]:
         """Return the error destinations that lead out of the loop."""
-        return [] if any(one.get("queue") == _EXIT.name for one in self._deaths) else [_EXIT]
+        return [] if any(death.get("queue") == _EXIT_QUEUE.name for death in self._deaths) else [_EXIT_QUEUE]
 
     def dead_letter_properties(self) -> dict[str, PropertyValue]:
         """Return the properties that count this round."""

@@ -35,23 +35,33 @@ from jmsclient.trigger.execution.dead_letters import ERROR_TEXT, ERROR_TYPE, KEY
 from jmsclient.trigger.policies import in_doubt_text
 from jmsclient.trigger.policies.dead_letter_loops import DeadLetterLoop
 from jmsclient.trigger.state.context import TriggerContext
-from jmsclient.trigger.state.effects import Defer, Ending, MarkCompleted, PolicySteps, QueryHistory, Redeliver, SendCopy, Step, Wait
-from jmsclient.trigger.state.in_flight import QUIET, InFlight
+from jmsclient.trigger.state.effects import (
+    Defer,
+    FinalAction,
+    MarkCompleted,
+    PolicySteps,
+    QueryHistory,
+    Redeliver,
+    SendCopy,
+    Step,
+    Wait,
+)
+from jmsclient.trigger.state.in_flight import DETAIL_LEVEL, InFlight
 from jmsclient.trigger.state.parked_sends import with_outgoing
 from jmsclient.trigger.state.publication import Outgoing
 from jmsclient.trigger.state.work_item import WorkItem, body_hash
 
-COPY_AGAIN = 1.0
+COPY_RETRY_DELAY = 1.0
 """Seconds until a copy that could not be sent is tried again."""
-LONGEST_COPY_DELAY = 30.0
+MAX_COPY_DELAY = 30.0
 """Seconds up to which that delay doubles, and for which a missing or forbidden queue is not tried again."""
-MOVED_ON_PAUSE = 0.1
+ENTRY_CHANGED_DELAY = 0.1
 """Seconds until a message is decided again whose entry changed while it was parked."""
 IN_DOUBT = "in_doubt: "
 """What the reason of a dead letter begins with that was In Doubt."""
 COPY_REFUSED = "JMS_jmsclient_copy_refused"
 """The property of a parked message that says why no error destination took it."""
-OTHER_KEY = ("id_reused", "unknown_version")
+OWN_KEY_REASONS = ("id_reused", "unknown_version")
 """Reasons to park under a key of its own, because the id's own entry is in use: by another message, by another version."""
 _UNACCEPTABLE = (MessageFormatError, MessageTooLargeError)
 _TOKEN = re.compile(r"[\w-]{1,64}", re.ASCII)
@@ -78,82 +88,94 @@ class Disposal:
         self._clock = context.clock
         self._counters = context.counters
         self._declaration = context.declaration
-        self._tell = in_flight.tell
+        self._emit = in_flight.emit
         self._destinations = [] if error_destination is None else [error_destination]
-        if fallback and fallback.address not in [one.address for one in (*self._destinations, self._declaration.destination)]:
+        if fallback and fallback.address not in [
+            destination.address for destination in (*self._destinations, self._declaration.destination)
+        ]:
             self._destinations.append(fallback)
         self._has_fallback = fallback is not None
         self._refusals: dict[Destination, tuple[float, JmsClientError]] = {}
         """Until when a destination is skipped, and why. Some providers close the connection at every refusal."""
         self._rejects = rejects
         self._entry_changed = entry_changed
-        self._told_refused: set[str] = set()
-        self.at_its_end = error_destination is not None and error_destination.address == self._declaration.destination.address
+        self._reported_refusals: set[str] = set()
+        self.consumes_error_destination = (
+            error_destination is not None and error_destination.address == self._declaration.destination.address
+        )
         """The trigger works on its own error destination: there is no other place, so its messages stay, whatever their count."""
 
     # -- to the error destination (TR-45) ------------------------------------------------------------------------------
 
-    def dead_letter(self, work: WorkItem, reason: str, error: BaseException | None = None) -> PolicySteps:
+    def dead_letter(self, item: WorkItem, reason: str, error: BaseException | None = None) -> PolicySteps:
         """Entry `failed`, a full copy with the reason and the token of the run to the error destination, `completed`, accept. A
         delivery that finds `failed` goes on from there, so that a kill between two of these steps loses nothing."""
-        _keep_failed_run(work)
-        if self.at_its_end and work.parked is None:
-            return (yield from self.redeliver(work, error, delay_after_failures(work.arrival.delivery_count), reason))
+        _keep_failed_run(item)
+        if self.consumes_error_destination and item.parked is None:
+            return (yield from self.redeliver(item, error, delay_after_failures(item.arrival.delivery_count), reason))
         destinations = self._destinations
-        if self._loop_has_ended(work):
-            self._tell("delivery_limit", work, logging.ERROR, "has reached the delivery limit in a retry loop, and leaves the loop")
+        if self._loop_has_ended(item):
+            self._emit("delivery_limit", item, logging.ERROR, "has reached the delivery limit in a retry loop, and leaves the loop")
             if self._declaration.options.on_max_deliveries == "acknowledge":
                 return MarkCompleted("delivery_limit")
-            reason, destinations = "delivery_limit", self.loop_of(work).exits()
+            reason, destinations = "delivery_limit", self.loop_of(item).exits()
         if destinations:
-            yield from self.release(work, State.FAILED, reason=reason if reason.startswith(IN_DOUBT) else None)
-            refused = yield from self._copy(work, destinations, reason, error)
+            yield from self.release(item, State.FAILED, reason=reason if reason.startswith(IN_DOUBT) else None)
+            refused = yield from self._copy(item, destinations, reason, error)
             if refused is not None:
                 return refused
-            return MarkCompleted(LEGACY_FAILED if _stays_without_token(work) else DEAD_LETTERED)
-        return (yield from self._without_copy(work, reason, error))
+            return MarkCompleted(LEGACY_FAILED if _stays_without_token(item) else DEAD_LETTERED)
+        return (yield from self._reject_or_park(item, reason, error))
 
-    def resume_dead_letter(self, work: WorkItem) -> PolicySteps:
+    def resume_dead_letter(self, item: WorkItem) -> PolicySteps:
         """Finish dead-lettering that was interrupted. A message that may have taken effect is still marked In Doubt."""
-        reason = work.entry.reason if work.entry is not None else None
-        return self.dead_letter(work, reason if reason and reason.startswith(IN_DOUBT) else "unfinished")
+        reason = item.entry.reason if item.entry is not None else None
+        return self.dead_letter(item, reason if reason and reason.startswith(IN_DOUBT) else "unfinished")
 
-    def dead_letter_in_doubt(self, work: WorkItem, reason: str) -> PolicySteps:
+    def dead_letter_in_doubt(self, item: WorkItem, reason: str) -> PolicySteps:
         """A copy to the error destination, then accept. The entry stays as it is, for the message has not failed (TR-34)."""
-        _keep_failed_run(work)
+        _keep_failed_run(item)
         reason = IN_DOUBT + reason
-        if self.at_its_end:
-            return Redeliver(replace(RETRY, reason=reason), delay_after_failures(work.arrival.delivery_count), in_order=True)
-        destinations = self.loop_of(work).exits() if self._loop_has_ended(work) else self._destinations
+        if self.consumes_error_destination:
+            return Redeliver(replace(RETRY, reason=reason), delay_after_failures(item.arrival.delivery_count), in_order=True)
+        destinations = self.loop_of(item).exits() if self._loop_has_ended(item) else self._destinations
         if not destinations:
-            return (yield from self._without_copy(work, reason))
-        return (yield from self._copy(work, destinations, reason)) or Ending.ACCEPT
+            return (yield from self._reject_or_park(item, reason))
+        return (yield from self._copy(item, destinations, reason)) or FinalAction.ACCEPT
 
-    def loop_of(self, work: WorkItem) -> DeadLetterLoop:
+    def loop_of(self, item: WorkItem) -> DeadLetterLoop:
         """Return what the message shows of its way through dead letter exchanges."""
-        return DeadLetterLoop(work.arrival, self._declaration.name, self._declaration.destination)
+        return DeadLetterLoop(item.arrival, self._declaration.name, self._declaration.destination)
 
-    def _loop_has_ended(self, work: WorkItem) -> bool:
-        return not self.at_its_end and work.parked is None and self.loop_of(work).has_ended(self._declaration.max_deliveries)
+    def _loop_has_ended(self, item: WorkItem) -> bool:
+        return (
+            not self.consumes_error_destination
+            and item.parked is None
+            and self.loop_of(item).has_ended(self._declaration.max_deliveries)
+        )
 
-    def _without_copy(
-        self, work: WorkItem, reason: str, error: BaseException | None = None, refused: JmsClientError | None = None
+    def _reject_or_park(
+        self, item: WorkItem, reason: str, error: BaseException | None = None, refused: JmsClientError | None = None
     ) -> PolicySteps:
         """Have the provider dead-letter the message, or park it, because no queue takes a copy."""
-        if work.parked is None and self._may_reject():
-            yield from self.release(work, State.FAILED)
-            return self._reject(work, reason, error)
-        if work.parked is not None or self._declaration.durable:
-            why: dict[str, PropertyValue] = {}
+        if item.parked is None and self._may_reject():
+            yield from self.release(item, State.FAILED)
+            return self._reject(item, reason, error)
+        if item.parked is not None or self._declaration.durable:
+            properties: dict[str, PropertyValue] = {}
             if refused is not None:
-                why = {
+                properties = {
                     name: value
-                    for name, value in self._why(work, reason, error).items()
+                    for name, value in self._failure_properties(item, reason, error).items()
                     if name in (REASON, ERROR_TYPE, ERROR_TEXT)
                 }
-                why[COPY_REFUSED] = in_words(refused, LONGEST_TEXT)
-            return (yield from self.park(work, reason.removeprefix(IN_DOUBT) if reason.startswith(IN_DOUBT) else "failed", why=why))
-        return Redeliver(RETRY, delay_after_failures(work.arrival.delivery_count), counted=True)
+                properties[COPY_REFUSED] = in_words(refused, LONGEST_TEXT)
+            return (
+                yield from self.park(
+                    item, reason.removeprefix(IN_DOUBT) if reason.startswith(IN_DOUBT) else "failed", properties=properties
+                )
+            )
+        return Redeliver(RETRY, delay_after_failures(item.arrival.delivery_count), counted=True)
 
     def _may_reject(self) -> bool:
         """Trust a rejection only if the provider has built-in dead letter storage. One that routes rejected messages to an
@@ -161,34 +183,34 @@ class Disposal:
         return not self._has_fallback and self._rejects()
 
     def _copy(
-        self, work: WorkItem, destinations: list[Destination], reason: str, error: BaseException | None = None
-    ) -> Generator[Any, Any, Ending | MarkCompleted | Redeliver | Defer | None]:
+        self, item: WorkItem, destinations: list[Destination], reason: str, error: BaseException | None = None
+    ) -> Generator[Any, Any, FinalAction | MarkCompleted | Redeliver | Defer | None]:
         """Copy the message to an error destination. Return None once it is on a queue, or else the message's outcome.
 
         The message stays unsettled between attempts: redeliveries would use up the provider's limit, which may delete it."""
-        work.copying = True
-        destinations, delay = list(destinations), COPY_AGAIN
-        while (refused := (yield from self._attempt_copy(work, destinations, reason, error))) is not None:
-            taken = work.arrival.settled and not self._declaration.transacted
+        item.copying = True
+        destinations, delay = list(destinations), COPY_RETRY_DELAY
+        while (refused := (yield from self._attempt_copy(item, destinations, reason, error))) is not None:
+            taken = item.arrival.settled and not self._declaration.transacted
             if (_is_permanent(refused) or taken) and (self._declaration.durable or (self._may_reject() and not taken)):
-                work.copying = False
-                return (yield from self._without_copy(work, reason, error, refused))
-            work.unsendable = _is_unacceptable(refused)
-            where = " or ".join(one.address for one in destinations)
-            text = f"cannot be sent to {where}: {refused}; it stays unacknowledged until a copy succeeds"
-            self._tell("dead_letter_failed", work, logging.ERROR, text)
+                item.copying = False
+                return (yield from self._reject_or_park(item, reason, error, refused))
+            item.unsendable = _is_unacceptable(refused)
+            addresses = " or ".join(destination.address for destination in destinations)
+            text = f"cannot be sent to {addresses}: {refused}; it stays unacknowledged until a copy succeeds"
+            self._emit("dead_letter_failed", item, logging.ERROR, text)
             if self._in_flight.stopping:
                 return Redeliver(RELEASE)
-            redelivered = isinstance(refused, ConnectionLostError) and work.claimed and work.arrival.handed_over and not taken
-            if work.parked is not None or redelivered:  # the entry is `failed`, so the next delivery continues here
+            redelivered = isinstance(refused, ConnectionLostError) and item.claimed and item.arrival.handed_over and not taken
+            if item.parked is not None or redelivered:  # the entry is `failed`, so the next delivery continues here
                 return Redeliver(RETRY)
             if not (yield Wait(delay, interruptible=True)) or (self._in_flight.detached and not taken):
                 return Redeliver(RELEASE)
-            delay = next_delay(delay, COPY_AGAIN, LONGEST_COPY_DELAY)
+            delay = next_delay(delay, COPY_RETRY_DELAY, MAX_COPY_DELAY)
         return None
 
     def _attempt_copy(
-        self, work: WorkItem, destinations: list[Destination], reason: str, error: BaseException | None
+        self, item: WorkItem, destinations: list[Destination], reason: str, error: BaseException | None
     ) -> Generator[Any, Any, JmsClientError | None]:
         """Try the destinations in order while they refuse permanently. Return the last error, or None on success.
 
@@ -198,76 +220,84 @@ class Disposal:
             until, refused = self._refusals.get(destination, (0.0, None))
             if refused is not None and self._clock.monotonic() < until:
                 continue
-            refused = yield SendCopy(destination, self._why(work, reason, error))
+            refused = yield SendCopy(destination, self._failure_properties(item, reason, error))
             if refused is None:
-                self._tell_dead_letter(work, reason, destination.address)
+                self._report_dead_letter(item, reason, destination.address)
             if refused is None or not _is_permanent(refused):
                 break
-            self._tell_no_copies(destination, refused, destinations)
+            self._warn_of_refusal(destination, refused, destinations)
             if _is_unacceptable(refused):
                 continue  # the destination may take the next message
             if isinstance(refused.__cause__, NotAQueueError):
                 continue  # an exchange routed this message nowhere, but may route the next
             if not isinstance(refused, NotAQueueError):
-                self._refusals[destination] = (self._clock.monotonic() + LONGEST_COPY_DELAY, refused)
+                self._refusals[destination] = (self._clock.monotonic() + MAX_COPY_DELAY, refused)
             elif len(destinations) > 1:
                 destinations.remove(destination)
         return refused
 
-    def _reject(self, work: WorkItem, reason: str, error: BaseException | None = None) -> Redeliver:
+    def _reject(self, item: WorkItem, reason: str, error: BaseException | None = None) -> Redeliver:
         """The provider dead-letters the message by itself, and may not say which run failed. So the entry is open afterwards, and
         whoever puts the message back has it run."""
-        then = None
-        if (run := self._run_of(work)) is not None:
-            work.token = run
-            then = self._context.commands.release(work, State.RETRYING, 0.0)
-        self._tell_dead_letter(work, reason, "the broker's error destination")
-        return Redeliver(Outcome(verb=Verb.DEAD_LETTER, reason=reason, properties=self._why(work, reason, error)), then=then)
+        after_release = None
+        if (run := self._failed_run_token(item)) is not None:
+            item.token = run
+            after_release = self._context.commands.release(item, State.RETRYING, 0.0)
+        self._report_dead_letter(item, reason, "the broker's error destination")
+        return Redeliver(
+            Outcome(verb=Verb.DEAD_LETTER, reason=reason, properties=self._failure_properties(item, reason, error)),
+            after_release=after_release,
+        )
 
-    def _run_of(self, work: WorkItem) -> str | None:
+    def _failed_run_token(self, item: WorkItem) -> str | None:
         """The token that the history has for the run of this message which failed, or which nobody knows the end of."""
-        if work.claimed or work.unrecorded:
-            return None if _stays_without_token(work) else work.token
-        entry = work.entry
+        if item.claimed or item.unrecorded:
+            return None if _stays_without_token(item) else item.token
+        entry = item.entry
         if entry is None or entry.state is not State.PROCESSING or entry.lease_alive:
             return None
-        is_another = work.body_hash is not None and entry.body_hash not in (None, work.body_hash)  # TR-47
+        is_another = item.body_hash is not None and entry.body_hash not in (None, item.body_hash)  # TR-47
         return None if is_another else entry.token
 
     # -- into the history (TR-34) --------------------------------------------------------------------------------------
 
     def report_in_doubt(
-        self, work: WorkItem, reason: str, policy: str, level: int = logging.WARNING, error: BaseException | None = None
+        self, item: WorkItem, reason: str, policy: str, level: int = logging.WARNING, error: BaseException | None = None
     ) -> None:
         """Emit `in_doubt`. For a message that is about to be parked, the text says how to resolve it."""
         text = in_doubt_text.describe(reason, policy)
         history = self._declaration.history
         if policy == "park" and history is not None:
-            text += " " + in_doubt_text.instructions(history, self._declaration.name, _parked_id(work, reason), reason)
-        self._tell("in_doubt", work, level, text, error=error)
+            text += " " + in_doubt_text.instructions(history, self._declaration.name, _parked_id(item, reason), reason)
+        self._emit("in_doubt", item, level, text, error=error)
 
     def park(
-        self, work: WorkItem, reason: str, outgoing: list[Outgoing] | None = None, *, why: dict[str, PropertyValue] | None = None
+        self,
+        item: WorkItem,
+        reason: str,
+        outgoing: list[Outgoing] | None = None,
+        *,
+        properties: dict[str, PropertyValue] | None = None,
     ) -> PolicySteps:
-        """Store a full copy with the properties `why`, and any unconfirmed `outgoing` messages, in one step; then accept."""
-        work.renew_at = None
-        if work.id is None:  # each such copy gets an id of its own (TR-32)
-            work.id, work.source = f"none:{new_token()}", "made-up"
-        elif reason in OTHER_KEY:
-            work.id, work.source = _parked_id(work, reason), reason
+        """Store a full copy with the properties `properties`, and any unconfirmed `outgoing` messages, in one step; then accept."""
+        item.renew_at = None
+        if item.id is None:  # each such copy gets an id of its own (TR-32)
+            item.id, item.source = f"none:{new_token()}", "made-up"
+        elif reason in OWN_KEY_REASONS:
+            item.id, item.source = _parked_id(item, reason), reason
         else:
-            work.id = _parked_id(work, reason)
-        envelope = work.parked.envelope if work.parked is not None else self._envelope_to_park(work.arrival.content, why)
+            item.id = _parked_id(item, reason)
+        envelope = item.parked.envelope if item.parked is not None else self._envelope_to_park(item.arrival.content, properties)
         if outgoing is not None:
-            envelope = with_outgoing(envelope, work.source, outgoing, work.call.follows)
-        reply: Reply = yield QueryHistory(self._context.commands.park(work, reason, envelope))
+            envelope = with_outgoing(envelope, item.source, outgoing, item.call.predecessor)
+        reply: Reply = yield QueryHistory(self._context.commands.park(item, reason, envelope))
         if reply.done:
             self._counters.parked += 1
-            self._report_parked(work, reason)
-            return Ending.ACCEPT
-        if work.parked is not None:
+            self._report_parked(item, reason)
+            return FinalAction.ACCEPT
+        if item.parked is not None:
             return Redeliver(RELEASE)
-        return (yield from self._entry_changed(work, reply))
+        return (yield from self._entry_changed(item, reply))
 
     def _envelope_to_park(self, content: Content, added: dict[str, PropertyValue] | None) -> bytes:
         envelope, join = _envelope(content, added), self._declaration.join
@@ -278,83 +308,85 @@ class Disposal:
     # -- back to the provider (TR-46) ----------------------------------------------------------------------------------
 
     def redeliver(
-        self, work: WorkItem, error: BaseException | None, wait: float = 0.0, reason: str = "handler_failed"
+        self, item: WorkItem, error: BaseException | None, wait: float = 0.0, reason: str = "handler_failed"
     ) -> PolicySteps:
         """Back to the provider as a planned redelivery, to come `wait` seconds later: New, whatever its count says (TR-46). What
         nobody could read goes back counted too, or it would come for ever."""
         if self._in_flight.stopping:
-            return (yield from self.postpone(work))
-        if self._loop_has_ended(work):  # the broker's own limit would send it round again
-            return (yield from self.dead_letter(work, reason, error))
-        why = reason if error is None else type(error).__name__
-        outcome = replace(RETRY, reason=why, properties=self._why(work, reason, error))
-        yield from self.release(work, State.RETRYING)
+            return (yield from self.postpone(item))
+        if self._loop_has_ended(item):  # the broker's own limit would send it round again
+            return (yield from self.dead_letter(item, reason, error))
+        description = reason if error is None else type(error).__name__
+        outcome = replace(RETRY, reason=description, properties=self._failure_properties(item, reason, error))
+        yield from self.release(item, State.RETRYING)
         return Redeliver(outcome, wait, counted=True, in_order=True)
 
     def redeliver_uncommitted(
-        self, work: WorkItem, error: BaseException, wait: float = 0.0, reason: str = "handler_failed"
+        self, item: WorkItem, error: BaseException, wait: float = 0.0, reason: str = "handler_failed"
     ) -> PolicySteps:
         """Redeliver a message whose history transaction did not commit, or park it if read ahead has taken it from the broker."""
-        if not work.arrival.settled:
-            return (yield from self.redeliver(work, error, wait, reason))
+        if not item.arrival.settled:
+            return (yield from self.redeliver(item, error, wait, reason))
         self._counters.in_doubt += 1
-        self.report_in_doubt(work, "not_committed", "park")
-        return (yield from self.park(work, "not_committed"))
+        self.report_in_doubt(item, "not_committed", "park")
+        return (yield from self.park(item, "not_committed"))
 
-    def postpone(self, work: WorkItem, error: BaseException | None = None) -> PolicySteps:
+    def postpone(self, item: WorkItem, error: BaseException | None = None) -> PolicySteps:
         """A planned redelivery because the trigger stops or is suspended, no fault of the message's: it uses up no limit."""
-        yield from self.release(work, State.RETRYING)
+        yield from self.release(item, State.RETRYING)
         return Redeliver(RELEASE if error is None else replace(RELEASE, reason=type(error).__name__))
 
-    def release(self, work: WorkItem, to: State, *, lease: float = 0.0, reason: str | None = None) -> Step:
+    def release(self, item: WorkItem, to: State, *, lease: float = 0.0, reason: str | None = None) -> Step:
         """Write what is planned for the message. A `lease` (seconds) is kept and renewed; without one the lease is over. Without a
         claim there is nothing to write."""
         if not lease:
-            work.renew_at = None
-        if work.claimed:
-            yield QueryHistory(self._context.commands.release(work, to, lease, reason))
-            self._tell("released", work, QUIET, f"is {to.value}", state=to.value)
+            item.renew_at = None
+        if item.claimed:
+            yield QueryHistory(self._context.commands.release(item, to, lease, reason))
+            self._emit("released", item, DETAIL_LEVEL, f"is {to.value}", state=to.value)
 
     # -- telling -------------------------------------------------------------------------------------------------------
 
-    def _why(self, work: WorkItem, reason: str, error: BaseException | None) -> dict[str, PropertyValue]:
-        address = None if isinstance(work.arrival.content, SetContent) else _origin(work, self._declaration.destination)
-        why = failure_properties(work.message, address, reason, error, self._clock.wall(), self._run_of(work))
-        if work.source == "key":
-            why[KEY] = work.id
-        elif address is not None and KEY in readable(work.arrival.content).properties():  # left by an earlier failure
-            why[KEY] = ""
-        return {**why, TRIGGER: self._declaration.name, **self.loop_of(work).dead_letter_properties()}
+    def _failure_properties(self, item: WorkItem, reason: str, error: BaseException | None) -> dict[str, PropertyValue]:
+        address = None if isinstance(item.arrival.content, SetContent) else _origin(item, self._declaration.destination)
+        properties = failure_properties(item.message, address, reason, error, self._clock.wall(), self._failed_run_token(item))
+        if item.source == "key":
+            properties[KEY] = item.id
+        elif address is not None and KEY in readable(item.arrival.content).properties():  # left by an earlier failure
+            properties[KEY] = ""
+        return {**properties, TRIGGER: self._declaration.name, **self.loop_of(item).dead_letter_properties()}
 
-    def _report_parked(self, work: WorkItem, reason: str) -> None:
+    def _report_parked(self, item: WorkItem, reason: str) -> None:
         """Emit `parked`. A failed message has no `in_doubt` event, so this one says how to resolve it."""
-        level, text, history = QUIET, "is parked", self._declaration.history
+        level, text, history = DETAIL_LEVEL, "is parked", self._declaration.history
         if reason == "failed" and history is not None:
-            instructions = in_doubt_text.instructions(history, self._declaration.name, work.id, reason)
+            instructions = in_doubt_text.instructions(history, self._declaration.name, item.id, reason)
             level, text = logging.WARNING, f"is parked as In Doubt (failed). {instructions}"
-        self._tell("parked", work, level, text, reason=reason)
+        self._emit("parked", item, level, text, reason=reason)
 
-    def _tell_no_copies(self, destination: Destination, refused: JmsClientError, destinations: list[Destination]) -> None:
+    def _warn_of_refusal(self, destination: Destination, refused: JmsClientError, destinations: list[Destination]) -> None:
         """Warn once per destination, and say what happens to failed messages instead."""
-        if destination.address in self._told_refused:
+        if destination.address in self._reported_refusals:
             return
-        self._told_refused.add(destination.address)
+        self._reported_refusals.add(destination.address)
         name = self._declaration.name
         if destination != destinations[-1]:
-            instead = f"copied to {destinations[-1].address}"
+            alternative = f"copied to {destinations[-1].address}"
         elif self._may_reject():
-            instead = "dead-lettered by the broker, without the reason"
+            alternative = "dead-lettered by the broker, without the reason"
         elif self._declaration.durable:
-            instead = "parked in the history"
+            alternative = "parked in the history"
         else:
-            instead = "left unacknowledged, which can block the trigger; give it a writable error queue or a durable history"
-        some = "some " if _is_unacceptable(refused) else ""
-        text = f"trigger {name!r}: {some}failed messages cannot be copied to {destination.address} ({refused}): they are {instead}"
+            alternative = "left unacknowledged, which can block the trigger; give it a writable error queue or a durable history"
+        qualifier = "some " if _is_unacceptable(refused) else ""
+        text = f"trigger {name!r}: {qualifier}failed messages cannot be copied to {destination.address} ({refused}): they are {alternative}"
         emit("trigger", "error_destination_refused", text, level=logging.WARNING, trigger=name, destination=destination.address)
 
-    def _tell_dead_letter(self, work: WorkItem, reason: str, where: str) -> None:
+    def _report_dead_letter(self, item: WorkItem, reason: str, address: str) -> None:
         self._counters.dead_lettered += 1
-        self._tell("dead_lettered", work, logging.INFO, f"is dead-lettered ({reason}) to {where}", reason=reason, destination=where)
+        self._emit(
+            "dead_lettered", item, logging.INFO, f"is dead-lettered ({reason}) to {address}", reason=reason, destination=address
+        )
 
 
 def _is_permanent(error: BaseException | None) -> bool:
@@ -376,41 +408,41 @@ def _envelope(content: Content, added: dict[str, PropertyValue] | None) -> bytes
     return envelope_of(copy)
 
 
-def _origin(work: WorkItem, source: Destination) -> str:
+def _origin(item: WorkItem, source: Destination) -> str:
     """Return the address to requeue to. For a composite (`a,b`) it is the message's own queue, or every member would get a copy."""
     if isinstance(source, Topic) and source.queue_manager:  # on IBM MQ, that part of a URI is the topic's first level
         return Topic(source.name, queue_manager=source.queue_manager).route
     if "," not in source.name:
         return source.address
-    members = [Queue(name).address for one in source.name.split(",") if (name := one.strip().removeprefix("queue://").strip())]
-    sent_to = readable(work.arrival.content).header("destination")
+    members = [Queue(name).address for part in source.name.split(",") if (name := part.strip().removeprefix("queue://").strip())]
+    sent_to = readable(item.arrival.content).header("destination")
     return str(sent_to) if sent_to in members else source.address
 
 
-def _keep_failed_run(work: WorkItem) -> None:
+def _keep_failed_run(item: WorkItem) -> None:
     """A dead letter that was put back while the history is away goes on under the token that it came with. Its entry still has that
     one, so a copy that named a new run would be a Duplicate when it is put back in turn (TR-70)."""
-    if work.unrecorded and not work.claimed and work.failed_run and _TOKEN.fullmatch(work.failed_run):
-        work.token = work.failed_run
+    if item.unrecorded and not item.claimed and item.failed_run and _TOKEN.fullmatch(item.failed_run):
+        item.token = item.failed_run
 
 
-def _stays_without_token(work: WorkItem) -> bool:
+def _stays_without_token(item: WorkItem) -> bool:
     """A dead letter that comes without a token while the history is away gets none, for its entry could not learn it (TR-70)."""
-    return work.unrecorded and not work.claimed and work.failed_run == ""
+    return item.unrecorded and not item.claimed and item.failed_run == ""
 
 
-def _parked_id(work: WorkItem, reason: str) -> str | None:
+def _parked_id(item: WorkItem, reason: str) -> str | None:
     """Return the id under which the message is parked, or None if it has no id yet."""
-    if work.id is not None and reason in OTHER_KEY and work.source != reason:
-        return stored_id(f"{work.id}#{_digest(work)}")
-    if reason == "join_taken" and work.failed_run is not None and work.parked is None and not work.claimed:
-        return stored_id(f"{work.id}#{work.failed_run}")  # a requeued member's own entry is completed, and takes no copy
-    return work.id
+    if item.id is not None and reason in OWN_KEY_REASONS and item.source != reason:
+        return stored_id(f"{item.id}#{_digest(item)}")
+    if reason == "join_taken" and item.failed_run is not None and item.parked is None and not item.claimed:
+        return stored_id(f"{item.id}#{item.failed_run}")  # a requeued member's own entry is completed, and takes no copy
+    return item.id
 
 
-def _digest(work: WorkItem) -> str:
+def _digest(item: WorkItem) -> str:
     """A few characters that are the same for every copy of one message, so that it is parked once."""
     try:
-        return (work.body_hash or body_hash(work.message)).hex()[:16]
+        return (item.body_hash or body_hash(item.message)).hex()[:16]
     except MessageFormatError:
         return "unreadable"

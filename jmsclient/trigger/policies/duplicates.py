@@ -25,14 +25,23 @@ from jmsclient.trigger.decision import AskResolver, Decision, Duplicate, InDoubt
 from jmsclient.trigger.declaration.joins import JoinSpec, SetContent
 from jmsclient.trigger.delivery import ResolverRequest
 from jmsclient.trigger.execution.dead_letters import failed_run
-from jmsclient.trigger.policies.disposal import COPY_AGAIN, MOVED_ON_PAUSE, Disposal
+from jmsclient.trigger.policies.disposal import COPY_RETRY_DELAY, ENTRY_CHANGED_DELAY, Disposal
 from jmsclient.trigger.policies.failures import FailurePolicy
 from jmsclient.trigger.policies.joins import JoinPolicy
 from jmsclient.trigger.policies.sends import is_being_sent_again
 from jmsclient.trigger.state.context import TriggerContext
-from jmsclient.trigger.state.effects import Defer, Ending, MarkCompleted, PolicySteps, QueryHistory, Redeliver, Resolve, SendCopy
-from jmsclient.trigger.state.history_client import LAST_WORD
-from jmsclient.trigger.state.in_flight import QUIET, InFlight
+from jmsclient.trigger.state.effects import (
+    Defer,
+    FinalAction,
+    MarkCompleted,
+    PolicySteps,
+    QueryHistory,
+    Redeliver,
+    Resolve,
+    SendCopy,
+)
+from jmsclient.trigger.state.history_client import DEAD_OWNER_DELAY
+from jmsclient.trigger.state.in_flight import DETAIL_LEVEL, InFlight
 from jmsclient.trigger.state.parked_sends import SEND_AGAIN
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
@@ -57,7 +66,7 @@ class DuplicatePolicy:
         self._context = context
         self._in_flight = in_flight
         self._counters = context.counters
-        self._tell = in_flight.tell
+        self._emit = in_flight.emit
         self._declaration = declaration = context.declaration
         self._suspend = suspend
         self.disposal = Disposal(
@@ -72,300 +81,311 @@ class DuplicatePolicy:
         self._join_policy = JoinPolicy(
             context, in_flight, self.disposal, self.failure_policy, in_doubt=self.in_doubt, set_completed=set_completed
         )
-        self.join_spec: JoinSpec | None = declaration.join if declaration.join is not None and declaration.join.gathers else None
+        self.join_spec: JoinSpec | None = (
+            declaration.join if declaration.join is not None and declaration.join.collects_sets else None
+        )
         """The join whose sets messages are added to instead of being run."""
-        self.most = maxsize if self.disposal.at_its_end else declaration.max_deliveries
+        self.max_deliveries = maxsize if self.disposal.consumes_error_destination else declaration.max_deliveries
         """A message that was delivered more often is not run (TR-58)."""
 
     # -- what a message is found to be (TR-30 to TR-36) ----------------------------------------------------------------
 
-    def found(self, work: WorkItem, reply: Reply | None) -> PolicySteps:
+    def decide(self, item: WorkItem, reply: Reply | None) -> PolicySteps:
         """From the answer to its claim to a handler or to its end. `reply` None: the message is not claimed, for there is no
         history, or the history has nothing to say about it."""
         if reply is not None and reply.done:
-            over = reply.entry.called if reply.entry is not None else None
-            if over not in (None, State.RETRYING.value):  # no retry goes on: somebody decided, or a worker died
-                work.runs_before = work.attempt - 1
-            self._tell("claimed", work, QUIET, "is claimed", over=over, fencing_token=reply.fencing_token)
-            self._count_abandoned(work, reply)
-            if work.parked is not None:
-                self._tell_decision(work)
+            previous_state = reply.entry.called if reply.entry is not None else None
+            if previous_state not in (None, State.RETRYING.value):  # no retry goes on: somebody decided, or a worker died
+                item.earlier_runs = item.attempt - 1
+            self._emit("claimed", item, DETAIL_LEVEL, "is claimed", over=previous_state, fencing_token=reply.fencing_token)
+            self._count_abandoned(item, reply)
+            if item.parked is not None:
+                self._report_decision(item)
                 if reply.entry is not None and reply.entry.decision == SEND_AGAIN:
-                    return (yield from self.failure_policy.send_policy.send_again(work))
+                    return (yield from self.failure_policy.send_policy.send_again(item))
             elif self.join_spec is not None and reply.entry is not None:  # a requeued member has to begin its set anew (TR-70)
-                work.failed_run = failed_run(work.arrival.content.properties())
-            return (yield from self._new(work))
-        if reply is not None and reply.entry is not None and work.failed_run is None and work.parked is None:
-            work.failed_run = failed_run(work.arrival.content.properties())
-            if work.failed_run is not None:  # a dead letter that somebody put back: perhaps that run's (TR-70)
-                return (yield from self._claim_again(work))
-        if reply is not None and reply.entry is None and reply.cautious and self._in_flight.unseen.explains(work.arrival):
+                item.failed_run = failed_run(item.arrival.content.properties())
+            return (yield from self._new(item))
+        if reply is not None and reply.entry is not None and item.failed_run is None and item.parked is None:
+            item.failed_run = failed_run(item.arrival.content.properties())
+            if item.failed_run is not None:  # a dead letter that somebody put back: perhaps that run's (TR-70)
+                return (yield from self._claim_again(item))
+        if reply is not None and reply.entry is None and reply.cautious and self._in_flight.unseen.explains(item.arrival):
             text = "is New despite its delivery count: the connection was lost before any handler received it"
-            self._tell("count_explained", work, logging.INFO, text)
-            return (yield from self._claim_again(work, despite_loss=True))
+            self._emit("count_explained", item, logging.INFO, text)
+            return (yield from self._claim_again(item, despite_loss=True))
         if reply is not None:
-            self._count_abandoned(work, reply)
-            if work.parked is not None and reply.entry is None:  # settled, and forgotten, since it was found
+            self._count_abandoned(item, reply)
+            if item.parked is not None and reply.entry is None:  # settled, and forgotten, since it was found
                 return Redeliver(RELEASE)
-        return (yield from self._decided(work, self._classify(work, reply)))
+        return (yield from self._apply_decision(item, self._classify(item, reply)))
 
     def _claim_again(
-        self, work: WorkItem, *, take_over: bool = False, despite_loss: bool = False, decided: bool = False
+        self, item: WorkItem, *, take_over: bool = False, despite_loss: bool = False, decided: bool = False
     ) -> PolicySteps:
         """Claims the message with what is known by now. When the claim is refused, another worker was faster."""
-        claim = self._context.commands.claim(work, take_over=take_over, despite_loss=despite_loss, decided=decided)
-        return (yield from self.found(work, (yield QueryHistory(claim, patient=False))))
+        claim = self._context.commands.claim(item, take_over=take_over, despite_loss=despite_loss, decided=decided)
+        return (yield from self.decide(item, (yield QueryHistory(claim, resend=False))))
 
-    def _decided(self, work: WorkItem, decision: Decision) -> PolicySteps:
+    def _apply_decision(self, item: WorkItem, decision: Decision) -> PolicySteps:
         match decision:
             case New():
-                return (yield from self._new(work))
-            case Duplicate(unfinished=True) if self._in_flight.copy_on_its_way(work):  # or two copies would be sent
-                return (yield from self._in_progress(work, self._declaration.options.in_progress_delay))
+                return (yield from self._new(item))
+            case Duplicate(unfinished=True) if self._in_flight.is_being_dead_lettered(item):  # or two copies would be sent
+                return (yield from self._in_progress(item, self._declaration.options.in_progress_delay))
             case Duplicate(unfinished=True):
-                _own(work)
-                return (yield from self.disposal.resume_dead_letter(work))
-            case Duplicate() if work.parked is not None and work.entry is not None and work.entry.state is State.IN_DOUBT:
-                self._tell_decision(work)
-                _own(work)
+                _adopt_claim(item)
+                return (yield from self.disposal.resume_dead_letter(item))
+            case Duplicate() if item.parked is not None and item.entry is not None and item.entry.state is State.IN_DOUBT:
+                self._report_decision(item)
+                _adopt_claim(item)
                 return MarkCompleted("decided: duplicate")
-            case Duplicate() if self.join_spec is not None and work.failed_run is not None and _joined(work):
-                return (yield from self._join_policy.join(work, self.join_spec))  # perhaps its set was dead-lettered (TR-70)
+            case Duplicate() if self.join_spec is not None and item.failed_run is not None and _has_joined(item):
+                return (yield from self._join_policy.join(item, self.join_spec))  # perhaps its set was dead-lettered (TR-70)
             case Duplicate():
                 self._counters.duplicate += 1
-                self._tell("duplicate", work, logging.INFO, "was processed before: acknowledged, not run")
-                return Ending.ACCEPT
-            case InDoubt(reason="abandoned") | AskResolver(reason="abandoned") if is_being_sent_again(work):
-                if work.parked is None:  # parking this delivery would replace the copy that holds the outgoing messages
-                    return Ending.ACCEPT
-                return (yield from self.in_doubt(work, "send_in_doubt"))
-            case InDoubt(reason="redelivered") | AskResolver(reason="redelivered") if self._may_be_first_delivery(work):
-                return (yield from self._renew(work, decision))
+                self._emit("duplicate", item, logging.INFO, "was processed before: acknowledged, not run")
+                return FinalAction.ACCEPT
+            case InDoubt(reason="abandoned") | AskResolver(reason="abandoned") if is_being_sent_again(item):
+                if item.parked is None:  # parking this delivery would replace the copy that holds the outgoing messages
+                    return FinalAction.ACCEPT
+                return (yield from self.in_doubt(item, "send_in_doubt"))
+            case InDoubt(reason="redelivered") | AskResolver(reason="redelivered") if self._may_be_first_delivery(item):
+                return (yield from self._renew(item, decision))
             case InDoubt(reason=reason):
-                return (yield from self.in_doubt(work, reason))
+                return (yield from self.in_doubt(item, reason))
             case InProgress(until=until):
-                return (yield from self._in_progress(work, until))
+                return (yield from self._in_progress(item, until))
             case AskResolver():
-                return (yield from self._resolve(work, decision))
+                return (yield from self._resolve(item, decision))
 
-    def _may_be_first_delivery(self, work: WorkItem) -> bool:
+    def _may_be_first_delivery(self, item: WorkItem) -> bool:
         """Return False while the history is unavailable, because an earlier delivery may have run under a claim."""
-        return not work.unrecorded and self.disposal.loop_of(work).may_be_first_delivery
+        return not item.unrecorded and self.disposal.loop_of(item).may_be_first_delivery
 
-    def _renew(self, work: WorkItem, decision: InDoubt | AskResolver) -> PolicySteps:
+    def _renew(self, item: WorkItem, decision: InDoubt | AskResolver) -> PolicySteps:
         """Replace a message whose redelivered flag says nothing with a copy on the same queue, whose flag is reliable.
 
         Its first delivery and a redelivery are identical, so no handler gets either. Therefore it cannot have run."""
         self._in_flight.replacing += 1
         try:
-            refused = yield SendCopy(Queue(self._declaration.destination.name), self.disposal.loop_of(work).renewal_properties())
+            refused = yield SendCopy(Queue(self._declaration.destination.name), self.disposal.loop_of(item).renewal_properties())
         finally:
             self._in_flight.replacing -= 1
         if refused is None:
-            return Ending.REPLACED  # or a handler that crashes on the copy would bring the original back
+            return FinalAction.REPLACED  # or a handler that crashes on the copy would bring the original back
         if is_outage(refused) or is_backpressure(refused):
-            return Redeliver(RELEASE, COPY_AGAIN)
+            return Redeliver(RELEASE, COPY_RETRY_DELAY)
         if isinstance(decision, AskResolver):
-            return (yield from self._resolve(work, decision))
-        return (yield from self.in_doubt(work, decision.reason))
+            return (yield from self._resolve(item, decision))
+        return (yield from self.in_doubt(item, decision.reason))
 
-    def _classify(self, work: WorkItem, reply: Reply | None) -> Decision:
+    def _classify(self, item: WorkItem, reply: Reply | None) -> Decision:
         declaration = self._declaration
-        work.entry = reply.entry if reply else None
+        item.entry = reply.entry if reply else None
         return classify(
-            work.arrival.delivery_count,
-            work.entry,
+            item.arrival.delivery_count,
+            item.entry,
             has_history=reply is not None,
-            has_resolver=declaration.resolver is not None and not work.resolved,
+            has_resolver=declaration.resolver is not None and not item.resolved,
             cautious=reply.cautious if reply else False,
             same_transaction=declaration.same_transaction,
-            retry_abandoned=declaration.options.abandoned == "retry" or (self.join_spec is not None and work.parked is None),
-            body_hash=work.body_hash,
-            failed_run=work.failed_run,
+            retry_abandoned=declaration.options.abandoned == "retry" or (self.join_spec is not None and item.parked is None),
+            body_hash=item.body_hash,
+            failed_run=item.failed_run,
         )
 
-    def _new(self, work: WorkItem) -> PolicySteps:
+    def _new(self, item: WorkItem) -> PolicySteps:
         """To a handler, or into its set; unless the message was delivered too often (TR-58) and nobody decided to run it."""
-        count = work.arrival.delivery_count
-        if count > self.most and work.parked is None and not self._may_be_first_delivery(work):
-            self._tell(
-                "delivery_limit", work, logging.ERROR, f"was delivered {count} times, which exceeds the delivery limit: not run"
+        count = item.arrival.delivery_count
+        if count > self.max_deliveries and item.parked is None and not self._may_be_first_delivery(item):
+            self._emit(
+                "delivery_limit", item, logging.ERROR, f"was delivered {count} times, which exceeds the delivery limit: not run"
             )
             if self._declaration.options.on_max_deliveries == "acknowledge":
                 return MarkCompleted("delivery_limit")
-            return (yield from self.disposal.dead_letter(work, "delivery_limit"))
+            return (yield from self.disposal.dead_letter(item, "delivery_limit"))
         stuck = self._context.stuck_calls
-        if stuck.abandoned and work.parked is None and work.failed_run is None and count != 1 and stuck.is_running(work):
-            return (yield from self.failure_policy.timed_out(work))
+        if stuck.abandoned and item.parked is None and item.failed_run is None and count != 1 and stuck.is_running(item):
+            return (yield from self.failure_policy.timed_out(item))
         self._counters.new += 1
-        text = f"is New: attempt {work.attempt}" + (", but the history may have lost its entry" if work.history_lost else "")
-        over = work.entry.called if work.entry is not None else None  # TR-36: it may have run before, and is run again
-        self._tell("new", work, QUIET, text, claimed=work.claimed, history_lost=work.history_lost, over=over, sent=work.sent)
-        if was_rolled_back(work.entry):
+        text = f"is New: attempt {item.attempt}" + (", but the history may have lost its entry" if item.history_lost else "")
+        previous_state = item.entry.called if item.entry is not None else None  # TR-36: it may have run before, and is run again
+        self._emit(
+            "new",
+            item,
+            DETAIL_LEVEL,
+            text,
+            claimed=item.claimed,
+            history_lost=item.history_lost,
+            over=previous_state,
+            sent=item.sent_at,
+        )
+        if was_rolled_back(item.entry):
             text = "runs again because the broker rolled back its transaction; effects outside the transaction may be repeated"
-            self._tell("rerun_after_rollback", work, logging.WARNING, text)
-        if self.join_spec is not None and not isinstance(work.arrival.content, SetContent):
-            return (yield from self._join_policy.join(work, self.join_spec))
-        return Ending.RUN
+            self._emit("rerun_after_rollback", item, logging.WARNING, text)
+        if self.join_spec is not None and not isinstance(item.arrival.content, SetContent):
+            return (yield from self._join_policy.join(item, self.join_spec))
+        return FinalAction.RUN
 
-    def _in_progress(self, work: WorkItem, until: float) -> PolicySteps:
+    def _in_progress(self, item: WorkItem, until: float) -> PolicySteps:
         """Another delivery of the message runs now (TR-35)."""
-        if work.parked is not None:
+        if item.parked is not None:
             return Redeliver(RELEASE)
         self._counters.in_progress += 1
         if self._declaration.in_progress == "in_doubt":
-            return (yield from self.in_doubt(work, "in_progress"))
-        if work.entry is not None and self._in_flight.owner_died(work.entry):
-            yield QueryHistory(self._context.commands.abandon(work, work.entry))
-            self._tell(
+            return (yield from self.in_doubt(item, "in_progress"))
+        if item.entry is not None and self._in_flight.owner_died(item.entry):
+            yield QueryHistory(self._context.commands.abandon(item, item.entry))
+            self._emit(
                 "owner_died",
-                work,
+                item,
                 logging.INFO,
-                f"was being handled by {work.entry.owner}, which has died; checking again in {LAST_WORD:g} s",
+                f"was being handled by {item.entry.owner}, which has died; checking again in {DEAD_OWNER_DELAY:g} s",
             )
-            until = LAST_WORD
+            until = DEAD_OWNER_DELAY
         delay = min(until, self._declaration.options.in_progress_delay)
-        self._tell("in_progress", work, QUIET, f"is running elsewhere; checking again in {delay:.3g} s", delay=delay)
+        self._emit("in_progress", item, DETAIL_LEVEL, f"is running elsewhere; checking again in {delay:.3g} s", delay=delay)
         return Defer(delay)
 
-    def without_history(self, work: WorkItem) -> PolicySteps:
+    def without_history(self, item: WorkItem) -> PolicySteps:
         """The history does not answer, and `history_unavailable` says how the message is decided all the same (TR-49)."""
         policy = self._declaration.history_unavailable
         text = f"cannot be checked because the history is unavailable; applying history_unavailable={policy}"
-        self._tell("history_unavailable", work, logging.WARNING, text)
-        work.unrecorded = True
-        work.failed_run = failed_run(work.arrival.content.properties())  # or a dead letter that was put back seems a Duplicate
+        self._emit("history_unavailable", item, logging.WARNING, text)
+        item.unrecorded = True
+        item.failed_run = failed_run(item.arrival.content.properties())  # or a dead letter that was put back seems a Duplicate
         decision: Decision
         if policy == "in_doubt":
             decision = InDoubt("history_unavailable")
-        elif work.resolved:  # the resolver said NEW, then the claim could not be made: it is not asked twice (TR-56)
+        elif item.resolved:  # the resolver said NEW, then the claim could not be made: it is not asked twice (TR-56)
             decision = New()
         elif policy == "resolver":
             decision = AskResolver("history_unavailable")
         else:
-            decision = self._classify(work, None)
-        return (yield from self._decided(work, decision))
+            decision = self._classify(item, None)
+        return (yield from self._apply_decision(item, decision))
 
     # -- the resolver (TR-55, TR-56) -----------------------------------------------------------------------------------
 
-    def _resolve(self, work: WorkItem, question: AskResolver) -> PolicySteps:
+    def _resolve(self, item: WorkItem, pending: AskResolver) -> PolicySteps:
         """The resolver is asked, at most once a delivery; what it says is written down where somebody may ask again."""
         self._counters.resolver_calls += 1
         call: ResolverCall = yield Resolve(
             ResolverRequest(
-                id=work.id,
-                source=work.source,
+                id=item.id,
+                source=item.source,
                 trigger=self._declaration.name,
-                message=work.message,
-                delivery_count=work.arrival.delivery_count,
-                entry=work.entry,
+                message=item.message,
+                delivery_count=item.arrival.delivery_count,
+                entry=item.entry,
             )
         )
-        decision = self._answer(work, question, call)
+        decision = self._resolver_decision(item, pending, call)
         if isinstance(call.error, TransientError) and self._declaration.on_retry_failure == "suspend":
             self._suspend(in_words(call.error))
             return Redeliver(RELEASE)
-        if isinstance(decision, New) and (work.entry is not None or question.reason == "history_lost"):
-            work.resolved = True
-            decided = work.parked is not None
-            return (yield from self._claim_again(work, take_over=True, despite_loss=True, decided=decided))
-        if isinstance(decision, Duplicate) and work.entry is not None:  # so that no further copy has to ask
-            _own(work)
+        if isinstance(decision, New) and (item.entry is not None or pending.reason == "history_lost"):
+            item.resolved = True
+            decided = item.parked is not None
+            return (yield from self._claim_again(item, take_over=True, despite_loss=True, decided=decided))
+        if isinstance(decision, Duplicate) and item.entry is not None:  # so that no further copy has to ask
+            _adopt_claim(item)
             return MarkCompleted("resolver: duplicate")
-        return (yield from self._decided(work, decision))
+        return (yield from self._apply_decision(item, decision))
 
-    def _answer(self, work: WorkItem, question: AskResolver, call: ResolverCall) -> Decision:
+    def _resolver_decision(self, item: WorkItem, pending: AskResolver, call: ResolverCall) -> Decision:
         """What the resolver said, and In Doubt where it said nothing of use; counted and told."""
 
         def failed(name: str, text: str, error: BaseException | None = None) -> InDoubt:
             self._counters.resolver_errors += 1
-            self._tell(name, work, logging.ERROR, text, error=error)
+            self._emit(name, item, logging.ERROR, text, error=error)
             return InDoubt(name)
 
-        if call.given_up:
+        if call.timed_out:
             return failed("resolver_timed_out", "could not be resolved: the resolver timed out")
         if call.error is not None:
             text = f"could not be resolved: the resolver raised {type(call.error).__name__}: {in_words(call.error)}"
             return failed("resolver_failed", text, call.error)
-        if isinstance(call.answer, Coroutine):
-            call.answer.close()  # of a plain function that returned it: nobody will await it
-        answer, *more = call.answer if isinstance(call.answer, tuple) and call.answer else (call.answer,)
+        if isinstance(call.result, Coroutine):
+            call.result.close()  # of a plain function that returned it: nobody will await it
+        status, *extras = call.result if isinstance(call.result, tuple) and call.result else (call.result,)
         try:
-            decision = question.after_resolver(answer)
+            decision = pending.after_resolver(status)
         except BaseException as error:  # noqa: BLE001  IllegalStateError, or what the answer's own repr raises
             return failed("resolver_failed", f"could not be resolved: {in_words(error)}")
-        counter = f"resolver_{answer.value}"
+        counter = f"resolver_{status.value}"
         setattr(self._counters, counter, getattr(self._counters, counter) + 1)
-        said = next((one for one in more if isinstance(one, str)), None)
-        text = f"is {answer.name} according to the resolver" + (f": {said}" if said else "")
-        self._tell("resolved", work, logging.INFO, text, answer=answer.value, said=said)
+        explanation = next((extra for extra in extras if isinstance(extra, str)), None)
+        text = f"is {status.name} according to the resolver" + (f": {explanation}" if explanation else "")
+        self._emit("resolved", item, logging.INFO, text, answer=status.value, said=explanation)
         return decision
 
     # -- In Doubt (TR-34) ----------------------------------------------------------------------------------------------
 
-    def in_doubt(self, work: WorkItem, reason: str) -> PolicySteps:
+    def in_doubt(self, item: WorkItem, reason: str) -> PolicySteps:
         """What the trigger's policy says. `reason` is `parked` for a further copy of a parked message, which is counted only. A
         parked copy that is In Doubt again is parked again, whatever the policy: the history has the only one."""
-        if work.parked is not None and reason in ("parked", "unknown_version"):  # somebody else has written to it since
+        if item.parked is not None and reason in ("parked", "unknown_version"):  # somebody else has written to it since
             return Redeliver(RELEASE)
-        timed_out = reason == "parked" and work.entry is not None and work.entry.reason == "timeout"  # its thread may still run
-        policy = self._declaration.policy if work.parked is None and not timed_out else "park"
+        timed_out = reason == "parked" and item.entry is not None and item.entry.reason == "timeout"  # its thread may still run
+        policy = self._declaration.policy if item.parked is None and not timed_out else "park"
         if policy == "run" and reason == "join_taken":  # a member cannot run alone, and its set has no place for it
             policy = "park"
         if reason != "parked":
             self._counters.in_doubt += 1
-            self.disposal.report_in_doubt(work, reason, policy)
+            self.disposal.report_in_doubt(item, reason, policy)
         if reason == "id_reused":
             self._counters.id_reused += 1
         match policy:
             case "park":
-                return (yield from self.disposal.park(work, reason))
+                return (yield from self.disposal.park(item, reason))
             case "acknowledge":
-                return Ending.ACCEPT
+                return FinalAction.ACCEPT
             case "redeliver":  # counted, so that the provider's limit ends it
                 if reason == "join_taken":  # no handler has run, and the next delivery would wait for the lease
-                    yield from self.disposal.release(work, State.RETRYING)
+                    yield from self.disposal.release(item, State.RETRYING)
                 return Redeliver(replace(RETRY, reason=reason), REDELIVERY_DELAY, counted=True)
             case "run":
-                return (yield from self._new(work))
+                return (yield from self._new(item))
             case "dead_letter":
-                return (yield from self.disposal.dead_letter_in_doubt(work, reason))
+                return (yield from self.disposal.dead_letter_in_doubt(item, reason))
 
-    def _entry_changed(self, work: WorkItem, reply: Reply) -> PolicySteps:
+    def _entry_changed(self, item: WorkItem, reply: Reply) -> PolicySteps:
         """The message could not be parked, for its entry is not what it was taken to be."""
-        decision = self._classify(work, reply)
+        decision = self._classify(item, reply)
         runs_in_progress = self._declaration.in_progress == "in_doubt" and self._declaration.policy == "run"
         if runs_in_progress and isinstance(decision, InProgress):  # the policy would run a message that has to be parked
-            return (yield from self.disposal.park(work, "in_progress"))
+            return (yield from self.disposal.park(item, "in_progress"))
         settled = isinstance(decision, Duplicate | InProgress)
         if not settled and self._declaration.in_progress == "in_doubt":  # that setting would try the same parking again
-            return Defer(MOVED_ON_PAUSE)
-        return (yield from self._decided(work, decision if settled else InProgress(MOVED_ON_PAUSE)))
+            return Defer(ENTRY_CHANGED_DELAY)
+        return (yield from self._apply_decision(item, decision if settled else InProgress(ENTRY_CHANGED_DELAY)))
 
     # -- telling -------------------------------------------------------------------------------------------------------
 
-    def _count_abandoned(self, work: WorkItem, reply: Reply) -> None:
+    def _count_abandoned(self, item: WorkItem, reply: Reply) -> None:
         """The last run of the message has not ended, and its lease is over: counted once a delivery, however that is decided
         (TR-65)."""
         entry = reply.entry
-        if entry is not None and entry.state is State.PROCESSING and not entry.lease_alive and not work.resolved:
+        if entry is not None and entry.state is State.PROCESSING and not entry.lease_alive and not item.resolved:
             self._counters.abandoned += 1
 
-    def _tell_decision(self, work: WorkItem) -> None:
+    def _report_decision(self, item: WorkItem) -> None:
         """What is carried out, and who decided it."""
-        entry = work.entry
+        entry = item.entry
         assert entry is not None
         self._counters.decided += 1
         text = f"was marked {entry.decision} by {entry.decided_by}; applying the decision"
-        self._tell("decision", work, logging.INFO, text, answer=entry.decision, by=entry.decided_by)
+        self._emit("decision", item, logging.INFO, text, answer=entry.decision, by=entry.decided_by)
 
 
-def _joined(work: WorkItem) -> bool:
+def _has_joined(item: WorkItem) -> bool:
     """The message is known as a member of a set."""
-    return work.entry is not None and work.entry.state is State.JOINED
+    return item.entry is not None and item.entry.state is State.JOINED
 
 
-def _own(work: WorkItem) -> None:
+def _adopt_claim(item: WorkItem) -> None:
     """Finish what another run of the message left, under that run's token."""
-    work.token = work.entry.token if work.entry else work.token
-    work.claimed = True
+    item.token = item.entry.token if item.entry else item.token
+    item.claimed = True

@@ -33,8 +33,8 @@ from jmsclient.trigger.policies.history_failures import HistoryFailurePolicy
 from jmsclient.trigger.policies.sends import SendPolicy
 from jmsclient.trigger.state.call_record import ABANDONED
 from jmsclient.trigger.state.context import TriggerContext
-from jmsclient.trigger.state.effects import Ending, MarkCompleted, PolicySteps, QueryHistory, Redeliver, Step, Wait
-from jmsclient.trigger.state.in_flight import QUIET, InFlight
+from jmsclient.trigger.state.effects import FinalAction, MarkCompleted, PolicySteps, QueryHistory, Redeliver, Step, Wait
+from jmsclient.trigger.state.in_flight import DETAIL_LEVEL, InFlight
 from jmsclient.trigger.state.publication import SendInDoubtError
 from jmsclient.trigger.state.work_item import WorkItem
 
@@ -48,167 +48,169 @@ class FailurePolicy:
         self._clock = context.clock
         self._counters = context.counters
         self._declaration = context.declaration
-        self._tell = in_flight.tell
+        self._emit = in_flight.emit
         self._disposal = disposal
         self._suspend = suspend
         self.history_policy = HistoryFailurePolicy(context, in_flight, disposal)
         self.send_policy = SendPolicy(context, in_flight, disposal)
 
-    def handler_failed(self, work: WorkItem, error: BaseException) -> PolicySteps:
+    def handler_failed(self, item: WorkItem, error: BaseException) -> PolicySteps:
         """The handler raised, or what it sent or wrote did not come through."""
         declaration = self._declaration
-        way: PolicySteps
-        if work.call.state is ABANDONED:
-            way = self.timed_out(work, error)
+        steps: PolicySteps
+        if item.call.state is ABANDONED:
+            steps = self.timed_out(item, error)
         elif isinstance(error, UnrecordedError):
-            way = self.history_policy.unrecorded(work, error, comes_again=self._comes_again(work))
+            steps = self.history_policy.unrecorded(item, error, redeliverable=self._is_redeliverable(item))
         elif declaration.transacted and self._ended_the_transaction(error):
-            way = self._not_committed(work, error)
+            steps = self._not_committed(item, error)
         elif isinstance(error, SendInDoubtError):
-            way = self.send_policy.unconfirmed(work, error)
-        elif self._may_pass(error) and (self._retries_left(work) or declaration.on_retry_failure == "suspend"):
-            return (yield from self._try_again(work, error))
+            steps = self.send_policy.unconfirmed(item, error)
+        elif self._is_retryable(error) and (self._retries_left(item) or declaration.on_retry_failure == "suspend"):
+            return (yield from self._retry(item, error))
         else:
-            way = self.failed(work, error)
+            steps = self.failed(item, error)
         self._in_flight.finished += 1
-        return (yield from way)
+        return (yield from steps)
 
-    def failed(self, work: WorkItem, error: BaseException) -> PolicySteps:
+    def failed(self, item: WorkItem, error: BaseException) -> PolicySteps:
         """The handler raised `error`, or the message cannot be read: what `on_error` says."""
         in_flight, on_error = self._in_flight, self._declaration.on_error
         self._counters.failed += 1
-        failure = in_flight.failures.record(work.arrival, error)
-        again = on_error == "redeliver" or (on_error == "dead_letter" and self._disposal.at_its_end)
-        level = QUIET if again and not failure.is_new else logging.ERROR  # what does not come again is named, each by its id
-        text = f"failed: {type(error).__name__}: {in_words(error)}{self._why_not_retried(work, error)}"
-        traced = error if failure.with_traceback and not _only_a_bad_body(error) else None
-        self._tell("handler_failed", work, level, text, error=error, traceback_of=traced, at=frames_of(error))
+        failure = in_flight.failures.record(item.arrival, error)
+        is_redelivered = on_error == "redeliver" or (on_error == "dead_letter" and self._disposal.consumes_error_destination)
+        level = (
+            DETAIL_LEVEL if is_redelivered and not failure.is_new else logging.ERROR
+        )  # what does not come again is named, each by its id
+        text = f"failed: {type(error).__name__}: {in_words(error)}{self._explain_no_retry(item, error)}"
+        traced = error if failure.with_traceback and not _is_invalid_body_error(error) else None
+        self._emit("handler_failed", item, level, text, error=error, traceback_of=traced, at=frames_of(error))
         match on_error:
             case "dead_letter":
-                return (yield from self._disposal.dead_letter(work, "handler_failed", error))
-            case "redeliver" if work.parked is not None:  # no provider would limit or delay it: back to whoever decides
-                return (yield from self._disposal.park(work, "failed"))
+                return (yield from self._disposal.dead_letter(item, "handler_failed", error))
+            case "redeliver" if item.parked is not None:  # no provider would limit or delay it: back to whoever decides
+                return (yield from self._disposal.park(item, "failed"))
             case "redeliver":
-                return (yield from self._disposal.redeliver(work, error, failure.delay))
+                return (yield from self._disposal.redeliver(item, error, failure.delay))
             case "acknowledge":
                 return MarkCompleted("given_up")
 
-    def no_key(self, work: WorkItem, error: BaseException) -> PolicySteps:
+    def no_key(self, item: WorkItem, error: BaseException) -> PolicySteps:
         """Dead-letter a message without a business key. `on_error` does not apply, because no handler has seen it."""
         self._counters.failed += 1
-        self._tell("no_key", work, logging.ERROR, f"has no key and is dead-lettered: {in_words(error)}", error=error)
-        return (yield from self._disposal.dead_letter(work, "no_key", error))
+        self._emit("no_key", item, logging.ERROR, f"has no key and is dead-lettered: {in_words(error)}", error=error)
+        return (yield from self._disposal.dead_letter(item, "no_key", error))
 
-    def key_not_computed(self, work: WorkItem) -> PolicySteps:
+    def key_not_computed(self, item: WorkItem) -> PolicySteps:
         """Dead-letter a message that is far past `max_deliveries`. It may be In Doubt, so `on_max_deliveries` does not apply."""
-        text = f"was delivered {work.arrival.delivery_count} times, which exceeds the delivery limit: its keys are not computed"
-        self._tell("delivery_limit", work, logging.ERROR, text)
-        return (yield from self._disposal.dead_letter(work, "delivery_limit"))
+        text = f"was delivered {item.arrival.delivery_count} times, which exceeds the delivery limit: its keys are not computed"
+        self._emit("delivery_limit", item, logging.ERROR, text)
+        return (yield from self._disposal.dead_letter(item, "delivery_limit"))
 
-    def timed_out(self, work: WorkItem, error: BaseException | None = None) -> PolicySteps:
+    def timed_out(self, item: WorkItem, error: BaseException | None = None) -> PolicySteps:
         """Set aside a message whose call was abandoned. A policy that would run it again gives way to the default."""
         policy = self._declaration.policy
-        if work.parked is not None or policy in ("run", "redeliver"):
+        if item.parked is not None or policy in ("run", "redeliver"):
             policy = "park" if self._declaration.durable else "dead_letter"
         self._counters.in_doubt += 1
-        self._disposal.report_in_doubt(work, "timeout", policy, logging.ERROR, error)
+        self._disposal.report_in_doubt(item, "timeout", policy, logging.ERROR, error)
         if policy == "park":
-            return (yield from self._disposal.park(work, "timeout"))
+            return (yield from self._disposal.park(item, "timeout"))
         if policy == "acknowledge":
             return MarkCompleted("given_up")
         # This completes the entry, so that no worker takes the claim over for a copy of the message.
-        return (yield from self._disposal.dead_letter(work, f"{IN_DOUBT}timeout", error))
+        return (yield from self._disposal.dead_letter(item, f"{IN_DOUBT}timeout", error))
 
     # -- retries (TR-57) -----------------------------------------------------------------------------------------------
 
-    def tell_of_retried(self, works: list[WorkItem]) -> None:
+    def report_retry_successes(self, items: list[WorkItem]) -> None:
         """Name each message whose handler has ended well in a retry, for the log has said so far only that it failed."""
-        for work in works:
-            if work.retries:
-                self._tell("retry_succeeded", work, logging.INFO, f"succeeded in attempt {work.attempt}")
+        for item in items:
+            if item.retries:
+                self._emit("retry_succeeded", item, logging.INFO, f"succeeded in attempt {item.attempt}")
 
-    def _may_pass(self, error: BaseException) -> bool:
+    def _is_retryable(self, error: BaseException) -> bool:
         """Whether a retry makes sense: the work may succeed later, and is known not to have done so this time (TR-57)."""
         retry = self._declaration.retry
-        return not _unlisted(error, MAY_PASS if retry is None else retry.on) and not _outcome_unknown(error)
+        return not _unlisted_errors(error, MAY_PASS if retry is None else retry.on) and not _is_outcome_unknown(error)
 
-    def _retries_left(self, work: WorkItem) -> int:
+    def _retries_left(self, item: WorkItem) -> int:
         """Retries that the message still has. The history counts its runs, whichever worker they were in."""
         retry = self._declaration.retry
-        return 0 if retry is None else max(0, retry.times + 1 - work.attempt + work.runs_before)
+        return 0 if retry is None else max(0, retry.times + 1 - item.attempt + item.earlier_runs)
 
-    def _why_not_retried(self, work: WorkItem, error: BaseException) -> str:
+    def _explain_no_retry(self, item: WorkItem, error: BaseException) -> str:
         """For whoever set `retry` and wonders."""
         retry = self._declaration.retry
         if retry is None or not retry.times:
             return ""
-        if _outcome_unknown(error):
+        if _is_outcome_unknown(error):
             return "; it is not retried, because it may have taken effect"
-        if unlisted := _unlisted(error, retry.on):
-            return f"; {type(unlisted[0]).__name__} is not retried: retry= names {', '.join(one.__name__ for one in retry.on)}"
+        if unlisted := _unlisted_errors(error, retry.on):
+            return f"; {type(unlisted[0]).__name__} is not retried: retry= names {', '.join(kind.__name__ for kind in retry.on)}"
         return f"; its {retry.times} {'retry is' if retry.times == 1 else 'retries are'} exhausted"
 
-    def _try_again(self, work: WorkItem, error: BaseException) -> PolicySteps:
+    def _retry(self, item: WorkItem, error: BaseException) -> PolicySteps:
         """Run the message once more before it is settled (TR-57). Meanwhile its entry is `retrying` and keeps its lease: a copy
         elsewhere waits, and a worker that dies here leaves a message that is New, not In Doubt."""
         in_flight, declaration = self._in_flight, self._declaration
         retry = declaration.retry
-        if retry is None or not self._retries_left(work):
+        if retry is None or not self._retries_left(item):
             if not in_flight.stopping:
                 self._suspend(in_words(error))
-            return (yield from self._disposal.postpone(work, error))
-        comes_again = self._comes_again(work)
-        if in_flight.stopping and comes_again:
-            return (yield from self._disposal.postpone(work, error))
-        own = _requested_delay(error)
-        number = work.attempt - work.runs_before
-        pause = retry.pause(number) if own is None else own
-        until = work.arrival.locked_until
-        if until is not None and comes_again and pause > (until - self._clock.monotonic()) / 2:  # RA-15
+            return (yield from self._disposal.postpone(item, error))
+        redeliverable = self._is_redeliverable(item)
+        if in_flight.stopping and redeliverable:
+            return (yield from self._disposal.postpone(item, error))
+        requested_delay = _requested_delay(error)
+        number = item.attempt - item.earlier_runs
+        delay = retry.pause(number) if requested_delay is None else requested_delay
+        until = item.arrival.locked_until
+        if until is not None and redeliverable and delay > (until - self._clock.monotonic()) / 2:  # RA-15
             text = (
-                f"failed ({in_words(error)}): it will be redelivered in {pause:g} s, because the broker does not "
+                f"failed ({in_words(error)}): it will be redelivered in {delay:g} s, because the broker does not "
                 "allow holding it that long"
             )
-            self._tell("retrying", work, logging.WARNING, text, error=error)
-            return (yield from self._disposal.redeliver(work, error, pause))
-        work.retries += 1
-        work.renew_until = None
+            self._emit("retrying", item, logging.WARNING, text, error=error)
+            return (yield from self._disposal.redeliver(item, error, delay))
+        item.retries += 1
+        item.renew_until = None
         self._counters.retrying += 1
-        level = logging.WARNING if in_flight.failures.record(work.arrival, error).is_new else QUIET
-        text = f"failed ({in_words(error)}): retry {number} of {retry.times} in {pause:g} s"
-        self._tell("retrying", work, level, text, error=error)
+        level = logging.WARNING if in_flight.failures.record(item.arrival, error).is_new else DETAIL_LEVEL
+        text = f"failed ({in_words(error)}): retry {number} of {retry.times} in {delay:g} s"
+        self._emit("retrying", item, level, text, error=error)
         store_errors = self._counters.store_errors
-        yield from self._disposal.release(work, State.RETRYING, lease=declaration.lease)
+        yield from self._disposal.release(item, State.RETRYING, lease=declaration.lease)
         sent_twice = self._counters.store_errors != store_errors
-        if not (yield Wait(pause, interruptible=comes_again, shorter=own is None)):
-            return (yield from self._disposal.postpone(work, error))
+        if not (yield Wait(delay, interruptible=redeliverable, jitter=requested_delay is None)):
+            return (yield from self._disposal.postpone(item, error))
         limiter = self._context.rate_limiter
-        if limiter is not None and not (yield Wait(limiter.reserve(self._clock.monotonic()), interruptible=comes_again)):
-            return (yield from self._disposal.postpone(work, error))
-        work.attempt += 1
-        if work.claimed:
+        if limiter is not None and not (yield Wait(limiter.reserve(self._clock.monotonic()), interruptible=redeliverable)):
+            return (yield from self._disposal.postpone(item, error))
+        item.attempt += 1
+        if item.claimed:
             if sent_twice:
-                yield from self._change_token(work)
-            reply = yield QueryHistory(self._context.commands.claim(work, take_over=False, despite_loss=False))
+                yield from self._change_token(item)
+            reply = yield QueryHistory(self._context.commands.claim(item, take_over=False, despite_loss=False))
             while not reply.done:
                 if reply.entry is not None:
-                    return Ending.LEASE_LOST
+                    return FinalAction.LEASE_LOST
                 # The store lost the entry and is cautious; but this run is known to have ended.
-                reply = yield QueryHistory(self._context.commands.claim(work, take_over=True, despite_loss=True))
-            if in_flight.stopping and comes_again:
-                return (yield from self._disposal.postpone(work, error))
-        return Ending.RUN
+                reply = yield QueryHistory(self._context.commands.claim(item, take_over=True, despite_loss=True))
+            if in_flight.stopping and redeliverable:
+                return (yield from self._disposal.postpone(item, error))
+        return FinalAction.RUN
 
-    def _change_token(self, work: WorkItem) -> Step:
+    def _change_token(self, item: WorkItem) -> Step:
         """A `retrying` that the history did not answer may still be on its way. Under the same token it would say that the next run
         has ended too, and after a kill the message would run again unseen (TR-57)."""
-        yield from self._disposal.release(work, State.RETRYING)
-        work.token = self._in_flight.awaited.new_token()
+        yield from self._disposal.release(item, State.RETRYING)
+        item.token = self._in_flight.awaited.new_token()
 
-    def _comes_again(self, work: WorkItem) -> bool:
+    def _is_redeliverable(self, item: WorkItem) -> bool:
         """False for a message that was taken ahead, for nobody else has it; a stop drops it only where it is told to (RA-16)."""
         policy = self._declaration.destination.read_ahead_close_policy
-        return not work.arrival.settled or work.parked is not None or policy is ReadAheadClosePolicy.DELIVER_CURRENT
+        return not item.arrival.settled or item.parked is not None or policy is ReadAheadClosePolicy.DELIVER_CURRENT
 
     # -- transactions and sends (TR-36, TR-37) -------------------------------------------------------------------------
 
@@ -218,33 +220,35 @@ class FailurePolicy:
             return True
         return self._in_flight.detached and isinstance(error, IllegalStateError)
 
-    def _not_committed(self, work: WorkItem, error: BaseException) -> PolicySteps:
+    def _not_committed(self, item: WorkItem, error: BaseException) -> PolicySteps:
         """A transacted handler's transaction was rolled back, or nobody knows (TR-37)."""
         if isinstance(error, RolledBackError):
-            return (yield from self._disposal.redeliver(work, error))
+            return (yield from self._disposal.redeliver(item, error))
         if isinstance(error, TransactionInDoubtError):
             text = f"may or may not be committed ({error}); another delivery will be In Doubt"
-            self._tell("commit_in_doubt", work, logging.ERROR, text, error=error)
-            work.renew_at = None
+            self._emit("commit_in_doubt", item, logging.ERROR, text, error=error)
+            item.renew_at = None
         else:
-            self._tell(
-                "commit_rolled_back", work, logging.WARNING, f"was rolled back and will be redelivered ({error})", error=error
+            self._emit(
+                "commit_rolled_back", item, logging.WARNING, f"was rolled back and will be redelivered ({error})", error=error
             )
-            yield from self._disposal.release(work, State.RETRYING, reason=ROLLED_BACK)
-        return Ending.GONE if work.arrival.settled else Redeliver(RETRY)  # only the commit takes the message into the transaction
+            yield from self._disposal.release(item, State.RETRYING, reason=ROLLED_BACK)
+        return (
+            FinalAction.SETTLED if item.arrival.settled else Redeliver(RETRY)
+        )  # only the commit takes the message into the transaction
 
 
-def _only_a_bad_body(error: BaseException) -> bool:
+def _is_invalid_body_error(error: BaseException) -> bool:
     """The body was refused before any code of the application ran, so a traceback would add nothing to the error's text."""
     return isinstance(error, MessageFormatError) and is_library_only(error) and isinstance(error.__cause__, JSONDecodeError | None)
 
 
-def _unlisted(error: BaseException, kinds: tuple[type[Exception], ...]) -> list[BaseException]:
+def _unlisted_errors(error: BaseException, kinds: tuple[type[Exception], ...]) -> list[BaseException]:
     """Return the error, or the members of an exception group, that are of none of these kinds."""
     if isinstance(error, kinds):
         return []
     if isinstance(error, BaseExceptionGroup):
-        return [one for member in error.exceptions for one in _unlisted(member, kinds)]
+        return [unlisted for member in error.exceptions for unlisted in _unlisted_errors(member, kinds)]
     return [error]
 
 
@@ -252,22 +256,22 @@ def _requested_delay(error: BaseException) -> float | None:
     """Return a TransientError's `retry_after` in seconds, or the longest in an exception group."""
     if isinstance(error, BaseExceptionGroup):
         return max((delay for delay in map(_requested_delay, error.exceptions) if delay is not None), default=None)
-    return _seconds(error.retry_after) if isinstance(error, TransientError) else None
+    return _to_seconds(error.retry_after) if isinstance(error, TransientError) else None
 
 
-def _outcome_unknown(error: BaseException) -> bool:
+def _is_outcome_unknown(error: BaseException) -> bool:
     """Whether what the handler did took effect is not known: to run it again might do it twice."""
     if isinstance(error, BaseExceptionGroup):
-        return any(map(_outcome_unknown, error.exceptions))
+        return any(map(_is_outcome_unknown, error.exceptions))
     if isinstance(error, SendError):
         return bool(error.in_doubt)
     return isinstance(error, TransactionInDoubtError | RequestTimeoutError)
 
 
-def _seconds(said: object) -> float | None:
+def _to_seconds(value: object) -> float | None:
     """What a TransientError says about its pause. The application says it, so it may be anything."""
-    if isinstance(said, timedelta):
-        said = said.total_seconds()
-    if isinstance(said, bool) or not isinstance(said, int | float) or not math.isfinite(said):
+    if isinstance(value, timedelta):
+        value = value.total_seconds()
+    if isinstance(value, bool) or not isinstance(value, int | float) or not math.isfinite(value):
         return None
-    return max(0.0, said)
+    return max(0.0, value)

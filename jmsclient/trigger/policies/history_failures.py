@@ -16,15 +16,15 @@ from jmsclient.trigger.execution.transaction import UnrecordedError
 from jmsclient.trigger.policies.disposal import Disposal
 from jmsclient.trigger.state.call_record import CallRecord
 from jmsclient.trigger.state.context import TriggerContext
-from jmsclient.trigger.state.effects import Ending, MarkCompleted, PolicySteps, QueryHistory, Redeliver, Wait
-from jmsclient.trigger.state.in_flight import QUIET, InFlight
+from jmsclient.trigger.state.effects import FinalAction, MarkCompleted, PolicySteps, QueryHistory, Redeliver, Wait
+from jmsclient.trigger.state.in_flight import DETAIL_LEVEL, InFlight
 from jmsclient.trigger.state.work_item import WorkItem
 
 REASON = "history_refused"
 MAX_RERUNS = 20
 """A message whose transaction fails more often, although the history responds in between, is probably the cause. Its further
 runs count as deliveries, so that the delivery limit ends them."""
-LONGEST_RERUN_DELAY = 5.0
+MAX_RERUN_DELAY = 5.0
 STANDSTILL_ATTEMPT = 3
 """From this attempt on, failed transactions are a standstill. An outage explains the earlier ones, and is reported by itself."""
 
@@ -47,50 +47,50 @@ class HistoryFailurePolicy:
         standstill, completed, until = stalled
         return standstill if completed == self._context.counters.completed and self._context.clock.monotonic() < until else None
 
-    def refused(self, work: WorkItem, command: Command | None, error: HistoryDataError) -> PolicySteps:
+    def refused(self, item: WorkItem, command: Command | None, error: HistoryDataError) -> PolicySteps:
         """Set aside a message whose key, copy or outgoing messages the history cannot store. `on_error` does not apply, because
         the handler has not failed."""
-        work.call = CallRecord()  # the dead letter's completion must not carry the refused messages
+        item.call = CallRecord()  # the dead letter's completion must not carry the refused messages
         self._context.counters.failed += 1
         text = f"cannot be stored in the history: {in_words(error)}"
-        self._in_flight.tell(REASON, work, logging.ERROR, text, error=error)
+        self._in_flight.emit(REASON, item, logging.ERROR, text, error=error)
         if isinstance(command, Park):  # dead-lettering may be what parked it
-            return Redeliver(RETRY, delay_after_failures(work.arrival.delivery_count), counted=True)
-        return (yield from self._disposal.dead_letter(work, REASON, error))
+            return Redeliver(RETRY, delay_after_failures(item.arrival.delivery_count), counted=True)
+        return (yield from self._disposal.dead_letter(item, REASON, error))
 
-    def unrecorded(self, work: WorkItem, error: UnrecordedError, *, comes_again: bool) -> PolicySteps:
+    def unrecorded(self, item: WorkItem, error: UnrecordedError, *, redeliverable: bool) -> PolicySteps:
         """Handle a transaction that was rolled back, or whose commit has an unknown outcome.
 
-        The message stays with this worker, because a redelivery would use up the delivery limit. `comes_again` is whether the
+        The message stays with this worker, because a redelivery would use up the delivery limit. `redeliverable` is whether the
         broker would redeliver it after a stop.
         """
         if error.lease_lost:
-            return Ending.LEASE_LOST
+            return FinalAction.LEASE_LOST
         if isinstance(error.__cause__, HistoryDataError):
-            return (yield from self.refused(work, None, error.__cause__))
-        failure = self._in_flight.failures.record(work.arrival, error)
+            return (yield from self.refused(item, None, error.__cause__))
+        failure = self._in_flight.failures.record(item.arrival, error)
         text = f"ran in a transaction that failed: {error}"
-        self._in_flight.tell("not_recorded", work, logging.ERROR if failure.is_new else QUIET, text, error=error.__cause__)
-        if work.attempt >= STANDSTILL_ATTEMPT:
+        self._in_flight.emit("not_recorded", item, logging.ERROR if failure.is_new else DETAIL_LEVEL, text, error=error.__cause__)
+        if item.attempt >= STANDSTILL_ATTEMPT:
             clock = self._context.clock
             standstill = self.standstill or Standstill(clock, "")
             standstill.cause = f"a handler's transaction keeps failing: {error}"
             self._stalled = (standstill, self._context.counters.completed, clock.monotonic() + 2 * MAX_REDELIVERY_DELAY)
-        if not work.claimed or work.attempt > MAX_RERUNS:
-            return (yield from self._disposal.redeliver_uncommitted(work, error, failure.delay))
-        return (yield from self._rerun(work, comes_again))
+        if not item.claimed or item.attempt > MAX_RERUNS:
+            return (yield from self._disposal.redeliver_uncommitted(item, error, failure.delay))
+        return (yield from self._rerun(item, redeliverable))
 
-    def _rerun(self, work: WorkItem, comes_again: bool) -> PolicySteps:
+    def _rerun(self, item: WorkItem, redeliverable: bool) -> PolicySteps:
         """Wait until the history responds, and run the handler again unless the entry shows that the commit succeeded."""
-        work.renew_until = None
-        yield from self._disposal.release(work, State.RETRYING, lease=self._context.declaration.lease)
-        if not (yield Wait(min(LONGEST_RERUN_DELAY, delay_after_failures(work.attempt)), interruptible=comes_again)):
-            return (yield from self._disposal.postpone(work))
-        attempt = work.attempt
-        reply = yield QueryHistory(self._context.commands.claim(work, take_over=True, despite_loss=True))
+        item.renew_until = None
+        yield from self._disposal.release(item, State.RETRYING, lease=self._context.declaration.lease)
+        if not (yield Wait(min(MAX_RERUN_DELAY, delay_after_failures(item.attempt)), interruptible=redeliverable)):
+            return (yield from self._disposal.postpone(item))
+        attempt = item.attempt
+        reply = yield QueryHistory(self._context.commands.claim(item, take_over=True, despite_loss=True))
         if not reply.done:
             committed = reply.entry is not None and reply.entry.state is State.COMPLETED
-            return MarkCompleted("done") if committed else Ending.LEASE_LOST
-        work.attempt = max(work.attempt, attempt + 1)
-        work.runs_before += work.attempt - attempt  # this is not one of the handler's retries
-        return Ending.RUN
+            return MarkCompleted("done") if committed else FinalAction.LEASE_LOST
+        item.attempt = max(item.attempt, attempt + 1)
+        item.earlier_runs += item.attempt - attempt  # this is not one of the handler's retries
+        return FinalAction.RUN

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from jmsclient.history.entries import Reply, State
 from jmsclient.message.envelope import encode
 from jmsclient.trigger.declaration.joins import JoinSpec, members, with_source
-from jmsclient.trigger.policies.disposal import MOVED_ON_PAUSE, Disposal
+from jmsclient.trigger.policies.disposal import ENTRY_CHANGED_DELAY, Disposal
 from jmsclient.trigger.policies.failures import FailurePolicy
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.effects import Defer, MarkCompleted, PolicySteps, QueryHistory
@@ -39,50 +39,50 @@ class JoinPolicy:
         self._in_flight = in_flight
         self._counters = context.counters
         self._declaration = context.declaration
-        self._tell = in_flight.tell
+        self._emit = in_flight.emit
         self._disposal = disposal
         self._failure_policy = failure_policy
         self._in_doubt = in_doubt
         self._set_completed = set_completed
 
-    def join(self, work: WorkItem, join: JoinSpec) -> PolicySteps:
+    def join(self, item: WorkItem, join: JoinSpec) -> PolicySteps:
         """Add the message to the set of its activation id, instead of running it. A complete set is found by the worker that
         looks for decided copies, and is run from them, once; one that waited too long is parked."""
         try:
-            activation = join.activation_of(work.message)
-            envelope = encode(work.arrival.content)
-            if work.parked is None:
+            activation = join.activation_of(item.message)
+            envelope = encode(item.arrival.content)
+            if item.parked is None:
                 envelope = with_source(envelope, self._declaration.destination, join)
         except BaseException as error:  # noqa: BLE001  the application's function, or a message that cannot be read
-            return (yield from self._failure_policy.failed(work, error))
+            return (yield from self._failure_policy.failed(item, error))
         if activation is None:
-            self._tell("no_activation", work, logging.ERROR, "has no activation id, which this join requires, and is dead-lettered")
-            return (yield from self._disposal.dead_letter(work, "no_activation"))
-        place = self._place(work, join) if join.kind == "and" else "first"
-        command = self._context.commands.join(work, join, activation, place, envelope)
+            self._emit("no_activation", item, logging.ERROR, "has no activation id, which this join requires, and is dead-lettered")
+            return (yield from self._disposal.dead_letter(item, "no_activation"))
+        slot = self._slot(item, join) if join.kind == "and" else "first"
+        command = self._context.commands.join(item, join, activation, slot, envelope)
         reply: Reply = yield QueryHistory(command)
-        if work.failed_run is not None and reply.entry is not None and not _begins_anew(reply, work.failed_run):
+        if item.failed_run is not None and reply.entry is not None and not _can_restart_set(reply, item.failed_run):
             if reply.entry.state is State.FAILED:  # the set is being dead-lettered
-                return Defer(MOVED_ON_PAUSE)
+                return Defer(ENTRY_CHANGED_DELAY)
             self._counters.duplicate += 1
-            self._tell("duplicate", work, logging.INFO, "was already requeued and its join set has run: acknowledged")
+            self._emit("duplicate", item, logging.INFO, "was already requeued and its join set has run: acknowledged")
             return MarkCompleted("joined")
         if not reply.done and join.kind == "and":
-            return (yield from self._in_doubt(work, "join_taken"))
+            return (yield from self._in_doubt(item, "join_taken"))
         text = f"joins {activation}" if reply.done else f"is not the first message of activation {activation}: not run"
-        self._tell("joined" if reply.done else "not_first", work, logging.INFO, text, answer=activation)
+        self._emit("joined" if reply.done else "not_first", item, logging.INFO, text, answer=activation)
         if len(members(reply.entry)) + 1 >= command.needed:
             self._set_completed()
         return MarkCompleted("joined")
 
-    def _place(self, work: WorkItem, join: JoinSpec) -> str:
+    def _slot(self, item: WorkItem, join: JoinSpec) -> str:
         """Where the message came from: a parked copy by what it says, for any lane may be given it."""
-        own = self._declaration.destination.address
-        said = work.arrival.content.header("destination") if work.parked is not None else own
-        return said if said in [one.address for one in join.destinations] else own
+        lane_address = self._declaration.destination.address
+        stored_address = item.arrival.content.header("destination") if item.parked is not None else lane_address
+        return stored_address if stored_address in [destination.address for destination in join.destinations] else lane_address
 
 
-def _begins_anew(reply: Reply, failed_run: str) -> bool:
+def _can_restart_set(reply: Reply, failed_run: str) -> bool:
     """The set waits, or did not run since this run of it failed."""
     entry = reply.entry
     assert entry is not None

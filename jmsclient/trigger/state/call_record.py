@@ -89,17 +89,17 @@ class CallRecord:
     state = CLAIMED
     error: BaseException | None = None
     failed_in: CallPhase | None = None
-    failed_alone: Mapping[str, BaseException] = MappingProxyType({})
+    message_errors: Mapping[str, BaseException] = MappingProxyType({})
     """The errors of single messages of a batch, by token. The call goes on without these messages."""
     outgoing: Sequence[OutgoingMessage] = ()
     """The call's outgoing messages, in order. A failure empties it."""
     publication: Publication | None = None
     """The send queue's position in `outgoing`, unless an outbox or a broker transaction takes the messages."""
-    follows: tuple[str, str] | None = None
+    predecessor: tuple[str, str] | None = None
     """The id and source of the previous message of the batch whose sends are unconfirmed too, and have to go out first."""
-    sequel: CallRecord | None = None
+    follow_up: CallRecord | None = None
     """The sends of the transaction's commit callbacks. The pipeline goes on with this record once the call has ended."""
-    is_sequel = False
+    is_follow_up = False
     thread: int = 0
     """The id of the thread that runs the handler, or its event loop."""
     task: Task[Any] | None = None
@@ -138,15 +138,15 @@ class CallRecord:
     def part_of(self, token: str) -> CallRecord:
         """Return a record of its own for one message of the call, in the same state."""
         part = CallRecord()
-        part.state, part.is_sequel, part.outgoing = self.state, self.is_sequel, self.outgoing_of(token)
+        part.state, part.is_follow_up, part.outgoing = self.state, self.is_follow_up, self.outgoing_of(token)
         return part
 
     def send_after_commit(self, message: OutgoingMessage) -> None:
         """Add a message to the sequel."""
-        if self.sequel is None:
-            self.sequel = CallRecord()
-            self.sequel.state, self.sequel.is_sequel, self.sequel.outgoing = RETURNED, True, []
-        cast("list[OutgoingMessage]", self.sequel.outgoing).append(message)
+        if self.follow_up is None:
+            self.follow_up = CallRecord()
+            self.follow_up.state, self.follow_up.is_follow_up, self.follow_up.outgoing = RETURNED, True, []
+        cast("list[OutgoingMessage]", self.follow_up.outgoing).append(message)
 
     @cached_property
     def _by_token(self) -> dict[str, list[OutgoingMessage]]:

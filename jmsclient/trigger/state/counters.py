@@ -54,7 +54,7 @@ class Counters:
         return {name: value - before.get(name, 0) for name, value in now.items()}
 
 
-NAMES = tuple(one.name for one in fields(Counters) if not one.name.startswith("_"))
+NAMES = tuple(counter.name for counter in fields(Counters) if not counter.name.startswith("_"))
 
 
 def total(parts: Sequence[dict[str, float]]) -> dict[str, float]:

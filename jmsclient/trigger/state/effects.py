@@ -20,7 +20,7 @@ from jmsclient.trigger.delivery import ResolverRequest
 class QueryHistory:
     """Send a history command and receive its Reply.
 
-    If another owner holds the entry, the policy ends and the message is released. A `patient` command is resent until the
+    If another owner holds the entry, the policy ends and the message is released. A `resend` command is resent until the
     history responds. For any other, an outage ends the policy: `without_history` starts, or the trigger is suspended and the
     message released.
 
@@ -28,7 +28,7 @@ class QueryHistory:
     """
 
     command: Command
-    patient: bool = True
+    resend: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,17 +49,17 @@ class SendCopy:
 @dataclass(frozen=True, slots=True)
 class Wait:
     """Time, in seconds; sent back is True. An `interruptible` pause ends when the trigger stops; sent back is False then. One that
-    may be `shorter` is, by up to a quarter, so that not all end together."""
+    may be `jitter` is, by up to a quarter, so that not all end together."""
 
     seconds: float
     interruptible: bool
-    shorter: bool = False
+    jitter: bool = False
 
 
 # -- outcomes -----------------------------------------------------------------------------------------------------------
 
 
-class Ending(Enum):
+class FinalAction(Enum):
     """The ends of which nothing more is to be said."""
 
     RUN = "run"
@@ -68,7 +68,7 @@ class Ending(Enum):
     """The provider may forget the message."""
     REPLACED = "replaced"
     """A copy is on the same queue. The provider must forget the message before another handler starts."""
-    GONE = "gone"
+    SETTLED = "settled"
     """The provider has the message back, or has forgotten it: its handler's transaction decided that."""
     LEASE_LOST = "lease_lost"
     """Another owner has the message (TR-39)."""
@@ -85,7 +85,7 @@ class MarkCompleted:
 class Redeliver:
     """Release the message for redelivery after at least `wait` seconds.
 
-    `counted` counts the delivery even if no handler saw it. `in_order` makes later messages of an ordered trigger wait. `then`
+    `counted` counts the delivery even if no handler saw it. `in_order` makes later messages of an ordered trigger wait. `after_release`
     is sent to the history after the release.
     """
 
@@ -93,7 +93,7 @@ class Redeliver:
     wait: float = 0.0
     counted: bool = False
     in_order: bool = False
-    then: Command | None = None
+    after_release: Command | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,5 +106,5 @@ class Defer:
     seconds: float
 
 
-PolicySteps: TypeAlias = Generator[QueryHistory | Resolve | SendCopy | Wait, Any, Ending | MarkCompleted | Redeliver | Defer]
+PolicySteps: TypeAlias = Generator[QueryHistory | Resolve | SendCopy | Wait, Any, FinalAction | MarkCompleted | Redeliver | Defer]
 Step: TypeAlias = Generator[QueryHistory | Resolve | SendCopy | Wait, Any, None]

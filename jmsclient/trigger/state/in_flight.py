@@ -25,18 +25,18 @@ from jmsclient.transport.contract import ACCEPT, RELEASE, Arrival, Outcome, Peer
 from jmsclient.trigger.state.call_record import RECORDED
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.demand import DRAIN_TIMEOUT, Demand
-from jmsclient.trigger.state.history_client import LAST_WORD, unclaimed_completion
-from jmsclient.trigger.state.lane_group import Awaited
+from jmsclient.trigger.state.history_client import DEAD_OWNER_DELAY, unclaimed_completion
+from jmsclient.trigger.state.lane_group import CopyWaiters
 from jmsclient.trigger.state.work_item import WorkItem, is_usable_id
 
 FLUSH_TIMEOUT = 5.0
-_MEASURED = frozenset({"new", "duplicate", "in_doubt", "completed", "retrying", "handler_failed"})
+_METRIC_EVENTS = frozenset({"new", "duplicate", "in_doubt", "completed", "retrying", "handler_failed"})
 """The events that become metrics by destination."""
-QUIET = logging.DEBUG
+DETAIL_LEVEL = logging.DEBUG
 """The level of what happens to every message: for a journal, not for a log."""
 
 
-class Unseen:
+class UnseenMessages:
     """Remembers a lane's messages that no handler had seen when the connection was lost (TR-53).
 
     Some brokers count them as delivered, which would make them In Doubt if the history is new or has lost data. The backend's
@@ -47,21 +47,23 @@ class Unseen:
     def __init__(self, trigger: str, history: DocumentHistory | None) -> None:
         self._trigger = trigger
         self._history = history
-        self._loss: object = None  # when the history had last lost something, as it said then
+        self._last_loss: object = None  # when the history had last lost something, as it said then
         self._ids: frozenset[str | None] = frozenset()  # of the messages, replaced whole: two losses raise a count twice
 
     def lost(self, arrivals: Sequence[Arrival]) -> None:
         """The link that brought these is lost. They were kept, and no handler had them."""
         if self._history is not None:
-            self._loss = self._history.lost_at(self._trigger)
-            self._ids = frozenset(one.content.message_id for one in arrivals if one.delivery_count == 1 and not one.count_derived)
+            self._last_loss = self._history.lost_at(self._trigger)
+            self._ids = frozenset(
+                arrival.content.message_id for arrival in arrivals if arrival.delivery_count == 1 and not arrival.count_derived
+            )
 
     def explains(self, arrival: Arrival) -> bool:
         """This is the second delivery of one of them, and the history has lost nothing since."""
         message_id = arrival.content.message_id
         if self._history is None or message_id is None or message_id not in self._ids or arrival.delivery_count != 2:
             return False
-        return is_usable_id(message_id) and self._loss is not None and self._loss == self._history.lost_at(self._trigger)
+        return is_usable_id(message_id) and self._last_loss is not None and self._last_loss == self._history.lost_at(self._trigger)
 
 
 class InFlight:
@@ -71,15 +73,15 @@ class InFlight:
         self,
         context: TriggerContext,
         intake: Intake,
-        unseen: Unseen,
+        unseen: UnseenMessages,
         *,
-        awaited: Awaited,
+        copy_waiters: CopyWaiters,
         peer: Callable[[], Peer],
         flush: Callable[[float | None], None],
         commit: Callable[[], None] | None,
         is_handler_running: Callable[[], bool],
     ) -> None:
-        """`awaited` tracks the copies that wait for a message, in any lane (TR-67). `flush` waits until the broker has processed
+        """`copy_waiters` tracks the copies that wait for a message, in any lane (TR-67). `flush` waits until the broker has processed
         the settlements. In a transacted lane, `commit` commits the messages that were accepted without a handler. That waits while
         `is_handler_running`, because it would commit part of the handler's transaction too (TR-37)."""
         self._context = context
@@ -91,7 +93,7 @@ class InFlight:
         self.running: dict[int, WorkItem] = {}
         self.finished = 0
         """Messages whose handlers have ended, and are not tried again in place."""
-        self.awaited = awaited
+        self.copy_waiters = copy_waiters
         self.stopping = False
         """The trigger stops: no new message is run any more."""
         self.detached = False
@@ -99,10 +101,10 @@ class InFlight:
         self.flush = flush
         self.replacing = 0
         """Messages that are being replaced by a copy on their own queue. The copy can arrive before its confirmation."""
-        self.heard = wanted("trigger", QUIET)
+        self.has_debug_listeners = wanted("trigger", DETAIL_LEVEL)
         """Somebody listens to what happens to every message; looked at once a turn."""
-        self.hears_duplicates = wanted("trigger", logging.INFO)
-        self.heads_back: list[Arrival] = []
+        self.has_info_listeners = wanted("trigger", logging.INFO)
+        self.released_heads: list[Arrival] = []
         """Messages that go back with this turn, to come again: what has to wait behind them must not be run before."""
         self._order_key, self._serial = declaration.order_key, declaration.serial
         self.key_of = declaration.order_key_function()
@@ -110,135 +112,135 @@ class InFlight:
         self._commit = commit
         self._is_handler_running = is_handler_running
         self._accepted: list[Arrival] = []
-        self._untold: list[WorkItem] = []
-        self._others: list[tuple[Arrival, Outcome]] = []
-        self._afterwards: list[tuple[WorkItem, Command]] = []
+        self._unreported: list[WorkItem] = []
+        self._settlements: list[tuple[Arrival, Outcome]] = []
+        self._after_release: list[tuple[WorkItem, Command]] = []
 
     # -- who has it -------------------------------------------------------------------------------------------------
 
-    def keep(self, work: WorkItem) -> None:
+    def track(self, item: WorkItem) -> None:
         """The message is in flight from here on."""
-        self.running[id(work)] = work
+        self.running[id(item)] = item
 
-    def drop(self, work: WorkItem) -> None:
+    def untrack(self, item: WorkItem) -> None:
         """The message is not in flight any more; whoever calls this puts it somewhere else."""
-        self.running.pop(id(work), None)
+        self.running.pop(id(item), None)
 
-    def copy_on_its_way(self, work: WorkItem) -> bool:
+    def is_being_dead_lettered(self, item: WorkItem) -> bool:
         """Another delivery of the same message is being dead-lettered: its copy is on its way, or was sent and the delivery is
         about to be settled."""
-        return any(one.copying and one.id == work.id and one.source == work.source for one in self.running.values())
+        return any(other.copying and other.id == item.id and other.source == item.source for other in self.running.values())
 
     # -- the order (TR-62, TR-71) -----------------------------------------------------------------------------------
 
-    def in_order(self, arrival: Arrival) -> bool:
+    def is_ordered(self, arrival: Arrival) -> bool:
         """Others have to wait behind this message."""
         return self._serial or (self._order_key is not None and self.key_of(arrival) is not None)
 
     # -- how it leaves ----------------------------------------------------------------------------------------------
 
-    def accept(self, work: WorkItem) -> None:
-        self.drop(work)
-        if self.awaited.told:
-            self._has_left(work)
+    def accept(self, item: WorkItem) -> None:
+        self.untrack(item)
+        if self.copy_waiters.callbacks:
+            self._notify_copies(item)
         if self.detached:
             text = "finished after its trigger was disabled, too late to acknowledge; the broker will redeliver it"
-            self.tell("stale_acknowledge", work, logging.WARNING, text)
+            self.emit("stale_acknowledge", item, logging.WARNING, text)
             return
-        self._accepted.append(work.arrival)
-        if self.heard:
-            self._untold.append(work)
+        self._accepted.append(item.arrival)
+        if self.has_debug_listeners:
+            self._unreported.append(item)
 
-    def accept_all(self, works: Sequence[WorkItem]) -> None:
-        if self.heard or self.detached or self.awaited.told:
-            for work in works:
-                self.accept(work)
+    def accept_all(self, items: Sequence[WorkItem]) -> None:
+        if self.has_debug_listeners or self.detached or self.copy_waiters.callbacks:
+            for item in items:
+                self.accept(item)
             return
         running = self.running
-        for work in works:
-            running.pop(id(work), None)
-        if self.awaited.told:  # somebody has begun to wait before they left
-            for work in works:
-                self._has_left(work)
-        self._accepted += [work.arrival for work in works]
+        for item in items:
+            running.pop(id(item), None)
+        if self.copy_waiters.callbacks:  # somebody has begun to wait before they left
+            for item in items:
+                self._notify_copies(item)
+        self._accepted += [item.arrival for item in items]
 
-    def forget(self, work: WorkItem) -> None:
+    def mark_settled(self, item: WorkItem) -> None:
         """Whatever became of the message, the provider knows already, for the handler's transaction took it."""
-        self.drop(work)
-        if self.awaited.told:
-            self._has_left(work)
-        self.intake.settle([work.arrival], ACCEPT)
+        self.untrack(item)
+        if self.copy_waiters.callbacks:
+            self._notify_copies(item)
+        self.intake.settle([item.arrival], ACCEPT)
 
-    def give_back(self, work: WorkItem, outcome: Outcome, *, then: Command | None = None) -> None:
+    def release(self, item: WorkItem, outcome: Outcome, *, after_release: Command | None = None) -> None:
         """Have the provider deliver the message again. One that no handler saw goes back uncounted, whatever `outcome` says of
-        retrying. `then`: what the history is told as soon as the provider has the message."""
-        self.drop(work)
-        if self.awaited.told:
-            self._has_left(work)
+        retrying. `after_release`: what the history is told as soon as the provider has the message."""
+        self.untrack(item)
+        if self.copy_waiters.callbacks:
+            self._notify_copies(item)
         if (
-            work.arrival.settled and not self._context.declaration.transacted
+            item.arrival.settled and not self._context.declaration.transacted
         ):  # taken, or pre-settled: the provider has forgotten it (IF-39)
             text = f"is lost ({outcome.reason or 'its trigger is stopping'}): read ahead had already acknowledged it"
-            self.tell(
+            self.emit(
                 "taken_message_gone",
-                work,
+                item,
                 logging.ERROR,
                 text,
                 reason=outcome.reason,
                 destination=self._context.declaration.destination.address,
             )
-        unseen = outcome.verb is Verb.RETRY and not work.arrival.handed_over
+        unseen = outcome.verb is Verb.RETRY and not item.arrival.handed_over
         outcome = RELEASE if unseen else outcome
-        self.leave(work.arrival, outcome, head=outcome.verb is not Verb.DEAD_LETTER and work.parked is None)
-        if then is not None and not self.detached:
-            self._afterwards.append((work, then))
-        started = work.arrival.handed_over
-        self.tell(
+        self.queue_settlement(item.arrival, outcome, head=outcome.verb is not Verb.DEAD_LETTER and item.parked is None)
+        if after_release is not None and not self.detached:
+            self._after_release.append((item, after_release))
+        started = item.arrival.handed_over
+        self.emit(
             "given_back",
-            work,
-            QUIET,
+            item,
+            DETAIL_LEVEL,
             "is returned to the broker",
             outcome=outcome.verb.value,
             reason=outcome.reason,
             started=started,
         )
 
-    def leave(self, arrival: Arrival, outcome: Outcome, *, head: bool = False) -> None:
+    def queue_settlement(self, arrival: Arrival, outcome: Outcome, *, head: bool = False) -> None:
         """Settle this with the turn. `head`: the message comes again, and what has to wait behind it has to come after it."""
         if self.detached:
             return
-        if head and self.in_order(arrival):
-            self.heads_back.append(arrival)
-        self._others.append((arrival, outcome))
+        if head and self.is_ordered(arrival):
+            self.released_heads.append(arrival)
+        self._settlements.append((arrival, outcome))
 
-    def _has_left(self, work: WorkItem) -> None:
+    def _notify_copies(self, item: WorkItem) -> None:
         """Copies of this message need not wait any longer."""
-        self.awaited.has_left((work.id, work.source))
+        self.copy_waiters.notify((item.id, item.source))
 
     def settle(self) -> None:
         """All accepts of this turn in one call; the rest one by one."""
         if self.detached:  # the provider has back what was accepted while a handler had the session
-            self._accepted, self._untold = [], []
+            self._accepted, self._unreported = [], []
         if self._accepted and (self._commit is None or not self._is_handler_running()):
             accepted, self._accepted = self._accepted, []
-            fresh = self._commit is not None and any(not arrival.settled for arrival in accepted)
+            needs_commit = self._commit is not None and any(not arrival.settled for arrival in accepted)
             if instruments.tracer is not None:
                 self._trace(accepted, ACCEPT)
             self.intake.settle(accepted, ACCEPT)
-            if fresh and self._commit is not None:
+            if needs_commit and self._commit is not None:
                 self._commit()
-            untold, self._untold = self._untold, []
-            for work in untold:
-                self.tell("acknowledged", work, QUIET, "is acknowledged")
-        if self._others:
-            others, self._others = self._others, []
-            heads, self.heads_back = self.heads_back, []
+            unreported, self._unreported = self._unreported, []
+            for item in unreported:
+                self.emit("acknowledged", item, DETAIL_LEVEL, "is acknowledged")
+        if self._settlements:
+            settlements, self._settlements = self._settlements, []
+            heads, self.released_heads = self.released_heads, []
             with self._keeping_order(heads) if heads else nullcontext():
-                for arrival, outcome in others:
+                for arrival, outcome in settlements:
                     self._trace([arrival], outcome)
                     self.intake.settle([arrival], outcome)
-        if self._afterwards:
-            self._tell_afterwards()
+        if self._after_release:
+            self._write_after_release()
 
     @contextmanager
     def _keeping_order(self, heads: Sequence[Arrival]) -> Iterator[None]:
@@ -249,21 +251,21 @@ class InFlight:
         """
         intake, clock, was_fetching = self.intake, self._context.clock, self.intake.running
         keys = {self.key_of(head) for head in heads}
-        behind = None if self._serial else lambda arrival: self.key_of(arrival) in keys
+        is_blocked = None if self._serial else lambda arrival: self.key_of(arrival) in keys
         self.demand.withdraw()
         yield
         with suppress(JmsClientError):  # only the order is lost then
-            intake.release_buffered(behind)
+            intake.release_buffered(is_blocked)
             self.flush(clock.monotonic() + DRAIN_TIMEOUT)
-            if intake.release_buffered(behind):  # some brokers cannot report the messages in transit
+            if intake.release_buffered(is_blocked):  # some brokers cannot report the messages in transit
                 self.flush(clock.monotonic() + DRAIN_TIMEOUT)
         if was_fetching:
             intake.start()
             intake.request_window()
 
-    def accept_now(self, work: WorkItem) -> None:
+    def accept_now(self, item: WorkItem) -> None:
         """Acknowledge the message, and wait until the provider has processed that."""
-        self.accept(work)
+        self.accept(item)
         self.settle()
         with suppress(JmsClientError):
             self.flush(self._context.clock.monotonic() + FLUSH_TIMEOUT)
@@ -272,127 +274,129 @@ class InFlight:
         if (tracer := instruments.tracer) is not None:
             tracer.settling(self._peer(), self._context.declaration.destination, arrivals, outcome)
 
-    def _tell_afterwards(self) -> None:
+    def _write_after_release(self) -> None:
         """What the history may know only when the provider has carried out what was settled. Where the link is lost before that, it
         is not told: the message comes again, or its dead letter does."""
-        afterwards, self._afterwards = self._afterwards, []
+        commands, self._after_release = self._after_release, []
         assert self._context.history is not None
         with suppress(JmsClientError):
             self.flush(self._context.clock.monotonic() + FLUSH_TIMEOUT)
-            for work, command in afterwards:
-                later = partial(self._context.history.note, command)  # when the history answers again; no stop waits for that
-                self._context.history.add(command, work, lambda work, reply: None, later)
+            for item, command in commands:
+                write_later = partial(
+                    self._context.history.write_later, command
+                )  # when the history answers again; no stop waits for that
+                self._context.history.add(command, item, lambda item, reply: None, write_later)
 
     # -- what the history is told before it leaves --------------------------------------------------------------------
 
     def owner_died(self, entry: Entry) -> bool:
         """The process that runs the message is known to be dead, and its lease does not end soon by itself (TR-69)."""
-        return entry.lease_left > LAST_WORD and is_dead(entry.owner)
+        return entry.lease_left > DEAD_OWNER_DELAY and is_dead(entry.owner)
 
-    def complete(self, work: WorkItem, outcome: str) -> None:
+    def complete(self, item: WorkItem, outcome: str) -> None:
         """Write `completed`, then accept. Without a claim there is nothing to write."""
-        work.renew_at = None
-        work.outcome = outcome
-        if work.call.state is RECORDED:
-            self._finished(work, recorded=True)
+        item.renew_at = None
+        item.outcome = outcome
+        if item.call.state is RECORDED:
+            self._finished(item, recorded=True)
             return
-        if not work.claimed and self._context.declaration.outbox and work.outgoing and self._context.history is not None:
-            self._context.history.add(unclaimed_completion(self._context.declaration, work), work, self._completed)
+        if not item.claimed and self._context.declaration.outbox and item.outgoing and self._context.history is not None:
+            self._context.history.add(unclaimed_completion(self._context.declaration, item), item, self._completed)
             return
-        if not work.claimed:
-            if work.unrecorded and self._context.history is not None and work.id is not None:  # so that a later copy is a Duplicate
-                self._context.history.note(self._context.commands.complete(work, outcome), work)
-            self._finished(work, recorded=False)
+        if not item.claimed:
+            if item.unrecorded and self._context.history is not None and item.id is not None:  # so that a later copy is a Duplicate
+                self._context.history.write_later(self._context.commands.complete(item, outcome), item)
+            self._finished(item, recorded=False)
             return
         assert self._context.history is not None
-        self._context.history.add(self._context.commands.complete(work, outcome), work, self._completed)
+        self._context.history.add(self._context.commands.complete(item, outcome), item, self._completed)
 
-    def complete_all(self, works: Sequence[WorkItem]) -> None:
+    def complete_all(self, items: Sequence[WorkItem]) -> None:
         """Handlers have ended well: `complete` for each, those that are alike together."""
-        alike: list[WorkItem] = []
-        for work in works:
-            if work.call.state is RECORDED or not work.claimed:
-                self.complete(work, "done")
+        group: list[WorkItem] = []
+        for item in items:
+            if item.call.state is RECORDED or not item.claimed:
+                self.complete(item, "done")
                 continue
-            work.renew_at = None
-            if alike and work.source != alike[0].source:
-                self._complete_alike(alike)
-                alike = []
-            alike.append(work)
-        if alike:
-            self._complete_alike(alike)
+            item.renew_at = None
+            if group and item.source != group[0].source:
+                self._complete_group(group)
+                group = []
+            group.append(item)
+        if group:
+            self._complete_group(group)
 
-    def _complete_alike(self, works: Sequence[WorkItem]) -> None:
+    def _complete_group(self, items: Sequence[WorkItem]) -> None:
         assert self._context.history is not None
-        self._context.history.add_all(self._context.commands.completions(works, "done"), works, self._all_completed)
+        self._context.history.add_all(self._context.commands.completions(items, "done"), items, self._all_completed)
 
-    def _all_completed(self, works: Sequence[WorkItem], replies: Sequence[Reply]) -> None:
-        if self.heard or [reply for reply in replies if reply.lease_lost]:
-            for work, reply in zip(works, replies, strict=True):
-                self._completed(work, reply)
+    def _all_completed(self, items: Sequence[WorkItem], replies: Sequence[Reply]) -> None:
+        if self.has_debug_listeners or [reply for reply in replies if reply.lease_lost]:
+            for item, reply in zip(items, replies, strict=True):
+                self._completed(item, reply)
             return
-        self._context.counters.completed += len(works)
+        self._context.counters.completed += len(items)
         self._wake_relay()
-        self.accept_all(works)
+        self.accept_all(items)
 
-    def _completed(self, work: WorkItem, reply: Reply) -> None:
+    def _completed(self, item: WorkItem, reply: Reply) -> None:
         if reply.lease_lost:
-            self.lease_lost(work)
+            self.lease_lost(item)
         else:
-            self._finished(work, recorded=True)
+            self._finished(item, recorded=True)
 
-    def _finished(self, work: WorkItem, *, recorded: bool) -> None:
+    def _finished(self, item: WorkItem, *, recorded: bool) -> None:
         self._context.counters.completed += 1
-        if work.call.outgoing:
+        if item.call.outgoing:
             self._wake_relay()
-        if self.heard:
-            seconds = round(self._context.clock.monotonic() - work.started, 6) if work.started else None
-            self.tell("completed", work, QUIET, "is completed", outcome=work.outcome, recorded=recorded, seconds=seconds)
-        self.accept(work)
+        if self.has_debug_listeners:
+            seconds = round(self._context.clock.monotonic() - item.started, 6) if item.started else None
+            self.emit("completed", item, DETAIL_LEVEL, "is completed", outcome=item.outcome, recorded=recorded, seconds=seconds)
+        self.accept(item)
 
     def _wake_relay(self) -> None:
         if (relay := self._context.declaration.relay) is not None:
             relay.wake()
 
-    def lease_lost(self, work: WorkItem) -> None:
+    def lease_lost(self, item: WorkItem) -> None:
         """Another owner holds the entry: nothing is acknowledged, and the message goes back (TR-39, TR-66)."""
         self._context.counters.lease_lost += 1
-        self.tell("lease_lost", work, logging.ERROR, "lost its lease to another worker and is released to the broker")
-        self.give_back(work, Outcome(verb=Verb.RETRY, reason="lease_lost"))
+        self.emit("lease_lost", item, logging.ERROR, "lost its lease to another worker and is released to the broker")
+        self.release(item, Outcome(verb=Verb.RETRY, reason="lease_lost"))
 
     # -- telling ----------------------------------------------------------------------------------------------------
 
-    def tell(
+    def emit(
         self,
         name: str,
-        work: WorkItem,
+        item: WorkItem,
         level: int,
         text: str,
         *,
         error: BaseException | None = None,
         answer: str | None = None,
         by: str | None = None,
-        **more: Any,
+        **fields: Any,
     ) -> None:
-        """Emit an event about a message. `text` goes on after "message ID", `more` are further fields."""
+        """Emit an event about a message. `text` goes on after "message ID", `fields` are further fields."""
         if wanted("trigger", level):
-            if name in _MEASURED and self._context.declaration.join is None:
-                more["destination"] = self._context.declaration.destination.address
-            if name in ("retrying", "handler_failed") and work.started:
-                more["seconds"] = round(self._context.clock.monotonic() - work.started, 6)
+            if name in _METRIC_EVENTS and self._context.declaration.join is None:
+                fields["destination"] = self._context.declaration.destination.address
+            if name in ("retrying", "handler_failed") and item.started:
+                fields["seconds"] = round(self._context.clock.monotonic() - item.started, 6)
             emit(
                 "trigger",
                 name,
-                f"trigger {self._context.declaration.name!r}: message {work.id or work.message.message_id} {text}",
+                f"trigger {self._context.declaration.name!r}: message {item.id or item.message.message_id} {text}",
                 level=level,
                 trigger=self._context.declaration.name,
-                message_id=work.message.message_id,
-                id=work.id,
-                delivery_count=work.arrival.delivery_count,
-                attempt=work.attempt,
+                message_id=item.message.message_id,
+                id=item.id,
+                delivery_count=item.arrival.delivery_count,
+                attempt=item.attempt,
                 error_type=type(error).__name__ if error else None,
                 exception=error if level >= logging.ERROR else None,
                 answer=answer,
                 by=by,
-                **more,
+                **fields,
             )

@@ -20,7 +20,7 @@ from jmsclient.history.entries import Decide, Entry, State
 from jmsclient.jms.sending.outgoing import outgoing
 from jmsclient.message import Message
 from jmsclient.message.envelope import decode, encode
-from jmsclient.trigger.declaration.joins import SOURCE
+from jmsclient.trigger.declaration.joins import SET_SOURCE
 from jmsclient.trigger.state.publication import Outgoing
 
 SEND_AGAIN = "send"
@@ -31,7 +31,7 @@ _SIGNATURE_BYTES = 3
 
 def with_outgoing(copy: bytes, source: str | None, messages: Sequence[Outgoing], follows: tuple[str, str] | None = None) -> bytes:
     """Return a parked copy that holds `messages` in place of any earlier ones. `source` is the source of its id."""
-    if source == SOURCE:
+    if source == SET_SOURCE:
         first, others = _split(copy)
         return _framed(with_outgoing(first, None, messages)) + others
     header, body = _header_and_body(copy)
@@ -43,7 +43,7 @@ def with_outgoing(copy: bytes, source: str | None, messages: Sequence[Outgoing],
 def outgoing_of(parked: ParkedMessage) -> list[Outgoing] | None:
     """Return the messages stored with a parked copy, or None if it has no readable record of a send."""
     try:
-        header, _ = _header_and_body(_split(parked.envelope)[0] if parked.source == SOURCE else parked.envelope)
+        header, _ = _header_and_body(_split(parked.envelope)[0] if parked.source == SET_SOURCE else parked.envelope)
         return [_restored(uri, base64.b64decode(data)) for uri, data in header["outgoing"]]
     except (struct.error, ValueError, KeyError, TypeError, MessageFormatError):
         return None
@@ -51,7 +51,7 @@ def outgoing_of(parked: ParkedMessage) -> list[Outgoing] | None:
 
 def predecessor_of(parked: ParkedMessage) -> tuple[str, str] | None:
     """Return the id and source of the parked message whose outgoing messages have to be sent before this one's."""
-    if parked.decision != SEND_AGAIN or parked.source == SOURCE:
+    if parked.decision != SEND_AGAIN or parked.source == SET_SOURCE:
         return None
     try:
         id_, source = _header_and_body(parked.envelope)[0]["follows"]

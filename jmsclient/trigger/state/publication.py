@@ -84,12 +84,12 @@ class Publication:
     """The trigger accepts duplicates, so a message in doubt is sent again."""
     confirmed = 0
     """The number of confirmed messages."""
-    doubted = False
+    maybe_sent = False
     """A message may have arrived without a confirmation, or an earlier worker has sent some."""
     refused: Mapping[str, BaseException] = MappingProxyType({})
     """The errors of single messages of a batch, by token. The publication goes on without their outgoing messages."""
     withdrawn = False
-    alone = False
+    one_at_a_time = False
     """An attempt for several received messages was refused, so each further attempt is for one."""
     refused_at: float | None = None
     attempted: list[OutgoingMessage]
@@ -105,13 +105,13 @@ class Publication:
     def attempt(self, *, singly: bool) -> None:
         """Choose the messages to send next."""
         self.attempted = list(islice(self.parts[0].messages, 1 if singly else self.window))
-        if self.alone:
+        if self.one_at_a_time:
             token = self.attempted[0].token
             self.attempted = list(takewhile(lambda message: message.token == token, self.attempted))
 
     def may_have_sent(self, token: str) -> bool:
         """Return whether an outgoing message of this received message has arrived, or may have."""
-        return self.doubted or any(message.confirmed for message in self._messages if message.token == token)
+        return self.maybe_sent or any(message.confirmed for message in self._messages if message.token == token)
 
     def refuse(self, token: str, error: BaseException) -> bool:
         """Go on without the outgoing messages of one received message. Return False, and change nothing, if no others are left."""
@@ -127,23 +127,23 @@ class Publication:
 
     def confirm(self, ids: Set[str] | None) -> list[OutgoingMessage]:
         """Record which messages of the attempt the broker has confirmed: these ids, or all for None. Return the others."""
-        part, left = self.parts[0], []
+        part, unconfirmed = self.parts[0], []
         for message in self.attempted:
             part.messages.popleft()
             message.confirmed = ids is None or message.content.message_id in ids
             if not message.confirmed:
-                left.append(message)
-        if count := len(self.attempted) - len(left):
+                unconfirmed.append(message)
+        if count := len(self.attempted) - len(unconfirmed):
             self.confirmed += count
             self.refused_at = None
-        if left:
-            part.messages.extendleft(reversed(left))
+        if unconfirmed:
+            part.messages.extendleft(reversed(unconfirmed))
             self.window = count + 1
         elif part.messages:
             self.window = min(2 * self.window, MAX_WINDOW)
         else:
             self.parts.popleft().end_span(None)
-        return left
+        return unconfirmed
 
     def end_spans(self, error: BaseException | None) -> None:
         for part in self.parts:

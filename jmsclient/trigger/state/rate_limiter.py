@@ -16,17 +16,17 @@ class RateLimiter:
 
     def __init__(self, rate: Rate, batch: int) -> None:
         self.per_second = rate.messages / rate.seconds
-        self.at_once = max(1, min(batch, int(rate.messages)), int(self.per_second * TOLERANCE))
+        self.burst_size = max(1, min(batch, int(rate.messages)), int(self.per_second * TOLERANCE))
         """The most messages that start together."""
         self.next_at = -math.inf
         self._lock = threading.Lock()  # guards `next_at`
 
-    def acquire(self, now: float, wanted: int) -> int:
+    def acquire(self, now: float, requested: int) -> int:
         """Return how many of the wanted messages may start now."""
         with self._lock:
             if now < self.next_at:
                 return 0
-            granted = min(wanted, self.at_once)
+            granted = min(requested, self.burst_size)
             self.next_at = (self.next_at if now - self.next_at <= TOLERANCE else now) + granted / self.per_second
             return granted
 

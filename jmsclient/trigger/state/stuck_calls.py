@@ -19,10 +19,10 @@ class StuckCalls:
         self.deadlines: dict[object, float] = {}
         """The deadline of each call that the trigger still waits for."""
 
-    def is_running(self, work: WorkItem) -> bool:
+    def is_running(self, item: WorkItem) -> bool:
         """Return whether an abandoned thread has another delivery of this message."""
-        running = (one for works in self.abandoned.copy().values() for one in works)
-        return work.id is not None and any((one.id, one.source) == (work.id, work.source) for one in running)
+        running = (other for items in self.abandoned.copy().values() for other in items)
+        return item.id is not None and any((other.id, other.source) == (item.id, item.source) for other in running)
 
     def problem(self, now: float, max_abandoned: int) -> str | None:
         """Return why the process should be restarted, or None."""

@@ -96,12 +96,12 @@ class WorkItem:
     resolved: bool = False
     """The resolver said that the message is New."""
     retries: int = 0
-    runs_before: int = 0
+    earlier_runs: int = 0
     """Runs of the message that do not count as retries of this one."""
     started: float = 0.0
     unrecorded: bool = False
     """The message runs although the history is unavailable."""
-    way: PolicySteps | None = None
+    policy_steps: PolicySteps | None = None
     """The policy generator that decides about the message."""
 
     def __init__(self, arrival: Arrival, message: Message, id: str | None, source: str | None, token: str) -> None:  # noqa: A002
@@ -112,7 +112,7 @@ class WorkItem:
         self.token = token
 
     @property
-    def works(self) -> Sequence[WorkItem]:
+    def items(self) -> Sequence[WorkItem]:
         """The messages of its call, as `WorkBatch` has them."""
         return (self,)
 
@@ -122,7 +122,7 @@ class WorkItem:
         return [message.row for message in self.call.outgoing_of(self.token) if message.row is not None]
 
     @property
-    def sent(self) -> float | None:
+    def sent_at(self) -> float | None:
         """When the message was sent, in seconds since 1970, if that can be read."""
         try:
             return self.message.timestamp
@@ -131,18 +131,18 @@ class WorkItem:
 
 
 class ResolverCall:
-    """A question to the trigger's resolver about `work`; it travels between the threads as a `WorkItem` does.
+    """A question to the trigger's resolver about `item`; it travels between the threads as a `WorkItem` does.
 
-    `answer` is what the resolver returned, `error` what it raised; `given_up`: the resolver took too long, and nobody waits for
+    `answer` is what the resolver returned, `error` what it raised; `timed_out`: the resolver took too long, and nobody waits for
     it.
     """
 
-    answer: Any = None
+    result: Any = None
     error: BaseException | None = None
-    given_up: bool = False
+    timed_out: bool = False
     interrupted: bool = False
 
-    def __init__(self, work: WorkItem, request: ResolverRequest, started: float) -> None:
-        self.work = work
+    def __init__(self, item: WorkItem, request: ResolverRequest, started: float) -> None:
+        self.item = item
         self.request = request
         self.started = started

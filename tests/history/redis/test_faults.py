@@ -35,8 +35,8 @@ Start = Callable[..., RedisProgram]
 
 @pytest.fixture(autouse=True)
 def quick_probes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.FIRST_PROBE", 0.1)
-    monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.LONGEST_PROBE", 0.2)
+    monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.FIRST_PROBE_DELAY", 0.1)
+    monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.MAX_PROBE_DELAY", 0.2)
 
 
 @dataclass

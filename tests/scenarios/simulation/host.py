@@ -56,7 +56,7 @@ class Host:
 
     @property
     def busy(self) -> bool:
-        return bool(self.commands_left or self.trigger.at_hand or self.trigger.calls)
+        return bool(self.commands_left or self.trigger.active_messages or self.trigger.calls)
 
     def command(self, call: Callable[[], object]) -> None:
         """Have the worker's main thread make a call, after those that it was given before."""

@@ -76,7 +76,7 @@ PLANTED = {
         {**DEAD_LETTERING},
     ),
     "disable-waits-for-a-resolver": PlantedFault(
-        "trigger.pipeline.loop:Pipeline.wait_until_gone",
+        "trigger.pipeline.loop:Pipeline.wait_until_released",
         " or parts.executor.busy",
         "",
         "a_halt_keeps_its_word",
@@ -84,7 +84,7 @@ PLANTED = {
     ),
     "handler-begins-after-the-stop": PlantedFault(
         "trigger.execution.threads:HandlerThreads.stop",
-        "self._works.clear()",
+        "self._jobs.clear()",
         "pass",
         "a_halt_keeps_its_word",
         {"concurrency": 2, "micro_batch": 3, "batch": 1, "durations": [1], "faults": [restart], "points": ["handler"]},
@@ -111,7 +111,7 @@ PLANTED = {
         {**SENDING, "transacted": False, "faults": [lose_broker], "points": ["handler"], "seconds": 40},
     ),
     "unconfirmed-send-is-repeated": PlantedFault(
-        "trigger.execution.send_queue:SendQueue._retries",
+        "trigger.execution.send_queue:SendQueue._retry_or_finish",
         "not publication.repeatable",
         "False",
         "sends_follow_their_run",
@@ -125,15 +125,15 @@ PLANTED = {
         {**SENDING, "transacted": True, "faults": [stall_link], "points": ["send"], "seconds": 40},
     ),
     "serial-trigger-passes-its-head": PlantedFault(
-        "trigger.state.in_flight:InFlight.leave",
-        "self.heads_back.append(arrival)",
+        "trigger.state.in_flight:InFlight.queue_settlement",
+        "self.released_heads.append(arrival)",
         "pass",
         "order_is_kept",
         {**SERIAL, **REDELIVERING, "faults": [send_again]},
     ),
     "spins-on-a-held-copy": PlantedFault(
-        "trigger.pipeline.deferred:Deferred.due",
-        "if able:",
+        "trigger.pipeline.deferred:DeferredMessages.deadlines",
+        "if can_take:",
         "if True:",
         "nothing_is_stuck",
         {"delayed_release": False, "ordered": False, "durations": [12], "faults": [send_again], "points": ["handler"]},
@@ -146,7 +146,7 @@ PLANTED = {
         {**SENDING, **PARKING, "middleware": ("change",), "faults": [refuse_sends, restart], "points": ["handler"], "seconds": 40},
     ),
     "outbox-sends-for-a-rollback": PlantedFault(
-        "trigger.execution.transaction:recording",
+        "trigger.execution.transaction:history_transaction",
         "call.fail(failure, CallPhase.TRANSACTION)",
         "call.state, call.error, call.failed_in = call.state.FAILED, failure, CallPhase.HANDLER",
         "sends_follow_their_run",
@@ -161,7 +161,7 @@ PLANTED = {
         {**SENDING, "transacted": False, "middleware": ("suppress", "raise")},
     ),
     "parked-sends-of-a-batch-interleave": PlantedFault(
-        "trigger.pipeline.parked:DecidedCopies._is_behind",
+        "trigger.pipeline.parked:DecidedCopies._waits_for_predecessor",
         "predecessor is None",
         "True",
         "a_batch_sends_in_order",
@@ -176,7 +176,7 @@ PLANTED = {
     ),
     "failed-commit-loses-a-taken-message": PlantedFault(
         "trigger.policies.disposal:Disposal.redeliver_uncommitted",
-        "not work.arrival.settled",
+        "not item.arrival.settled",
         "True",
         "nothing_is_lost",
         {**RECORDING, "read_ahead": True, "non_persistent": "bypass", "faults": [lose_history]},
@@ -203,8 +203,8 @@ PLANTED = {
         {**SERIAL, **REDELIVERING, "faults": [stall_link], "points": ["drain"], "seconds": 3},
     ),
     "hold-limit-ends-all-demand": PlantedFault(
-        "trigger.pipeline.flow_control:FlowControl.ask",
-        "self._hold and not",
+        "trigger.pipeline.flow_control:FlowControl.request",
+        "self._max_hold and not",
         "False and not",
         "nothing_is_stuck",
         {"hosts": "A", "hold_limit": 20.0, "ordered": False, "faults": [freeze], "points": ["delivery"], "seconds": 40},
@@ -217,7 +217,7 @@ PLANTED = {
         {**SENDING, "transacted": True, "faults": [lose_broker, cut_link], "points": ["handler"], "seconds": 40},
     ),
     "committed-is-called-discarded": PlantedFault(
-        "trigger.pipeline.shutdown:Shutdown._taken_here",
+        "trigger.pipeline.shutdown:Shutdown._taken_in_flight",
         "self._declaration.transacted",
         "False",
         "no_false_alarm",

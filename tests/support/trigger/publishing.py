@@ -71,7 +71,7 @@ def shop(backend, tmp_path, monkeypatch):
         real(line, destination, contents, deadline)
 
     monkeypatch.setattr(SenderCache, "send", send)
-    monkeypatch.setattr(parked, "LOOK_INTERVAL", 0.02)
+    monkeypatch.setattr(parked, "POLL_INTERVAL", 0.02)
     with open_history(url) as history:
         shop = Shop(backend, url, history)
         yield shop

@@ -35,7 +35,7 @@ def one(body: Any, **properties: Any) -> Message:
 def test_the_same_id_with_another_body_is_parked_under_a_key_of_its_own(
     backend: ScriptedBackend, history: DocumentHistory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(parked, "LOOK_INTERVAL", 0.03)
+    monkeypatch.setattr(parked, "POLL_INTERVAL", 0.03)
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
 

@@ -66,7 +66,11 @@ def test_a_stop_during_an_outage_leaves_in_doubt_only_a_handler_that_is_busy(sho
 
     def waits():
         (work,) = pipeline._parts.in_flight.running.values()
-        return kind in ("async_session", "busy") or work.call.state == "sending" or pipeline._parts.shutdown._transaction.waits()
+        return (
+            kind in ("async_session", "busy")
+            or work.call.state == "sending"
+            or pipeline._parts.shutdown._transaction.is_in_session_call()
+        )
 
     shop.order("order")
     with worker() as first:

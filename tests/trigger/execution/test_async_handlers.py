@@ -204,7 +204,7 @@ def test_async_handlers_may_finish_within_the_grace(
     backend.deliver(Q, [message("a", "1"), message("b", "2")])
     assert started.wait(30)
     pipeline = worker.triggers[Q].pipeline
-    when(lambda: pipeline._parts.shutdown.asked, go_on.set)
+    when(lambda: pipeline._parts.shutdown.requested, go_on.set)
     report = worker.stop(30.0)
     assert report.clean
     assert (report.triggers[0].finished, len(backend.waiting(Q))) == (1, 1)
@@ -304,7 +304,7 @@ def test_work_is_not_handed_back_while_its_rollback_runs_even_after_the_grace() 
         steps.append("rolled back")
 
     async def execute(item: Any) -> None:
-        await loop.off_loop(roll_back, asyncio.get_running_loop(), to_the_end=True)
+        await loop.off_loop(roll_back, asyncio.get_running_loop(), uninterruptible=True)
 
     loop = HandlerLoop("test", 1, SimpleNamespace(execute_async=execute), lambda _: steps.append("handed back"))
     loop.begin()

@@ -25,7 +25,7 @@ def batch_worker(shop, size, **settings):
 
 @pytest.mark.parametrize("workers", [1, 2])
 def test_parked_sends_go_out_in_the_order_of_their_batch(shop, monkeypatch, workers):
-    monkeypatch.setattr(parked, "LOOK_LIMIT", 2)
+    monkeypatch.setattr(parked, "POLL_LIMIT", 2)
     monkeypatch.setattr(Publisher, "_mode", lambda _: SendMode.SINGLY)
     shop.fault = FULL
     shop.order(*["bad bad last"] * 12)  # the history lists m10 before m2

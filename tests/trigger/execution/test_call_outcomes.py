@@ -136,8 +136,8 @@ def test_middleware_cannot_suppress_a_failed_commit(backend, database, monkeypat
 @pytest.fixture
 def outage(backend, tmp_path, monkeypatch):
     """A worker whose history fails from just before its handler returns, until `down` is cleared."""
-    monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.FIRST_PROBE", 0.005)
-    monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.RECORD_FOR", 0.0)
+    monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.FIRST_PROBE_DELAY", 0.005)
+    monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.RECORD_TIMEOUT", 0.0)
     down, ran = threading.Event(), []
     with open_history(f"sqlite:{tmp_path / 'history.db'}") as history:
         real = history.exchange

@@ -20,7 +20,7 @@ from jmsclient.history.entries import Command, Complete, Release, Renew
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock, ScriptedBackend, TestBroker
 from jmsclient.transport.contract import Verb
-from jmsclient.trigger.execution.dead_letters import WAIT_FOR_ROOM, DeadLetters
+from jmsclient.trigger.execution.dead_letters import CAPACITY_TIMEOUT, DeadLetterSender
 from tests.support.recorded import named, verbs
 from tests.support.waiting import wait_until
 
@@ -136,7 +136,7 @@ def test_a_copy_that_is_sent_commits_nothing_of_the_handler_that_runs_meanwhile(
         wait_until(lambda: worker.triggers[Q].counters["dead_lettered"] == 1)
         wait_until(lambda: worker.triggers[Q].counters["completed"] == 1)
         for lane in worker.triggers[Q]._lanes:  # one more turn: that in which it was completed is over
-            lane.pipeline.look()
+            lane.pipeline.poll_decided()
         wait_until(lambda: not any(lane.pipeline._requests for lane in worker.triggers[Q]._lanes))
         assert full.messages("queue:///invoices") == []
         raises.set()
@@ -220,10 +220,10 @@ def test_a_copy_that_is_refused_is_tried_again_after_a_while(
         trigger = worker.triggers[Q]
         backend.refuse_sends(SendError("it is closed", unsent=("1",)))
         backend.deliver(Q, message("1"))
-        wait_until(lambda: trigger.pipeline._parts.policy_runner.due())
+        wait_until(lambda: trigger.pipeline._parts.policy_runner.deadlines())
         clock.advance(1.0)
         wait_until(lambda: len(named(events, "dead_letter_failed")) == 2)
-        wait_until(lambda: trigger.pipeline._parts.policy_runner.due())
+        wait_until(lambda: trigger.pipeline._parts.policy_runner.deadlines())
         assert verbs(backend) == []
         backend.refuse_sends(None)
         clock.advance(2.0)
@@ -310,7 +310,7 @@ def test_a_copy_that_outlasts_the_grace_loses_nothing(full: TestBroker, concurre
         wait_until(lambda: history.asked_for(Release, "1"))
         begun = time.monotonic()
         report = first.stop(0.2)
-        assert time.monotonic() - begun < WAIT_FOR_ROOM / 2
+        assert time.monotonic() - begun < CAPACITY_TIMEOUT / 2
     assert [(one.finished, one.unfinished) for one in report.triggers] == [(0, 1)]
     assert not report.clean
     assert [one.body for one in full.messages(Q)] == ["bad"]
@@ -373,7 +373,7 @@ def test_a_copy_that_outlasts_a_disable_is_completed_all_the_same(
 
 
 class Sent:
-    """Takes what `DeadLetters` sends, when it may."""
+    """Takes what `DeadLetterSender` sends, when it may."""
 
     def __init__(self) -> None:
         self.may = threading.Event()
@@ -398,7 +398,7 @@ def sent() -> Sent:
 def test_those_behind_a_blocked_one_wait_no_longer_than_it_and_answers_come_in_order(sent: Sent, clock: ManualClock) -> None:
     wakes: list[int] = []
     answers: list[tuple[str, bool]] = []
-    copies = DeadLetters("t", clock, sent, lambda: wakes.append(1))
+    copies = DeadLetterSender("t", clock, sent, lambda: wakes.append(1))
     for body in ("a", "b", "c"):
         copies.send(parse_destination(ERRORS), [Message(body)], {}, lambda error, body=body: answers.append((body, error is None)))
     clock.advance(20.0)
@@ -407,34 +407,34 @@ def test_those_behind_a_blocked_one_wait_no_longer_than_it_and_answers_come_in_o
     sent.may.set()
     wait_until(lambda: len(wakes) == 4)
     assert answers == [], "nothing is carried out but by whoever has the turn"
-    copies.watch()
+    copies.tick()
     assert answers == [("a", False), ("b", False), ("c", False), ("d, e", False)]
     assert sent.bodies == ["a", "b", "c", "d"]
-    until_ = 1000.0 + WAIT_FOR_ROOM
+    until_ = 1000.0 + CAPACITY_TIMEOUT
     assert sent.deadlines == [until_, until_, until_, until_ + 20.0]
     wait_until(lambda: not any(thread.name == "jmsclient-t-copies" for thread in threading.enumerate()))
     sent.error = None
     copies.send(parse_destination(ERRORS), [Message("f")], {}, lambda error: answers.append(("f", error is None)))
     wait_until(lambda: len(wakes) == 5)
-    copies.watch()
+    copies.tick()
     assert answers[-1] == ("f", True)
 
 
 @pytest.mark.rule("TR-66")
 def test_what_is_no_error_of_a_send_ends_the_pipeline_and_not_a_thread_unseen(sent: Sent, clock: ManualClock) -> None:
     wakes: list[int] = []
-    copies = DeadLetters("t", clock, sent, lambda: wakes.append(1))
+    copies = DeadLetterSender("t", clock, sent, lambda: wakes.append(1))
     sent.error = TypeError("a fault of ours")
     sent.may.set()
     copies.send(parse_destination(ERRORS), [Message("a")], {}, lambda error: pytest.fail("it has no answer"))
     wait_until(lambda: wakes)
     with pytest.raises(TypeError, match="a fault of ours"):
-        copies.watch()
+        copies.tick()
 
 
 def test_a_stopped_trigger_begins_with_no_further_copy(sent: Sent, clock: ManualClock) -> None:
     wakes: list[int] = []
-    copies = DeadLetters("t", clock, sent, lambda: wakes.append(1))
+    copies = DeadLetterSender("t", clock, sent, lambda: wakes.append(1))
     for body in ("a", "b"):
         copies.send(parse_destination(ERRORS), [Message(body)], {}, lambda error: None)
     wait_until(lambda: len(copies._waiting) == 1)

@@ -68,7 +68,7 @@ def test_an_installed_handler_is_located_by_its_callers_frame(jms, release, monk
         release.wait(30)
 
     handler = batch if "batch" in settings else single
-    monkeypatch.setattr(long_runs, "_INSTALLED", ("",))
+    monkeypatch.setattr(long_runs, "_INSTALLED_PATHS", ("",))
     worker = Worker(history="memory:")
     worker.trigger("orders", name="book", **settings)(handler)
     jms.send("orders", "one")

@@ -17,7 +17,7 @@ from jmsclient.history import State, open_history
 from jmsclient.testing import ScriptedBackend
 from jmsclient.trigger.execution import threads as handler_threads
 from jmsclient.trigger.execution import threads as quick
-from jmsclient.trigger.execution.threads import IN_A_ROW, HandlerThreads, InlineMode
+from jmsclient.trigger.execution.threads import MIN_FAST_GROUPS, HandlerThreads, InlineMode
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
@@ -27,7 +27,7 @@ LONG = 60.0
 @pytest.fixture(autouse=True)
 def _any_group_is_quick(monkeypatch: pytest.MonkeyPatch) -> None:
     """However busy the machine is; what is not quick is found by the watcher."""
-    monkeypatch.setattr(quick, "GROUP", LONG)
+    monkeypatch.setattr(quick, "FAST_GROUP_SECONDS", LONG)
 
 
 def chain_of(execute: Callable[[Any], None] = lambda call: call()) -> Any:
@@ -71,16 +71,16 @@ class Giver:
             if self.left:
                 self._back.wait(LONG)
                 continue
-            self.threads.all_back()
+            self.threads.on_all_finished()
             group = next(self.groups, None)
             if group is None:
                 self.threads.stop(5.0)
                 self.ended.set()
                 return True
             self.left = len(group)
-            if not self.threads.inline_mode.now:
+            if not self.threads.inline_mode.active:
                 self.threads.start(group)  # type: ignore[arg-type]
-            elif not self.threads.run_here(group, self._go_on):  # type: ignore[arg-type]
+            elif not self.threads.run_inline(group, self._go_on):  # type: ignore[arg-type]
                 return False
 
     def _execute(self, call: Any) -> None:
@@ -112,14 +112,14 @@ def calls(number: int) -> list[Callable[[], None]]:
 @pytest.mark.rule("TR-62")
 @pytest.mark.usefixtures("threads_before")
 def test_after_some_quick_groups_the_next_ones_are_run_by_the_thread_that_has_them() -> None:
-    groups = [calls(3) for _ in range(IN_A_ROW + 5)]
+    groups = [calls(3) for _ in range(MIN_FAST_GROUPS + 5)]
     giver = Giver(2, groups)
     giver.begin()
     assert giver.ended.wait(LONG)
     assert giver.taken_over == 0
     assert set(giver.ran.values()) == {1}
-    assert "giver" not in giver.where[: 3 * IN_A_ROW]
-    assert giver.where[3 * IN_A_ROW :] == ["giver"] * 15
+    assert "giver" not in giver.where[: 3 * MIN_FAST_GROUPS]
+    assert giver.where[3 * MIN_FAST_GROUPS :] == ["giver"] * 15
 
 
 @pytest.mark.rule("TR-62")
@@ -127,7 +127,7 @@ def test_after_some_quick_groups_the_next_ones_are_run_by_the_thread_that_has_th
 def test_a_call_that_is_not_quick_keeps_nobody_waiting_and_no_more_run_at_once_than_may() -> None:
     go_on, behind, later = threading.Event(), threading.Event(), threading.Event()
     slow = [*calls(1), lambda: _waited(go_on), behind.set]
-    groups = [*[calls(3) for _ in range(IN_A_ROW)], slow, [lambda: _waited(later), go_on.set]]
+    groups = [*[calls(3) for _ in range(MIN_FAST_GROUPS)], slow, [lambda: _waited(later), go_on.set]]
     giver = Giver(2, groups)
     giver.begin()
     assert behind.wait(LONG), "it ran while the one before it does"
@@ -145,7 +145,7 @@ def test_a_call_that_is_not_quick_keeps_nobody_waiting_and_no_more_run_at_once_t
 @pytest.mark.usefixtures("threads_before")
 def test_whoever_changed_places_as_many_run_at_once_as_before() -> None:
     go_on, behind, both = threading.Event(), threading.Event(), threading.Barrier(2, timeout=LONG)
-    groups = [*[calls(2) for _ in range(IN_A_ROW)], [lambda: _waited(go_on), behind.set]]
+    groups = [*[calls(2) for _ in range(MIN_FAST_GROUPS)], [lambda: _waited(go_on), behind.set]]
     meet = [lambda: bool(both.wait()), lambda: bool(both.wait())]
     giver = Giver(2, [*groups, meet])  # type: ignore[list-item]
     giver.begin()
@@ -159,8 +159,8 @@ def test_whoever_changed_places_as_many_run_at_once_as_before() -> None:
 
 @pytest.mark.usefixtures("threads_before")
 def test_calls_of_which_each_is_quick_are_left_to_the_thread_that_runs_them(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(handler_threads, "LOOK", 0.4)
-    giver = Giver(2, [*[calls(2) for _ in range(IN_A_ROW)], [lambda: time.sleep(0.1) for _ in range(12)]])
+    monkeypatch.setattr(handler_threads, "CHECK_INTERVAL", 0.4)
+    giver = Giver(2, [*[calls(2) for _ in range(MIN_FAST_GROUPS)], [lambda: time.sleep(0.1) for _ in range(12)]])
     giver.begin()
     assert giver.ended.wait(LONG)
     assert giver.taken_over == 0
@@ -199,13 +199,13 @@ def test_a_thread_whose_place_was_taken_and_that_comes_back_after_the_end_ends_t
         return True
 
     threads = HandlerThreads("test", 2, chain_of(), deque(), lambda: None, is_adaptive=True)
-    for _ in range(IN_A_ROW):
-        threads.inline_mode.given()
-        threads.all_back()
+    for _ in range(MIN_FAST_GROUPS):
+        threads.inline_mode.on_dispatched()
+        threads.on_all_finished()
     result: list[bool] = []
 
     def first() -> None:
-        result.append(threads.run_here([lambda: _waited(go_on)], taken_over))  # type: ignore[list-item]
+        result.append(threads.run_inline([lambda: _waited(go_on)], taken_over))  # type: ignore[list-item]
         threads.serve()
 
     thread = threading.Thread(target=first, daemon=True)
@@ -252,12 +252,12 @@ def test_a_handler_thread_that_has_not_looked_since_its_last_call_takes_nothing_
     threads.start([lambda: bool(meet.wait())] * 2)  # type: ignore[list-item]
     for _ in range(number):
         assert came_back.acquire(timeout=LONG)
-    for _ in range(IN_A_ROW):
-        threads.inline_mode.given()
-        threads.all_back()
+    for _ in range(MIN_FAST_GROUPS):
+        threads.inline_mode.on_dispatched()
+        threads.on_all_finished()
 
     def first() -> None:
-        assert not threads.run_here([slow] * 5, go_on_elsewhere)  # type: ignore[list-item]
+        assert not threads.run_inline([slow] * 5, go_on_elsewhere)  # type: ignore[list-item]
         threads.serve()
 
     thread = threading.Thread(target=first, daemon=True)
@@ -278,7 +278,7 @@ def test_a_handler_thread_that_has_not_looked_since_its_last_call_takes_nothing_
 @pytest.mark.rule("TR-40")
 @pytest.mark.usefixtures("threads_before")
 def test_a_group_that_takes_long_is_shared_though_each_of_its_calls_is_quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(handler_threads, "LOOKS", 1)
+    monkeypatch.setattr(handler_threads, "MAX_CHECKS_PER_GROUP", 1)
     shared = threading.Event()
     giver: Giver
 
@@ -287,7 +287,7 @@ def test_a_group_that_takes_long_is_shared_though_each_of_its_calls_is_quick(mon
             shared.set()
         shared.wait(0.001)
 
-    giver = Giver(2, [*[calls(2) for _ in range(IN_A_ROW)], [lambda: one_of_many() for _ in range(20_000)]])
+    giver = Giver(2, [*[calls(2) for _ in range(MIN_FAST_GROUPS)], [lambda: one_of_many() for _ in range(20_000)]])
     giver.begin()
     assert shared.wait(LONG)
     assert giver.ended.wait(LONG)
@@ -316,24 +316,24 @@ def test_what_waits_behind_handlers_that_outlast_the_end_is_not_begun_after_it()
 
 
 def test_what_is_not_quick_in_a_row_begins_anew(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(quick, "GROUP", 0.001)
+    monkeypatch.setattr(quick, "FAST_GROUP_SECONDS", 0.001)
     now = [0.0]
     one = InlineMode(lambda: now[0])
 
     def group(seconds: float) -> bool:
-        one.given()
-        one.given()  # more is handed out before all is back: it counts from the first
+        one.on_dispatched()
+        one.on_dispatched()  # more is handed out before all is back: it counts from the first
         now[0] += seconds
-        return one.returned()
+        return one.on_group_finished()
 
-    assert [group(0.0005) for _ in range(IN_A_ROW - 1)] == [False] * (IN_A_ROW - 1)
+    assert [group(0.0005) for _ in range(MIN_FAST_GROUPS - 1)] == [False] * (MIN_FAST_GROUPS - 1)
     assert not group(0.002)
-    assert [group(0.0005) for _ in range(IN_A_ROW)] == [False] * (IN_A_ROW - 1) + [True]
+    assert [group(0.0005) for _ in range(MIN_FAST_GROUPS)] == [False] * (MIN_FAST_GROUPS - 1) + [True]
     one.enter()
     now[0] += 0.002
     assert one.leave()
-    assert not one.now
-    assert not one.returned(), "nothing was given"
+    assert not one.active
+    assert not one.on_group_finished(), "nothing was given"
 
 
 def test_the_pipeline_is_taken_over_once_and_by_nobody_while_no_group_runs() -> None:
@@ -366,10 +366,10 @@ def test_whoever_has_the_pipeline_hears_of_a_call_that_a_thread_ends_which_had_i
 
     def another_runs_a_group(_: Any) -> None:
         threads.inline_mode.take_over()
-        threads.inline_mode.inside = -1
+        threads.inline_mode.running_thread = -1
 
     threads = HandlerThreads("test", 2, chain_of(another_runs_a_group), deque(), lambda: wakes.append(True), is_adaptive=True)
-    assert not threads.run_here([cast(Any, "one")], lambda: True)
+    assert not threads.run_inline([cast(Any, "one")], lambda: True)
     assert wakes == [True]
 
 
@@ -493,11 +493,11 @@ def test_where_messages_come_one_by_one_each_has_a_handler_thread(backend: Scrip
         names.append(threading.current_thread().name)
 
     with worker:
-        for one in range(3 * IN_A_ROW):
+        for one in range(3 * MIN_FAST_GROUPS):
             backend.deliver(Q, [str(one)])
             wait_until(lambda one=one: worker.triggers[Q].pipeline.counters.completed == one + 1)
-            wait_until(lambda: not worker.triggers[Q].pipeline._parts.executor.quick)
-            wait_until(lambda: not worker.triggers[Q].pipeline._parts.executor._threads.inline_mode._in_a_row)
+            wait_until(lambda: not worker.triggers[Q].pipeline._parts.executor.prefers_inline)
+            wait_until(lambda: not worker.triggers[Q].pipeline._parts.executor._threads.inline_mode._fast_groups)
     assert all("-handler-" in name for name in names)
 
 

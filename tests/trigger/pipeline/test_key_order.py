@@ -234,8 +234,8 @@ def test_a_parked_message_lets_the_next_pass_and_waits_for_its_key_when_it_is_de
         history.decide(Q, "a0", Status.NEW, "ada", source="uuid")
         looked = threading.Event()
         trigger = worker.triggers[Q]
-        trigger.pipeline.look()
-        trigger.pipeline.ask(looked.set)
+        trigger.pipeline.poll_decided()
+        trigger.pipeline.post(looked.set)
         assert looked.wait(30)
         backend.deliver(Q, [order("b0")])
         wait_until(lambda: ran.done == ["b0"])

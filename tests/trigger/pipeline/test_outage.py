@@ -27,8 +27,8 @@ Switchable = Callable[..., Any]
 
 @pytest.fixture(autouse=True)
 def quick_probes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.FIRST_PROBE", 0.1)
-    monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.RECORD_FOR", 0.3)
+    monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.FIRST_PROBE_DELAY", 0.1)
+    monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.RECORD_TIMEOUT", 0.3)
 
 
 @pytest.fixture

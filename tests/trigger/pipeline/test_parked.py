@@ -26,7 +26,7 @@ Q = "queue:///orders"
 
 @pytest.fixture(autouse=True)
 def look_often(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(parked, "LOOK_INTERVAL", 0.03)
+    monkeypatch.setattr(parked, "POLL_INTERVAL", 0.03)
 
 
 @pytest.fixture(params=["memory", "sqlite", pytest.param("redis", marks=pytest.mark.real)])

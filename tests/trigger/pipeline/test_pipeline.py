@@ -340,8 +340,8 @@ def test_a_completion_that_cannot_be_written_waits_for_the_history(
     switchable: Callable[..., Any],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.FIRST_PROBE", 0.1)
-    monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.RECORD_FOR", 0.0)
+    monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.FIRST_PROBE_DELAY", 0.1)
+    monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.RECORD_TIMEOUT", 0.0)
     failing = switchable(history)
     failing.off = Complete
     worker = Worker(backend.url, history=failing)

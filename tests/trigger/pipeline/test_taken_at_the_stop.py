@@ -142,7 +142,7 @@ def test_a_stop_tries_a_taken_message_again_and_gives_up_none(
     worker.start()
     backend.deliver(Q, "tea", persistent=False)
     wait_until(lambda: len(ran) == 1)
-    wait_until(lambda: worker.triggers["t"].pipeline._parts.policy_runner.due())
+    wait_until(lambda: worker.triggers["t"].pipeline._parts.policy_runner.deadlines())
     passing = threading.Event()
 
     def pass_time() -> None:

@@ -27,7 +27,7 @@ J = "booking"
 
 @pytest.fixture(autouse=True)
 def look_often(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(parked, "LOOK_INTERVAL", 0.05)
+    monkeypatch.setattr(parked, "POLL_INTERVAL", 0.05)
 
 
 @pytest.fixture(params=["sqlite", pytest.param("redis", marks=pytest.mark.real)])

@@ -151,15 +151,15 @@ def test_a_lease_is_renewed_for_max_run_time_and_no_longer(
     with worker:
         pipeline = worker.triggers[Q].pipeline
         backend.deliver(Q, message("1"))
-        wait_until(lambda: pipeline._parts.leases.due())
+        wait_until(lambda: pipeline._parts.leases.deadlines())
         for passed in range(10, 50, 10):
             clock.advance(10.0)
-            wait_until(lambda passed=passed: pipeline._parts.leases.due() in ([], [1000.0 + passed + 10.0]))
+            wait_until(lambda passed=passed: pipeline._parts.leases.deadlines() in ([], [1000.0 + passed + 10.0]))
             entry = history.lookup(Q, "1", source="uuid")
             assert entry is not None
             assert entry.lease_alive
         clock.advance(31.0)  # 71 s since the claim, 31 s since the last renewal
-        wait_until(lambda: pipeline._parts.leases.due() == [])
+        wait_until(lambda: pipeline._parts.leases.deadlines() == [])
         entry = history.lookup(Q, "1", source="uuid")
         assert entry is not None
         assert (entry.state, entry.lease_alive) == (State.PROCESSING, False)
@@ -392,9 +392,9 @@ def test_leases_of_services_that_run_long_are_renewed(
         backend.deliver(Q, [message("1"), message("2")])
         wait_until(lambda: len(started) == 2)
         for passed in range(10, 200, 10):
-            wait_until(lambda passed=passed: min(leases.due(), default=0.0) == 1000.0 + passed)
+            wait_until(lambda passed=passed: min(leases.deadlines(), default=0.0) == 1000.0 + passed)
             clock.advance(10.0)
-        wait_until(lambda: min(leases.due(), default=0.0) == 1200.0)
+        wait_until(lambda: min(leases.deadlines(), default=0.0) == 1200.0)
         entries = history.lookup_many(Q, [("1", "uuid"), ("2", "uuid")])
         assert [(entry.state, entry.lease_alive) for entry in entries if entry] == [(State.PROCESSING, True)] * 2
         go_on.set()

@@ -37,7 +37,7 @@ from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.counters import Counters
 from jmsclient.trigger.state.effects import (
     Defer,
-    Ending,
+    FinalAction,
     MarkCompleted,
     PolicySteps,
     QueryHistory,
@@ -46,8 +46,8 @@ from jmsclient.trigger.state.effects import (
     SendCopy,
     Wait,
 )
-from jmsclient.trigger.state.in_flight import InFlight, Unseen
-from jmsclient.trigger.state.lane_group import Awaited
+from jmsclient.trigger.state.in_flight import InFlight, UnseenMessages
+from jmsclient.trigger.state.lane_group import CopyWaiters
 from jmsclient.trigger.state.publication import SendInDoubtError
 from jmsclient.trigger.state.stuck_calls import StuckCalls
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
@@ -95,8 +95,8 @@ class Life:
         self.in_flight = InFlight(
             self.context,
             intake,
-            Unseen(self.declaration.name, self.declaration.history if self.declaration.needs_history else None),
-            awaited=Awaited(),
+            UnseenMessages(self.declaration.name, self.declaration.history if self.declaration.needs_history else None),
+            copy_waiters=CopyWaiters(),
             peer=lambda: Peer(product="none", version="1"),
             flush=lambda _: None,
             commit=None,
@@ -117,11 +117,11 @@ class Life:
         self.work = WorkItem(self.arrival, Message.received(content, count, None, self.arrival), "1", "uuid", "mine")
         self._handler, self._resolver, self._copy, self._stops = iter(handler), resolver, copy, stops
 
-    def lead(self) -> Ending | MarkCompleted | Redeliver | Defer:
+    def lead(self) -> FinalAction | MarkCompleted | Redeliver | Defer:
         """From its claim to its end."""
         claim = self.context.commands.claim(self.work, take_over=False, despite_loss=False)
-        way = self.processing.found(self.work, self._exchange(claim))
-        while (end := self.along(way)) is Ending.RUN:
+        way = self.processing.decide(self.work, self._exchange(claim))
+        while (end := self.along(way)) is FinalAction.RUN:
             self.steps.append("run")
             error = next(self._handler, None)
             if error is None:
@@ -130,7 +130,7 @@ class Life:
             way = self.processing.failure_policy.handler_failed(self.work, error)
         return end
 
-    def along(self, way: PolicySteps) -> Ending | MarkCompleted | Redeliver | Defer:
+    def along(self, way: PolicySteps) -> FinalAction | MarkCompleted | Redeliver | Defer:
         """To the end of one way."""
         came: Any = None
         while True:
@@ -143,13 +143,13 @@ class Life:
                     self.steps.append(type(command).__name__.lower())
                     came = self._exchange(command)
                     if came.lease_lost:
-                        return Ending.LEASE_LOST
+                        return FinalAction.LEASE_LOST
                 case Resolve(request=request):
                     self.steps.append("resolve")
                     came = ResolverCall(self.work, request, 0.0)
-                    came.given_up = self._resolver is TimeoutError
+                    came.timed_out = self._resolver is TimeoutError
                     came.error = self._resolver if isinstance(self._resolver, Exception) else None
-                    came.answer = self._resolver
+                    came.result = self._resolver
                 case SendCopy(destination=destination):
                     self.steps.append(f"copy to {destination.name}")
                     came = self._copy
@@ -186,7 +186,7 @@ def told() -> Iterator[list[str]]:
     unsubscribe()
 
 
-def brief(end: Ending | MarkCompleted | Redeliver | Defer) -> str:
+def brief(end: FinalAction | MarkCompleted | Redeliver | Defer) -> str:
     """An end in a few words."""
     match end:
         case MarkCompleted(outcome=outcome):
@@ -195,7 +195,7 @@ def brief(end: Ending | MarkCompleted | Redeliver | Defer) -> str:
             return outcome.verb.value + (f" in {wait:g} s" if wait else "")
         case Defer(seconds=seconds):
             return f"later: {seconds:g} s"
-        case Ending():
+        case FinalAction():
             return end.value
 
 
@@ -444,14 +444,14 @@ WAYS = {
         {"handler": [TransactionRolledBackError("lost")], "transacted": True, "committing": True},
         nothing,
         ["run", "release"],
-        "gone",
+        "settled",
         ["commit_rolled_back"],
     ),
     "tr37-commit-in-doubt": (
         {"handler": [TransactionInDoubtError("?")], "transacted": True, "committing": True},
         nothing,
         ["run"],
-        "gone",
+        "settled",
         ["commit_in_doubt"],
     ),
 }

@@ -27,7 +27,7 @@ from jmsclient.jms.sending.sender_cache import SenderCache
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.testing import TestBroker
 from jmsclient.trigger.delivery import PendingMessage
-from jmsclient.trigger.execution.handler_session import NOBODY
+from jmsclient.trigger.execution.handler_session import NO_THREAD
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
@@ -183,7 +183,7 @@ def test_a_send_that_the_return_overtakes_raises_and_does_not_go_out(monkeypatch
     gone: list[Any] = []
 
     def overtaken(text: Any) -> Any:
-        gone.extend(delivery.returned())
+        gone.extend(delivery.mark_returned())
         return parse_destination(text)
 
     monkeypatch.setattr("jmsclient.trigger.delivery.parse_destination", overtaken)
@@ -208,11 +208,11 @@ def test_a_send_that_overtakes_the_return_goes_out_and_does_not_raise() -> None:
     class Overtaken(list[Any]):
         def append(self, one: Any) -> None:
             super().append(early)
-            assert not delivery._came_late(early)
+            assert not delivery._was_queued_after_return(early)
             super().append(one)
 
-    delivery._gathered = Overtaken()
-    assert [one.message.body for one in delivery.returned()] == ["in time"]
+    delivery._pending = Overtaken()
+    assert [one.message.body for one in delivery.mark_returned()] == ["in time"]
 
 
 @pytest.mark.rule("TR-37")
@@ -236,7 +236,7 @@ def test_what_threads_send_while_the_handler_returns_goes_out_or_raises() -> Non
         for thread in threads:
             thread.start()
         begin.wait(30)
-        out = [one.message for one in delivery.returned()]
+        out = [one.message for one in delivery.mark_returned()]
         for thread in threads:
             thread.join(30)
         assert {one.text for one in out} == {one.text for one in accepted}  # `send` copies the message
@@ -368,7 +368,7 @@ def test_what_was_inside_when_the_handler_raised_is_rolled_back_with_it() -> Non
 
         def send_late() -> None:
             inside.set()
-            wait_until(lambda: session._core.guard.owner == NOBODY)
+            wait_until(lambda: session._core.guard.owner == NO_THREAD)
             line.send(parse_destination(OUT), [PlainContent(kind=MessageKind.TEXT, body="late", message_id="ID:1")])
             ended.set()
 

@@ -12,7 +12,7 @@ from jmsclient.history import Claim, Complete, Release
 from jmsclient.history.contract import DocumentHistory, Sent
 from jmsclient.history.entries import Command, CommandBatch, Reply
 from jmsclient.testing import ManualClock
-from jmsclient.trigger.state.history_client import FEW, MANY, MOST_AHEAD, HistoryClient
+from jmsclient.trigger.state.history_client import MAX_CALLS_IN_FLIGHT, MAX_GROUP_SIZE, MIN_GROUP_SIZE, HistoryClient
 from jmsclient.trigger.state.work_item import WorkItem
 
 
@@ -81,7 +81,7 @@ def asker(store: Store) -> Asker:
 
 @pytest.mark.rule("TR-38")
 def test_a_few_are_one_call_sent_when_they_are_exchanged(store: Store, asker: Asker) -> None:
-    tokens = asker.add(FEW - 1)
+    tokens = asker.add(MIN_GROUP_SIZE - 1)
     assert store.sent == []
     asker.client.exchange()
     assert len(store.sent) == 1
@@ -89,22 +89,22 @@ def test_a_few_are_one_call_sent_when_they_are_exchanged(store: Store, asker: As
 
 
 def test_many_are_on_their_way_while_more_are_gathered_in_calls_that_grow_to_a_limit(store: Store, asker: Asker) -> None:
-    tokens = asker.add(40 * FEW)
+    tokens = asker.add(40 * MIN_GROUP_SIZE)
     sizes = [len(group) for group in store.sent]
-    assert sizes == [FEW, 2 * FEW, *[MANY] * (MOST_AHEAD - 2)]
+    assert sizes == [MIN_GROUP_SIZE, 2 * MIN_GROUP_SIZE, *[MAX_GROUP_SIZE] * (MAX_CALLS_IN_FLIGHT - 2)]
     assert store.asked == []
-    assert len(asker.client) == 40 * FEW - sum(sizes) + MOST_AHEAD  # a group that is sent counts as one
+    assert len(asker.client) == 40 * MIN_GROUP_SIZE - sum(sizes) + MAX_CALLS_IN_FLIGHT  # a group that is sent counts as one
     asker.client.exchange()
-    assert [len(group) for group in store.sent] == [*sizes, 40 * FEW - sum(sizes)]
+    assert [len(group) for group in store.sent] == [*sizes, 40 * MIN_GROUP_SIZE - sum(sizes)]
     assert asker.told == tokens
-    assert store.asked == list(range(MOST_AHEAD + 1))
+    assert store.asked == list(range(MAX_CALLS_IN_FLIGHT + 1))
     assert len(asker.client) == 0
 
 
 def test_a_store_that_cannot_send_ahead_is_asked_once(store: Store) -> None:
     store.sends_ahead = False
     asker = Asker(HistoryClient(store, ManualClock()))
-    asker.add(10 * FEW)
+    asker.add(10 * MIN_GROUP_SIZE)
     asker.client.exchange()
     assert len(store.sent) == 1
 
@@ -113,7 +113,7 @@ def test_a_store_that_cannot_send_ahead_is_asked_once(store: Store) -> None:
 @pytest.mark.parametrize("silent", [0, 1, 2])
 def test_without_an_answer_nothing_sent_after_it_is_taken_for_told(store: Store, asker: Asker, silent: int) -> None:
     store.silent = {silent}
-    tokens = asker.add(5 * FEW)  # two groups sent ahead, and the rest
+    tokens = asker.add(5 * MIN_GROUP_SIZE)  # two groups sent ahead, and the rest
     with pytest.raises(HistoryUnavailableError):
         asker.client.exchange()
     answered = sum(len(group) for group in store.sent[:silent])
@@ -135,23 +135,23 @@ def test_while_it_does_not_answer_nothing_is_sent_ahead(store: Store, asker: Ask
     asker.add(1)
     with pytest.raises(HistoryUnavailableError):
         asker.client.exchange()
-    asker.add(4 * FEW, first=1)
+    asker.add(4 * MIN_GROUP_SIZE, first=1)
     assert len(store.sent) == 1
     with pytest.raises(HistoryUnavailableError):
         asker.client.exchange()
     assert len(store.sent) == 2
     asker.client.exchange()
-    asker.add(FEW, first=1000)
+    asker.add(MIN_GROUP_SIZE, first=1000)
     assert len(store.sent) == 4
 
 
 @pytest.mark.rule("TR-50")
-@pytest.mark.parametrize("number", [1, 20, FEW, 3 * MANY])
+@pytest.mark.parametrize("number", [1, 20, MIN_GROUP_SIZE, 3 * MAX_GROUP_SIZE])
 def test_behind_more_notes_than_a_call_is_sent_for_nobody_is_told_of_nothing(store: Store, number: int) -> None:
     """As after an outage, when handlers that ran without the history end all at once."""
     client = HistoryClient(store, ManualClock())
-    for one in range(FEW + 36):
-        client.note(Complete(trigger="t", id=f"n{one}", token=f"n{one}"), work_of(f"n{one}"))
+    for one in range(MIN_GROUP_SIZE + 36):
+        client.write_later(Complete(trigger="t", id=f"n{one}", token=f"n{one}"), work_of(f"n{one}"))
     works = [work_of(str(one)) for one in range(number)]
     told: list[str] = []
 
@@ -163,7 +163,9 @@ def test_behind_more_notes_than_a_call_is_sent_for_nobody_is_told_of_nothing(sto
     client.add_all(CommandBatch(Claim(trigger="t", id="0", token="0"), list(tokens), list(tokens)), works, answered)
     client.exchange()
     assert told == tokens
-    assert [command.token for group in store.sent for command in group] == [f"n{one}" for one in range(FEW + 36)] + tokens
+    assert [command.token for group in store.sent for command in group] == [
+        f"n{one}" for one in range(MIN_GROUP_SIZE + 36)
+    ] + tokens
     assert all(store.sizes), "an empty group is no group"
 
 
@@ -172,7 +174,7 @@ def test_behind_more_notes_than_a_call_is_sent_for_nobody_is_told_of_nothing(sto
 def test_of_a_group_in_parts_the_answered_ones_are_told_and_the_rest_released(store: Store, silent: int) -> None:
     store.silent = {silent}
     client = HistoryClient(store, ManualClock())
-    works = [work_of(str(one)) for one in range(FEW + 20)]
+    works = [work_of(str(one)) for one in range(MIN_GROUP_SIZE + 20)]
     tokens = [work.token for work in works]
     told: list[str] = []
     untold: list[str] = []
@@ -184,8 +186,8 @@ def test_of_a_group_in_parts_the_answered_ones_are_told_and_the_rest_released(st
     )
     with pytest.raises(HistoryUnavailableError):
         client.exchange()
-    assert told == tokens[: FEW * silent]
-    assert untold == tokens[FEW * silent :]
+    assert told == tokens[: MIN_GROUP_SIZE * silent]
+    assert untold == tokens[MIN_GROUP_SIZE * silent :]
     store.silent = set()
     client.exchange()
     assert [command.token for command in store.sent[-1]] == untold
@@ -196,21 +198,21 @@ def test_of_a_group_in_parts_the_answered_ones_are_told_and_the_rest_released(st
 def test_of_completions_in_parts_each_is_told_once_or_forgotten(store: Store) -> None:
     store.silent = {1}
     client = HistoryClient(store, ManualClock())
-    works = [work_of(str(one)) for one in range(FEW + 20)]
+    works = [work_of(str(one)) for one in range(MIN_GROUP_SIZE + 20)]
     tokens = [work.token for work in works]
     told: list[str] = []
     asked = CommandBatch(Complete(trigger="t", id="0", token="0"), list(tokens), list(tokens), lasting=True)
     client.add_all(asked, works, lambda some, replies: told.extend(work.token for work in some))
     with pytest.raises(HistoryUnavailableError):
         client.exchange()
-    given_up = tokens[FEW + 5]
+    given_up = tokens[MIN_GROUP_SIZE + 5]
     assert not client.forget(tokens[0]), "it was answered"
     assert client.forget(given_up)
     assert not client.forget(given_up)
     assert len(client) == 19
     client.exchange()
     assert told == [token for token in tokens if token != given_up]
-    assert client.pressing is False
+    assert client.awaits_reply is False
 
 
 def work_of(token: str) -> WorkItem:
