@@ -204,6 +204,9 @@ FORWARDERS: dict[str, dict[str, str]] = {
         "transport": "_run.transport",
         "url": "_config.url",
     },
+    # exporters
+    "jmsclient.exporters.journal": {"MOST_WAITING": "jmsclient.exporters.journal:MAX_PENDING_EVENTS"},
+    "jmsclient.exporters.scraping": {"scraped": "jmsclient.exporters.scraping:render_metrics"},
     # trigger
     "jmsclient.trigger.delivery": {"RETURNED": "jmsclient.trigger.delivery:HANDLER_RETURNED"},
     "jmsclient.trigger.delivery.Delivery": {"lent_session": "handler_session", "returned": "mark_returned"},

@@ -10,14 +10,14 @@ from jmsclient.destination import ReadAheadAllowed, parse_destination
 from jmsclient.options import DefaultReadAhead
 from jmsclient.transport.registry import parse_places, parse_url
 from jmsclient.url_parameters import parse_integer
-from jmsclient_amqp.connection.settings import settings_of
+from jmsclient_amqp.connection.settings import parse_endpoint
 from jmsclient_embedded.parameters import parse_parameters
 from jmsclient_embedded.pauses import PauseKind
 from jmsclient_jvm.settings import parse_settings
 
 
 def amqp(query):
-    return settings_of(parse_url(f"amqps://host?{query}"))
+    return parse_endpoint(parse_url(f"amqps://host?{query}"))
 
 
 def embedded(query):

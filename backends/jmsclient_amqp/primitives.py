@@ -20,7 +20,7 @@ MAX_EMPTY_ELEMENTS = 4096
 """Zero-width array elements in a whole value: a count alone must not fill the memory."""
 MAX_KEY_COLLISIONS = 64
 """Keys of a map that repeat an earlier key's hash: they take quadratic time to insert."""
-_DEEPEST = 64
+_MAX_DEPTH = 64
 
 
 class Symbol(str):
@@ -55,7 +55,7 @@ class Opaque(NamedTuple):
     data: bytes
 
 
-def truncated(at: int) -> MessageFormatError:
+def truncation_error(at: int) -> MessageFormatError:
     """The bytes end too early."""
     return MessageFormatError(f"AMQP data ends in the middle of a value at byte {at}")
 
@@ -75,7 +75,7 @@ def skip(raw: bytes | memoryview, at: int) -> int:
 def _skip(raw: bytes | memoryview, at: int, depth: int) -> int:
     code = raw[at]
     if code == 0:  # a descriptor, which is a value, and then the value
-        if depth > _DEEPEST:
+        if depth > _MAX_DEPTH:
             raise MessageFormatError("AMQP data is nested too deeply")
         return _skip(raw, _skip(raw, at + 1, depth + 1), depth + 1)
     form = code >> 4
@@ -92,24 +92,24 @@ def _skip(raw: bytes | memoryview, at: int, depth: int) -> int:
 # -- reading ------------------------------------------------------------------------------------------------------------
 
 
-def _wide(kind: type[int]) -> Callable[[Any], int]:
+def _unchecked_constructor(kind: type[int]) -> Callable[[Any], int]:
     """Makes one of that width, without its check: the bytes that it was read from have that width."""
     return lambda value: int.__new__(kind, value)
 
 
-_EMPTY: dict[int, Any] = {0x40: None, 0x41: True, 0x42: False, 0x43: 0, 0x44: Unsigned(0)}
-_FIXED: dict[int, tuple[struct.Struct, Callable[[Any], Any] | None]] = {
+_ZERO_WIDTH_VALUES: dict[int, Any] = {0x40: None, 0x41: True, 0x42: False, 0x43: 0, 0x44: Unsigned(0)}
+_FIXED_WIDTH_READERS: dict[int, tuple[struct.Struct, Callable[[Any], Any] | None]] = {
     0x50: (struct.Struct(">B"), None),
-    0x51: (struct.Struct(">b"), _wide(Byte)),
+    0x51: (struct.Struct(">b"), _unchecked_constructor(Byte)),
     0x52: (struct.Struct(">B"), None),
     0x53: (struct.Struct(">B"), Unsigned),
-    0x54: (struct.Struct(">b"), _wide(Int)),
+    0x54: (struct.Struct(">b"), _unchecked_constructor(Int)),
     0x55: (struct.Struct(">b"), None),
     0x56: (struct.Struct(">?"), None),
     0x60: (struct.Struct(">H"), None),
-    0x61: (struct.Struct(">h"), _wide(Short)),
+    0x61: (struct.Struct(">h"), _unchecked_constructor(Short)),
     0x70: (struct.Struct(">I"), None),
-    0x71: (struct.Struct(">i"), _wide(Int)),
+    0x71: (struct.Struct(">i"), _unchecked_constructor(Int)),
     0x72: (struct.Struct(">f"), lambda value: float.__new__(Float, value)),
     0x73: (struct.Struct(">4s"), lambda data: data.decode("utf-32-be")),
     0x74: (struct.Struct(">4s"), lambda data: Opaque(0x74, data)),
@@ -143,7 +143,7 @@ def read(raw: bytes, at: int = 0, budget: ElementBudget | None = None) -> tuple[
     try:
         return _read(raw, at, 0, budget or ElementBudget())
     except (IndexError, struct.error) as error:
-        raise truncated(at) from error
+        raise truncation_error(at) from error
     except (ValueError, OverflowError, TypeError) as error:  # not UTF-8, no character, a map as the key of a map
         if isinstance(error, MessageFormatError):
             raise
@@ -153,7 +153,7 @@ def read(raw: bytes, at: int = 0, budget: ElementBudget | None = None) -> tuple[
 def _read(raw: bytes, at: int, depth: int, budget: ElementBudget) -> tuple[Any, int]:
     code = raw[at]
     if code == 0:
-        if depth > _DEEPEST:
+        if depth > _MAX_DEPTH:
             raise MessageFormatError("AMQP data is nested too deeply")
         descriptor, at = _read(raw, at + 1, depth + 1, budget)
         value, at = _read(raw, at, depth + 1, budget)
@@ -163,13 +163,13 @@ def _read(raw: bytes, at: int, depth: int, budget: ElementBudget) -> tuple[Any, 
 
 def _read_as(code: int, raw: bytes, at: int, depth: int, budget: ElementBudget) -> tuple[Any, int]:
     """The value whose constructor was `code`; its data begin at `at`."""
-    fixed = _FIXED.get(code)
+    fixed = _FIXED_WIDTH_READERS.get(code)
     if fixed is not None:
         reader, make = fixed
         value = reader.unpack_from(raw, at)[0]
         return (value if make is None else make(value)), at + reader.size
-    if code in _EMPTY:
-        return _EMPTY[code], at
+    if code in _ZERO_WIDTH_VALUES:
+        return _ZERO_WIDTH_VALUES[code], at
     if code == 0x45:
         return [], at
     form = code >> 4
@@ -183,15 +183,15 @@ def _read_as(code: int, raw: bytes, at: int, depth: int, budget: ElementBudget) 
         raise MessageFormatError(f"byte {at - 1}: 0x{code:02x} is not an AMQP type")
     end = start + size
     if end > len(raw):
-        raise truncated(at)
+        raise truncation_error(at)
     if form in (0xA, 0xB):
-        return _variable(code & 0xF, raw[start:end]), end
-    if depth > _DEEPEST:
+        return _read_variable(code & 0xF, raw[start:end]), end
+    if depth > _MAX_DEPTH:
         raise MessageFormatError("AMQP data is nested too deeply")
-    return _compound(code, raw, start, end, depth + 1, budget), end
+    return _read_compound(code, raw, start, end, depth + 1, budget), end
 
 
-def _variable(kind: int, data: bytes) -> Any:
+def _read_variable(kind: int, data: bytes) -> Any:
     if kind == 0x0:
         return data
     if kind == 0x1:
@@ -201,12 +201,12 @@ def _variable(kind: int, data: bytes) -> Any:
     raise MessageFormatError(f"0x.{kind:x} is not an AMQP type of variable width")
 
 
-def _compound(code: int, raw: bytes, start: int, end: int, depth: int, budget: ElementBudget) -> Any:
+def _read_compound(code: int, raw: bytes, start: int, end: int, depth: int, budget: ElementBudget) -> Any:
     wide = code >= 0xD0 and code != 0xE0
     count = _u32(raw, start)[0] if wide else raw[start]
     at = start + (4 if wide else 1)
     if code in (0xE0, 0xF0):
-        values, at = _array(raw, at, count, depth, budget)
+        values, at = _read_array(raw, at, count, depth, budget)
     else:
         values = []
         if count > end - at:
@@ -234,7 +234,7 @@ def _compound(code: int, raw: bytes, start: int, end: int, depth: int, budget: E
     raise MessageFormatError(f"byte {start}: 0x{code:02x} is not an AMQP type")
 
 
-def _array(raw: bytes, at: int, count: int, depth: int, budget: ElementBudget) -> tuple[list[Any], int]:
+def _read_array(raw: bytes, at: int, count: int, depth: int, budget: ElementBudget) -> tuple[list[Any], int]:
     """The elements of an array share one constructor; a descriptor before it is dropped."""
     code = raw[at]
     at += 1
@@ -305,7 +305,7 @@ def timestamp(milliseconds: int) -> bytes:
     return _pack_long(0x83, milliseconds)
 
 
-_NARROW: dict[type, Callable[[Any], bytes]] = {
+_NARROW_ENCODERS: dict[type, Callable[[Any], bytes]] = {
     Byte: lambda value: struct.pack(">Bb", 0x51, value),
     Short: lambda value: struct.pack(">Bh", 0x61, value),
     Int: lambda value: struct.pack(">Bi", 0x71, value),
@@ -313,7 +313,7 @@ _NARROW: dict[type, Callable[[Any], bytes]] = {
 }
 
 
-def simple(value: Any) -> bytes:
+def encode_simple(value: Any) -> bytes:
     """What JMS allows in a property, map or stream. Python's own numbers become long and double, the narrow ones what they are.
     Raises MessageFormatError."""
     if value is None:
@@ -324,7 +324,7 @@ def simple(value: Any) -> bytes:
         return b"\x42"
     if isinstance(value, str):
         return text(value)
-    narrow = _NARROW.get(type(value))
+    narrow = _NARROW_ENCODERS.get(type(value))
     if narrow is not None:
         return narrow(value)
     if isinstance(value, int):
@@ -336,17 +336,17 @@ def simple(value: Any) -> bytes:
     raise MessageFormatError(f"a {type(value).__name__} cannot be encoded as an AMQP type")
 
 
-def listed(parts: Sequence[bytes]) -> bytes:
+def encode_list(parts: Sequence[bytes]) -> bytes:
     """A list of values that are bytes already."""
-    return _with_count(0xC0, 0xD0, parts) if parts else b"\x45"
+    return _encode_compound(0xC0, 0xD0, parts) if parts else b"\x45"
 
 
-def mapped(parts: Sequence[bytes]) -> bytes:
+def encode_map(parts: Sequence[bytes]) -> bytes:
     """A map of keys and values in turn, bytes already."""
-    return _with_count(0xC1, 0xD1, parts)
+    return _encode_compound(0xC1, 0xD1, parts)
 
 
-def _with_count(short: int, wide: int, parts: Sequence[bytes]) -> bytes:
+def _encode_compound(short: int, wide: int, parts: Sequence[bytes]) -> bytes:
     data = b"".join(parts)
     if len(data) < 255 and len(parts) < 256:
         return bytes((short, len(data) + 1, len(parts))) + data

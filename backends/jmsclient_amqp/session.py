@@ -22,7 +22,7 @@ from jmsclient.errors import (
 )
 from jmsclient.transport.contract import ReceiverSpec, Sink, TransportSession
 from jmsclient.transport.default_outcome import ACCEPTED, default_outcome
-from jmsclient_amqp.connection.context import AmqpContext, Part, SourceQueue
+from jmsclient_amqp.connection.context import AmqpContext, SessionMember, SourceQueue
 from jmsclient_amqp.connection.errors import session_ended
 from jmsclient_amqp.engine.session import Session
 from jmsclient_amqp.links.locked_receiver import LockedReceiver
@@ -66,7 +66,7 @@ class AmqpSession(TransportSession):
         self._closed = False
         self._error: JmsClientError | None = None  # why the peer ended it
         self._receivers: dict[AmqpReceiver, None] = {}  # these belong to the I/O thread
-        self._other_links: dict[Part, None] = {}  # senders, and what else has a link
+        self._other_links: dict[SessionMember, None] = {}  # senders, and what else has a link
         self._begin_future: SignalSafeFuture[None] | None = None
         self._end_future: SignalSafeFuture[None] | None = None
         self.transaction = AmqpTransaction(context, self) if transacted else None
@@ -102,7 +102,7 @@ class AmqpSession(TransportSession):
 
     def _source_queue(self, spec: ReceiverSpec, deadline: float | None) -> SourceQueue | None:
         destination = spec.destination
-        if self._product.naming.exchange(destination):
+        if self._product.address_format.exchange(destination):
             raise InvalidDestinationError(
                 f"{destination.name} is an exchange; consume from a queue that is bound to it, such as 'orders?bind=EXCHANGE/KEY'"
             )
@@ -110,7 +110,7 @@ class AmqpSession(TransportSession):
             if destination.bindings or destination.offset is not None:
                 raise UnsupportedFeatureError(f"{destination}: bindings and offsets need RabbitMQ 4")
             return None
-        source = self._context.queues.for_receiver(spec, deadline)
+        source = self._context.queues.declare_for_receiver(spec, deadline)
         if destination.offset is not None and source.type not in ("stream", None):
             raise InvalidDestinationError(f"{destination.address} is a {source.type} queue; only a stream has an offset")
         return source
@@ -132,7 +132,7 @@ class AmqpSession(TransportSession):
     @waits
     def flush(self, deadline: float | None) -> WaitSteps[None]:
         self.check_open()
-        yield from as_steps(self._loop.ask, self._context.barrier, deadline, "the settlement of messages")
+        yield from as_steps(self._loop.call, self._context.barrier, deadline, "the settlement of messages")
 
     # -- subscriptions and temporary destinations -------------------------------------------------------------------
 
@@ -148,20 +148,20 @@ class AmqpSession(TransportSession):
                 f"subscription {name!r}: {self._context.peer.product} has no shared subscriptions, and unshared "
                 "ones belong to a client id; pass the subscription's client id to connect(client_id=…)"
             )
-        self._loop.ask(self._unsubscribe, deadline, f"deleting subscription {name!r}", name)
+        self._loop.call(self._unsubscribe, deadline, f"deleting subscription {name!r}", name)
 
     def _unsubscribe(self, future: SignalSafeFuture[None], name: str) -> None:
         if self._context.link_names.is_open(name):
             future.fail(IllegalStateError(f"subscription {name!r}: this connection has a consumer open on it"))
             return
-        awaited = self._context.attaching(future, self, f"to delete the subscription {name!r}")
+        awaited = self._context.track_attach(future, self, f"to delete the subscription {name!r}")
         removal = SubscriptionRemoval(self._context, self, name, awaited)
-        self.joined(removal)
+        self.add_member(removal)
         removal.begin()
 
     def create_temporary(self, kind: Literal["queue", "topic"], deadline: float | None) -> Destination:
         self.check_open()
-        if not self._product.temporary:
+        if not self._product.temporary_destinations:
             raise UnsupportedFeatureError(f"{self._context.peer.product} does not support temporary destinations over AMQP 1.0")
         if kind == "topic" and not self._context.capabilities.topics:
             raise UnsupportedFeatureError(f"{self._context.peer.product} does not support topics on this connection")
@@ -179,9 +179,9 @@ class AmqpSession(TransportSession):
         future: SignalSafeFuture[None] = SignalSafeFuture(self._context.clock)
         try:
             self.check_open()
-            yield from as_steps(self._loop.ask_with, future, lambda *_: self._discharge(future, fail=False), deadline, "a commit")
+            yield from as_steps(self._loop.call_with, future, lambda *_: self._discharge(future, fail=False), deadline, "a commit")
         except RequestTimeoutError as error:
-            self._loop.tell(lambda *_: transaction.abandon(future))
+            self._loop.post(lambda *_: transaction.abandon(future))
             raise TransactionInDoubtError(f"the outcome of the commit is unknown: {error}") from error
         except ConnectionLostError as error:
             raise TransactionRolledBackError(f"the connection was lost before the commit: {error}") from error
@@ -194,9 +194,9 @@ class AmqpSession(TransportSession):
             return  # the broker has done it
         self.check_open()
         try:
-            yield from as_steps(self._loop.ask_with, future, lambda *_: self._discharge(future, fail=True), deadline, "a rollback")
+            yield from as_steps(self._loop.call_with, future, lambda *_: self._discharge(future, fail=True), deadline, "a rollback")
         except RequestTimeoutError:
-            self._loop.tell(lambda *_: transaction.abandon(future))
+            self._loop.post(lambda *_: transaction.abandon(future))
             raise
         except (ConnectionLostError, TransactionInDoubtError):
             pass  # the broker does it
@@ -211,23 +211,23 @@ class AmqpSession(TransportSession):
         if self._released and not fail:  # its end has undone the transaction; what is empty now would be committed
             future.fail(TransactionRolledBackError("the session was closed before the commit"))
             return
-        self.transaction.discharge(self._context.awaited(future), fail=fail)
+        self.transaction.discharge(self._context.track(future), fail=fail)
 
     # -- the end ----------------------------------------------------------------------------------------------------
 
     def close(self, deadline: float | None) -> None:
-        if self._loop.here:
+        if self._loop.in_io_thread:
             self._closed = True
-            self._loop.tell(self._end, SignalSafeFuture(self._context.clock))
+            self._loop.post(self._end, SignalSafeFuture(self._context.clock))
             return
         if self._closed or self._context.dead or self._error is not None:
             self._closed = True
             return
         try:
-            self._loop.ask(self._end, deadline, "closing a session")
+            self._loop.call(self._end, deadline, "closing a session")
         except RequestTimeoutError:
             self._closed = True
-            self._loop.tell(self._end_now)
+            self._loop.post(self._end_now)
             raise
         except ConnectionLostError:
             pass  # it has ended while we asked; the broker takes everything back
@@ -241,19 +241,19 @@ class AmqpSession(TransportSession):
         if self.transaction is not None:
             self.transaction.begin(future)
         elif self.handle.remote_open:  # it is shared, and others have begun it
-            self._context.answered(future)
+            self._context.untrack(future)
             future.set_result(None)
         else:
             self._begin_future = future
 
-    def joined(self, part: AmqpReceiver | Part) -> None:
+    def add_member(self, part: AmqpReceiver | SessionMember) -> None:
         """A receiver, a sender or another link opens in this session, and is told of its events and its end from now on."""
         if isinstance(part, AmqpReceiver):
             self._receivers[part] = None
         else:
             self._other_links[part] = None
 
-    def left(self, part: AmqpReceiver | Part) -> None:
+    def remove_member(self, part: AmqpReceiver | SessionMember) -> None:
         """A receiver, a sender or another link is gone, and is told nothing any more."""
         if isinstance(part, AmqpReceiver):
             self._receivers.pop(part, None)
@@ -264,11 +264,11 @@ class AmqpSession(TransportSession):
         """Whether a receiver of this session is open on the destination of this URI."""
         return any(receiver.is_open_on(address) for receiver in self._receivers)
 
-    def look(self) -> None:
+    def on_event(self) -> None:
         """Something has happened, to the session or to what is in it, which knows already."""
         if self._begin_future is not None and self.handle.remote_open:
             beginning, self._begin_future = self._begin_future, None
-            self._context.answered(beginning)
+            self._context.untrack(beginning)
             beginning.set_result(None)
         if self._end_future is not None and not self.is_ended:
             self._end_when_drained()
@@ -282,7 +282,7 @@ class AmqpSession(TransportSession):
         if self.is_ended:
             future.set_result(None)
             return
-        self._end_future = self._context.awaited(future)
+        self._end_future = self._context.track(future)
         for receiver in tuple(self._receivers):
             receiver.stop_demand()
         self._end_when_drained()
@@ -313,9 +313,9 @@ class AmqpSession(TransportSession):
             self._close_own_links()
         else:
             self.handle.end()
-            self._loop.after(EMPTY_FRAME_DELAY, self._send_empty_frame)
-            if self._product.end_patience is not None:
-                self._loop.after(self._product.end_patience, self._on_end_timeout)
+            self._loop.call_later(EMPTY_FRAME_DELAY, self._send_empty_frame)
+            if self._product.end_timeout is not None:
+                self._loop.call_later(self._product.end_timeout, self._on_end_timeout)
 
     def _close_own_links(self) -> None:
         """Others use the same session of the engine's: only our links go."""
@@ -326,7 +326,7 @@ class AmqpSession(TransportSession):
 
     def _send_empty_frame(self) -> None:
         if not self.is_ended:
-            self._context.engine.beat()
+            self._context.engine.send_heartbeat()
 
     def _on_end_timeout(self) -> None:
         if not self.is_ended:
@@ -334,7 +334,7 @@ class AmqpSession(TransportSession):
 
     def _on_ended(self) -> None:
         senders = [part for part in self._other_links if isinstance(part, AmqpSender)]
-        if self._end_future is None and self._product.refuses_by_end and senders:
+        if self._end_future is None and self._product.refuses_by_ending_session and senders:
             self._begin_again(senders)
             return
         self.is_ended = True
@@ -347,7 +347,7 @@ class AmqpSession(TransportSession):
         self._fail_links(error, connection_open=self._end_future is None)
         for future in (self._begin_future, self._end_future):
             if future is not None:
-                self._context.answered(future)
+                self._context.untrack(future)
         if self._begin_future is not None:
             self._begin_future.fail(error)
         if self._end_future is not None:

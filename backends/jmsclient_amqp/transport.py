@@ -32,22 +32,22 @@ from jmsclient.transport.probe import ProbeReport, ProbeRequest
 from jmsclient_amqp.administration.dead_letter_routes import DeadLetterRoutes
 from jmsclient_amqp.administration.queue_check import QueueCheck
 from jmsclient_amqp.connection.backups import announced_backups
-from jmsclient_amqp.connection.connector import reach
+from jmsclient_amqp.connection.connector import open_socket
 from jmsclient_amqp.connection.container_id import container_id
 from jmsclient_amqp.connection.context import AmqpContext
-from jmsclient_amqp.connection.errors import connection_ended, no_room, not_opened
-from jmsclient_amqp.connection.io_loop import Loop
-from jmsclient_amqp.connection.settings import RABBITMQ_VHOST, Settings, settings_of
+from jmsclient_amqp.connection.errors import connection_ended, limit_reached, open_refused
+from jmsclient_amqp.connection.io_loop import IoLoop
+from jmsclient_amqp.connection.settings import RABBITMQ_VHOST, Settings, parse_endpoint
 from jmsclient_amqp.engine.connection import Engine
 from jmsclient_amqp.engine.errors import Condition, EngineError
 from jmsclient_amqp.links.rabbitmq.declared_queues import DeclaredQueues
 from jmsclient_amqp.links.temporary import TemporaryNode
-from jmsclient_amqp.primitives import mapped, symbol, text
-from jmsclient_amqp.products.measured import Measured, read_measured
-from jmsclient_amqp.products.profiles import capabilities_of, product_of
+from jmsclient_amqp.primitives import encode_map, symbol, text
+from jmsclient_amqp.products.measured import Measurements, read_measurements
+from jmsclient_amqp.products.profiles import effective_capabilities, select_profile
 from jmsclient_amqp.session import AmqpSession
 
-_PROPERTIES: Final = mapped(
+_PROPERTIES: Final = encode_map(
     [symbol("product"), text("jmsclient"), symbol("version"), text("0.1"), symbol("platform"), text("Python")]
 )
 _DESIRED_CAPABILITIES: Final = ("sole-connection-for-container", "DELAYED_DELIVERY", "ANONYMOUS-RELAY", "SHARED-SUBS")
@@ -59,7 +59,7 @@ class AmqpBackend(Backend):
     schemes = ("amqp", "amqps")
 
     def connect(self, endpoint: Endpoint, listener: TransportListener, *, deadline: float | None) -> AmqpTransport:
-        settings = settings_of(endpoint)
+        settings = parse_endpoint(endpoint)
         transport = self._start(settings, endpoint, listener, deadline)
         try:
             transport.open(deadline)
@@ -74,16 +74,16 @@ class AmqpBackend(Backend):
         return transport
 
     def _start(self, settings: Settings, endpoint: Endpoint, listener: TransportListener, deadline: float | None) -> AmqpTransport:
-        measured = read_measured(settings.capabilities)
-        connection, initial_bytes = reach(settings, endpoint.clock, deadline)
+        measured = read_measurements(settings.capabilities)
+        connection, initial_bytes = open_socket(settings, endpoint.clock, deadline)
         try:
             transport = AmqpTransport(settings, endpoint, listener, measured)
             name = f"jmsclient-amqp-io-{settings.host}:{settings.port}"
-            loop = Loop(connection, transport.context.engine, endpoint.clock, transport, name)
+            loop = IoLoop(connection, transport.context.engine, endpoint.clock, transport, name)
         except BaseException:
             connection.close()
             raise
-        transport.context.runs_on(loop)
+        transport.context.bind_loop(loop)
         loop.start(initial_bytes)
         return transport
 
@@ -96,7 +96,7 @@ class AmqpBackend(Backend):
 class AmqpTransport(Transport):
     """One live connection. Thread-safe; what begins with an underscore and says so belongs to the I/O thread."""
 
-    def __init__(self, settings: Settings, endpoint: Endpoint, listener: TransportListener, measured: Measured) -> None:
+    def __init__(self, settings: Settings, endpoint: Endpoint, listener: TransportListener, measured: Measurements) -> None:
         engine = Engine(
             container=endpoint.client_id or container_id(socket.gethostname(), os.getpid(), secrets.token_hex(6)),
             hostname=settings.vhost or settings.host,
@@ -124,7 +124,7 @@ class AmqpTransport(Transport):
         self._administration: Administration | None = None
 
     @property
-    def _loop(self) -> Loop:
+    def _loop(self) -> IoLoop:
         return self.context.loop
 
     def open(self, deadline: float | None) -> None:
@@ -144,17 +144,17 @@ class AmqpTransport(Transport):
 
     def _handshake(self, deadline: float | None) -> None:
         try:
-            self._loop.ask(self._open, deadline, f"opening the connection to {self._settings.peer}")
+            self._loop.call(self._open, deadline, f"opening the connection to {self._settings.peer}")
             self._describe_peer()
             # A broker that refuses says open first and close after; who answers a begin has not refused.
-            self._loop.ask(self.context.barrier, deadline, f"opening the connection to {self._settings.peer}")
+            self._loop.call(self.context.barrier, deadline, f"opening the connection to {self._settings.peer}")
             self._check_vhost(deadline)
             self._established = True
             if self._loop.error is not None:
                 raise self.context.lost_error()
         except BaseException:
             self.context.closing = True
-            self._loop.tell(lambda *_: self._loop.stop(ConnectionLostError("it was not opened in time")))
+            self._loop.post(lambda *_: self._loop.stop(ConnectionLostError("it was not opened in time")))
             self._loop.join()
             raise
 
@@ -179,7 +179,7 @@ class AmqpTransport(Transport):
             )
 
     def _open(self, future: SignalSafeFuture[None], _: Any) -> None:
-        self._open_future = self.context.awaited(future)
+        self._open_future = self.context.track(future)
         self._engine.open()
 
     def _describe_peer(self) -> None:
@@ -194,34 +194,34 @@ class AmqpTransport(Transport):
             version=str(properties.get("version", "")),
             server=(self._settings.host, self._settings.port),
         )
-        known, offered = product_of(self.peer, self._settings.provider, self._engine.offered), self._engine.offered
-        context.product = product = self._measured.of_product(known)
+        known, offered = select_profile(self.peer, self._settings.provider, self._engine.offered), self._engine.offered
+        context.product = product = self._measured.apply_to_product(known)
         self.error_destination = None if product.dead_letters is None else Queue(product.dead_letters)
-        detected = capabilities_of(product, offered, self._settings.declare)
-        context.capabilities = self.capabilities = self._measured.of_capabilities(detected)
-        if warning := self._measured.doubt(self.peer):
+        detected = effective_capabilities(product, offered, self._settings.declare)
+        context.capabilities = self.capabilities = self._measured.apply_to_capabilities(detected)
+        if warning := self._measured.mismatch_warning(self.peer):
             emit("amqp", "measured_elsewhere", warning, level=logging.WARNING)
-        context.sessions.one_only = product.one_session
-        if product.declares:
+        context.sessions.single_session = product.single_session
+        if product.needs_queue_declaration:
             context.queues = DeclaredQueues(context)
 
     # -- on the I/O thread ------------------------------------------------------------------------------------------
 
-    def look(self) -> None:
-        """See `Owner`. Whatever has a link is told when something has happened to that, its session afterwards."""
+    def on_event(self) -> None:
+        """See `LoopOwner`. Whatever has a link is told when something has happened to that, its session afterwards."""
         engine = self._engine
-        for owner in dict.fromkeys(event.about.owner for event in engine.events()):
+        for owner in dict.fromkeys(event.endpoint.owner for event in engine.events()):
             if owner is not None:
-                owner.look()
+                owner.on_event()
         if self._open_future is not None and engine.remote_open and not engine.remote_closed:
             opening, self._open_future = self._open_future, None
-            self.context.answered(opening)
+            self.context.untrack(opening)
             opening.set_result(None)
         for session in tuple(self._sessions):
-            session.look()
+            session.on_event()
         if engine.remote_closed:
             if self._close_future is not None:
-                self.context.answered(self._close_future)
+                self.context.untrack(self._close_future)
                 self._loop.stop(ConnectionLostError("this transport is closed"))
                 return
             end = self._remote_close_error(engine.condition)
@@ -232,18 +232,18 @@ class AmqpTransport(Transport):
         peer = self._settings.peer
         if self._established:
             return connection_ended(peer, condition)
-        return not_opened(peer, condition, self.context.container if self.context.has_client_id else None)
+        return open_refused(peer, condition, self.context.container if self.context.has_client_id else None)
 
     def forget(self, session: AmqpSession) -> None:
         """A session has ended."""
         self._sessions.pop(session, None)
 
-    def ended(self, error: Exception) -> None:
-        """See `Owner`. Everything that waits is told; the listener too, unless the end was asked for."""
+    def on_loop_ended(self, error: Exception) -> None:
+        """See `LoopOwner`. Everything that waits is told; the listener too, unless the end was asked for."""
         self._loop.error = lost = self._connection_error(error)
         for session in tuple(self._sessions):
             session.lost(lost)
-        self.context.fail_awaited(lost)
+        self.context.fail_pending(lost)
         if self._close_future is not None:
             self._close_future.set_result(None)
         if self._established and not self.context.closing:
@@ -272,7 +272,7 @@ class AmqpTransport(Transport):
                 f"{self.peer.product} does not support transactions on this connection; use AUTO, CLIENT or INDIVIDUAL"
             )
         session = AmqpSession(self.context, self, transacted=transacted)
-        self._loop.ask(self._begin, deadline, "opening a session", session)
+        self._loop.call(self._begin, deadline, "opening a session", session)
         return session
 
     def check_queue(self, destination: Destination, messages: Sequence[Content], deadline: float | None) -> Destination:
@@ -292,32 +292,32 @@ class AmqpTransport(Transport):
     def _begin(self, future: SignalSafeFuture[None], session: AmqpSession) -> None:
         self._sessions[session] = None
         context = self.context
-        context.attaching(future, session, "a transaction") if session.transaction else context.awaited(future)
+        context.track_attach(future, session, "a transaction") if session.transaction else context.track(future)
         try:
             session.begin(future)
         except EngineError as error:
             self._sessions.pop(session)
-            context.answered(future)
-            future.fail(no_room("a session", error))
+            context.untrack(future)
+            future.fail(limit_reached("a session", error))
 
     def create_temporary(self, kind: Literal["queue", "topic"], deadline: float | None) -> Destination:
         """As a session's."""
         if self.context.queues is not None:
             return self.context.queues.create_temporary(kind, deadline)
-        return self._loop.ask(self._create_temporary, deadline, f"a temporary {kind}", kind)
+        return self._loop.call(self._create_temporary, deadline, f"a temporary {kind}", kind)
 
     def _create_temporary(self, future: SignalSafeFuture[Destination], kind: Literal["queue", "topic"]) -> None:
         if self._own_session is None or self._own_session.is_ended:
             self._own_session = AmqpSession(self.context, self, transacted=False)
             self._begin(SignalSafeFuture(self._clock), self._own_session)
-        awaited = self.context.attaching(future, self._own_session, f"to create a temporary {kind}")
+        awaited = self.context.track_attach(future, self._own_session, f"to create a temporary {kind}")
         node = TemporaryNode(self.context, self._own_session, kind, awaited)
-        self._own_session.joined(node)
+        self._own_session.add_member(node)
         self._temporary_nodes = [other for other in self._temporary_nodes if not other.deleted] + [node]
 
     def delete_temporary(self, destination: Destination, deadline: float | None) -> None:
         """As a session's."""
-        self._loop.ask(self._delete_temporary, deadline, f"deleting {destination.address}", destination.address)
+        self._loop.call(self._delete_temporary, deadline, f"deleting {destination.address}", destination.address)
         if self.context.queues is not None:
             self.context.queues.delete_temporary(destination, deadline)
 
@@ -332,9 +332,9 @@ class AmqpTransport(Transport):
         future.set_result(None)
 
     def close(self, deadline: float | None) -> None:
-        if self._loop.here:
+        if self._loop.in_io_thread:
             self.context.closing = True
-            self._loop.tell(self._close, SignalSafeFuture(self._clock))
+            self._loop.post(self._close, SignalSafeFuture(self._clock))
             return
         if self.context.closing or self.context.dead:  # a dead one stays lost: whoever is about to ask it hears that
             self._loop.join()
@@ -347,10 +347,10 @@ class AmqpTransport(Transport):
             error = failure
         self.context.closing = True
         try:
-            self._loop.ask(self._close, deadline, "closing the connection")
+            self._loop.call(self._close, deadline, "closing the connection")
         except RequestTimeoutError as failure:
             error = failure
-            self._loop.tell(lambda *_: self._loop.stop(ConnectionLostError("it did not close in time")))
+            self._loop.post(lambda *_: self._loop.stop(ConnectionLostError("it did not close in time")))
         except ConnectionLostError:
             pass  # it has ended while we asked
         self._loop.join()
@@ -358,9 +358,9 @@ class AmqpTransport(Transport):
             raise error
 
     def _close(self, future: SignalSafeFuture[None], _: Any) -> None:
-        self._close_future = self.context.awaited(future)
+        self._close_future = self.context.track(future)
         self._engine.close()
-        if self.context.product.end_patience is not None:
-            self._loop.after(
-                self.context.product.end_patience, lambda: self._loop.stop(ConnectionLostError("this transport is closed"))
+        if self.context.product.end_timeout is not None:
+            self._loop.call_later(
+                self.context.product.end_timeout, lambda: self._loop.stop(ConnectionLostError("this transport is closed"))
             )

@@ -15,8 +15,8 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.registry import Collector
 
-_RISING = ("counter", "histogram", "summary")
-_GAUGES: dict[str, Callable[[list[float]], float]] = {
+_CUMULATIVE_TYPES = ("counter", "histogram", "summary")
+_GAUGE_COMBINERS: dict[str, Callable[[list[float]], float]] = {
     "jmsclient_connected": min,
     "jmsclient_trigger_running": min,
     "jmsclient_suspended": max,
@@ -43,11 +43,11 @@ class _Series(NamedTuple):
     labels: tuple[tuple[str, str], ...]
 
 
-class AddedMetrics(Collector):
+class MetricsAggregator(Collector):
     """Remembers from one scrape to the next. One thread at a time."""
 
     def __init__(self) -> None:
-        self._described: dict[str, tuple[str, str]] = {}
+        self._descriptions: dict[str, tuple[str, str]] = {}
         """Help and type of each family."""
         self._totals: dict[_Series, float] = defaultdict(float)
         self._last_seen: dict[int, tuple[int, dict[_Series, float]]] = {}
@@ -55,7 +55,7 @@ class AddedMetrics(Collector):
         self._gauges: dict[_Series, list[float]] = defaultdict(list)
         self._processes = self._restarts = 0
 
-    def scraped(self, answers: Mapping[int, ProcessMetrics], *, restarts: int) -> bytes:
+    def aggregate(self, answers: Mapping[int, ProcessMetrics], *, restarts: int) -> bytes:
         """The text for all, from the `answers` of those that gave one, by the number of the process."""
         self._gauges.clear()
         self._processes, self._restarts = len(answers), restarts
@@ -67,14 +67,14 @@ class AddedMetrics(Collector):
         return generate_latest(self)
 
     def _add(self, number: int, family: Metric) -> None:
-        self._described[family.name] = family.documentation, family.type
+        self._descriptions[family.name] = family.documentation, family.type
         _, seen = self._last_seen[number]
         for sample in family.samples:
             series = _Series(family.name, sample.name, tuple(sample.labels.items()))
-            if family.type in _RISING and "quantile" not in sample.labels:
+            if family.type in _CUMULATIVE_TYPES and "quantile" not in sample.labels:
                 self._totals[series] += sample.value - seen.get(series, 0.0)
                 seen[series] = sample.value
-            elif family.name.startswith(tuple(_GAUGES)):
+            elif family.name.startswith(tuple(_GAUGE_COMBINERS)):
                 self._gauges[series].append(sample.value)
             else:
                 self._gauges[series._replace(labels=(*series.labels, ("worker_process", str(number))))].append(sample.value)
@@ -82,12 +82,12 @@ class AddedMetrics(Collector):
     def collect(self) -> Iterable[Metric]:
         yield GaugeMetricFamily("jmsclient_processes", "Worker processes that responded", value=self._processes)
         yield CounterMetricFamily("jmsclient_process_restarts", "Worker processes that had to be replaced", value=self._restarts)
-        families = {name: Metric(name, *described) for name, described in self._described.items()}
-        gauges = {series: _one_value(series.family, values) for series, values in self._gauges.items()}
+        families = {name: Metric(name, *described) for name, described in self._descriptions.items()}
+        gauges = {series: _combine_gauge(series.family, values) for series, values in self._gauges.items()}
         for series, value in (self._totals | gauges).items():
             families[series.family].add_sample(series.name, dict(series.labels), value)
         yield from families.values()
 
 
-def _one_value(family: str, values: list[float]) -> float:
-    return next((combine(values) for beginning, combine in _GAUGES.items() if family.startswith(beginning)), values[0])
+def _combine_gauge(family: str, values: list[float]) -> float:
+    return next((combine(values) for beginning, combine in _GAUGE_COMBINERS.items() if family.startswith(beginning)), values[0])

@@ -16,16 +16,17 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from jmsclient.clock import SYSTEM_CLOCK, Clock
+from jmsclient.deprecated import forward_deprecated_names
 from jmsclient.errors import LONGEST_TEXT, StoreError
 from jmsclient.events import DEPRECATED_NAMES, Event, as_json, emit, subscribe
 from jmsclient.system.files import open_for_append, warn_of_readers
 
 FLUSH_INTERVAL = 0.005
 """Seconds that lines gather before they are written."""
-MOST_WAITING = 100_000
+MAX_PENDING_EVENTS = 100_000
 OPENED, CLOSED, DROPPED = "journal_opened", "journal_closed", "journal_dropped"
 
 
@@ -42,17 +43,17 @@ class Journal:
         self.run = f"{socket.gethostname()}:{os.getpid()}:{secrets.token_hex(4)}"
         """Which process it is, in each line: a journal may be shared, and a process started again."""
         self.dropped = 0
-        self._told = 0
+        self._drops_recorded = 0
         """How many of the dropped events the file tells of. The line is written again until it is there, or whoever checks the
         journal would take it for whole."""
-        self._untold = 0
+        self._drops_in_batch = 0
         """How many of the dropped events the first of the lines tells of that are written now."""
         self._clock = clock
         self._wakeup = clock.wakeup()
-        self._waiting: deque[tuple[float, Event]] = deque()
+        self._pending: deque[tuple[float, Event]] = deque()
         self._woken = False
         self._stopping = False
-        self._torn = False
+        self._ends_mid_line = False
         self._failing = False
         self.process = os.getpid()
         self._file: int | None = None
@@ -81,7 +82,7 @@ class Journal:
             return
         self._unsubscribe()
         self._unsubscribe = None
-        self._waiting.append((self._clock.wall(), Event(name=CLOSED, area="journal", text="")))  # however much waits
+        self._pending.append((self._clock.wall(), Event(name=CLOSED, area="journal", text="")))  # however much waits
         self._stopping = True
         self._wakeup.wake()
         if self._thread is not None:
@@ -91,10 +92,10 @@ class Journal:
         """The listener: one append, and one ring a batch."""
         if event.name in DEPRECATED_NAMES.values():
             return
-        if len(self._waiting) >= MOST_WAITING or os.getpid() != self.process:
+        if len(self._pending) >= MAX_PENDING_EVENTS or os.getpid() != self.process:
             self.dropped += os.getpid() == self.process
             return
-        self._waiting.append((self._clock.wall(), event))
+        self._pending.append((self._clock.wall(), event))
         if not self._woken:
             self._woken = True
             self._wakeup.wake()
@@ -102,26 +103,26 @@ class Journal:
     # -- the writing thread -------------------------------------------------------------------------------------------
 
     def _run(self) -> None:
-        while not (self._stopping and not self._waiting):
+        while not (self._stopping and not self._pending):
             if not self._stopping:
                 self._wakeup.wait(None)
-                self._pause()
+                self._wait_for_batch()
             self._woken = False
-            lines = [self._line(*self._waiting.popleft()) for _ in range(len(self._waiting))]
-            self._untold = self.dropped - self._told
-            if self._untold:
-                event = Event(name=DROPPED, area="journal", text="", fields={"count": self._untold})
-                lines.insert(0, self._line(self._clock.wall(), event))
+            lines = [self._format_line(*self._pending.popleft()) for _ in range(len(self._pending))]
+            self._drops_in_batch = self.dropped - self._drops_recorded
+            if self._drops_in_batch:
+                event = Event(name=DROPPED, area="journal", text="", fields={"count": self._drops_in_batch})
+                lines.insert(0, self._format_line(self._clock.wall(), event))
             self._write(lines)
         self._close()
 
-    def _pause(self) -> None:
+    def _wait_for_batch(self) -> None:
         """Let lines gather; a stop ends it."""
         end = self._clock.monotonic() + FLUSH_INTERVAL
         while not self._stopping and (left := end - self._clock.monotonic()) > 0:
             self._wakeup.wait(left)
 
-    def _line(self, when: float, event: Event) -> bytes:
+    def _format_line(self, when: float, event: Event) -> bytes:
         line: dict[str, Any] = {"time": round(when, 6), "run": self.run, "event": event.name, "area": event.area}
         if event.text and event.level >= logging.INFO:
             line["text"] = event.text
@@ -136,26 +137,26 @@ class Journal:
             return
         whole = 0
         try:
-            if self._moved():
+            if self._was_rotated():
                 self._close()
                 self._open()
             assert self._file is not None
-            data = b"\n" + data if self._torn else data
+            data = b"\n" + data if self._ends_mid_line else data
             written = os.write(self._file, data)
-            self._torn = written < len(data)
+            self._ends_mid_line = written < len(data)
             self._failing = False
-            whole = data.count(b"\n", 0, written) - data.startswith(b"\n") if self._torn else len(lines)
+            whole = data.count(b"\n", 0, written) - data.startswith(b"\n") if self._ends_mid_line else len(lines)
         except OSError as error:
-            self._torn = True
+            self._ends_mid_line = True
             if not self._failing:
                 self._failing = True
                 text = f"the journal {str(self.path)!r} cannot be written: {error.strerror}; its lines are dropped until it can"
                 emit("journal", "journal_failed", text, level=logging.ERROR)
-        if self._untold and whole:
-            self._told += self._untold
-        self.dropped += len(lines) - whole - (self._untold > 0 and not whole)
+        if self._drops_in_batch and whole:
+            self._drops_recorded += self._drops_in_batch
+        self.dropped += len(lines) - whole - (self._drops_in_batch > 0 and not whole)
 
-    def _moved(self) -> bool:
+    def _was_rotated(self) -> bool:
         """The file was rotated away."""
         if self._file is None:
             return True
@@ -185,27 +186,31 @@ class SharedJournal:
 
     def start(self) -> None:
         """Raises StoreError where the file cannot be written."""
-        with _starting:
-            journal, users = _started.get(self._key, (None, 0))
+        with _open_journals_lock:
+            journal, users = _open_journals.get(self._key, (None, 0))
             if journal is None or journal.process != os.getpid():  # the latter: of a fork's parent
                 journal, users = Journal(self._path), 0
                 journal.start()
-            _started[self._key] = journal, users + 1
+            _open_journals[self._key] = journal, users + 1
             self._started = True
 
     def stop(self) -> None:
         """Use the journal no more; the last worker that does so closes it. Idempotent."""
-        with _starting:
+        with _open_journals_lock:
             if not self._started:
                 return
             self._started = False
-            journal, users = _started.pop(self._key)
+            journal, users = _open_journals.pop(self._key)
             if users > 1:
-                _started[self._key] = journal, users - 1
+                _open_journals[self._key] = journal, users - 1
                 return
         journal.stop()
 
 
-_starting = threading.Lock()  # guards the next one; held while a journal begins
-_started: dict[str, tuple[Journal, int]] = {}
+_open_journals_lock = threading.Lock()  # guards the next one; held while a journal begins
+_open_journals: dict[str, tuple[Journal, int]] = {}
 """The journals that are open, by file, each with the number of workers that use it."""
+
+
+if not TYPE_CHECKING:
+    __getattr__ = forward_deprecated_names(__name__)

@@ -15,7 +15,7 @@ from typing import Any
 
 from jmsclient.exporters.journal import CLOSED, DROPPED, OPENED
 
-LAST_MOMENT = 1.0
+KILL_LOSS_WINDOW = 1.0
 """Seconds before the end of a process that was killed, whose lines may be missing."""
 Line = dict[str, Any]
 RUN_TWICE = "run twice"
@@ -36,7 +36,7 @@ class JournalFinding:
 
 
 @dataclass(slots=True)
-class _Id:
+class _IdState:
     """What was seen of one id of one trigger."""
 
     running: Line | None = None  # begun, and not known to have ended
@@ -71,7 +71,7 @@ class JournalCheck:
         self._history_ttl = history_ttl
         self._parts: dict[str, list[list[Line]]] = {}  # by run: what each file has of it
         self._report = Report()
-        self._latest: dict[str, float] = {}  # by run
+        self._last_times: dict[str, float] = {}  # by run
         self._closed: set[str] = set()
 
     def read(self, lines: Iterable[str]) -> int:
@@ -95,7 +95,7 @@ class JournalCheck:
             self._parts.setdefault(run, []).append(part)
         return sum(map(len, here.values()))
 
-    def _in_order(self) -> list[tuple[float, int, Line]]:
+    def _ordered_lines(self) -> list[tuple[float, int, Line]]:
         """A process's own lines as they were written, whatever its clock did meanwhile; its files by their beginnings, for a shell
         names those that were rotated last."""
         ordered: list[tuple[float, int, Line]] = []
@@ -105,37 +105,37 @@ class JournalCheck:
                 for line in part:
                     latest = max(latest, line["time"])
                     ordered.append((latest, len(ordered), line))
-            self._latest[run] = latest
+            self._last_times[run] = latest
         return sorted(ordered, key=lambda one: one[:2])
 
     def report(self) -> Report:
         report = self._report
-        ids: dict[tuple[str, str], _Id] = {}
-        for when, _, line in self._in_order():
-            self._look(ids, when, line)
+        ids: dict[tuple[str, str], _IdState] = {}
+        for when, _, line in self._ordered_lines():
+            self._apply_line(ids, when, line)
         report.ids = len(ids)
-        report.runs = len(self._latest)
-        report.cut = len(self._latest.keys() - self._closed)
+        report.runs = len(self._last_times)
+        report.cut = len(self._last_times.keys() - self._closed)
         for (trigger, id_), seen in ids.items():
             report.unfinished += seen.running is not None
             if seen.unacknowledged is not None:
                 line = seen.unacknowledged
-                certain = line["run"] in self._closed or self._latest[line["run"]] - line["time"] > LAST_MOMENT
-                self._find(UNACKNOWLEDGED, trigger, id_, f"completed {_where(line)}", certain=certain)
+                certain = line["run"] in self._closed or self._last_times[line["run"]] - line["time"] > KILL_LOSS_WINDOW
+                self._add_finding(UNACKNOWLEDGED, trigger, id_, f"completed {_describe_origin(line)}", certain=certain)
         return report
 
-    def _look(self, ids: dict[tuple[str, str], _Id], when: float, line: Line) -> None:
+    def _apply_line(self, ids: dict[tuple[str, str], _IdState], when: float, line: Line) -> None:
         name, trigger, id_ = line.get("event"), line.get("trigger"), line.get("id")
         if name == DROPPED:
-            self._find(INCOMPLETE, None, None, f"{line.get('count')} {_where(line)}: what follows may be missing")
+            self._add_finding(INCOMPLETE, None, None, f"{line.get('count')} {_describe_origin(line)}: what follows may be missing")
         if trigger is None or id_ is None or name in (OPENED, CLOSED):
             return
-        seen = ids.setdefault((str(trigger), str(id_)), _Id())
+        seen = ids.setdefault((str(trigger), str(id_)), _IdState())
         match name:
             case "claimed":
                 seen.claimed = line
             case "new" if line.get("claimed"):
-                self._new(seen, when, line)
+                self._on_new(seen, when, line)
             case "completed" if line.get("recorded"):
                 seen.running, seen.completed, seen.recorded, seen.unacknowledged = None, line, True, line
             case "completed" | "parked":
@@ -145,9 +145,9 @@ class JournalCheck:
             case "duplicate" | "in_doubt" | "history_unavailable":
                 seen.recorded = True
             case "acknowledged":
-                self._acknowledged(seen, line)
+                self._on_acknowledged(seen, line)
 
-    def _new(self, seen: _Id, when: float, line: Line) -> None:
+    def _on_new(self, seen: _IdState, when: float, line: Line) -> None:
         """A run begins. Over an entry that says so (`retrying`, abandoned `processing`, decided `in_doubt`) it may begin again;
         over one that is `forgotten` or `dead_lettered` also after it was completed."""
         claim, seen.claimed = seen.claimed, None
@@ -157,18 +157,23 @@ class JournalCheck:
         if before is not None and when - before["time"] < self._history_ttl:
             how = "after it was completed" if seen.completed is not None else "although a first run has no known end"
             lost = ", the history had lost it" if line.get("history_lost") else ""
-            self._find(RUN_TWICE, line["trigger"], line["id"], f"{how}{lost}: first {_where(before)}, again {_where(line)}")
+            self._add_finding(
+                RUN_TWICE,
+                line["trigger"],
+                line["id"],
+                f"{how}{lost}: first {_describe_origin(before)}, again {_describe_origin(line)}",
+            )
         seen.running, seen.completed, seen.recorded = line, None, False
 
-    def _acknowledged(self, seen: _Id, line: Line) -> None:
+    def _on_acknowledged(self, seen: _IdState, line: Line) -> None:
         if not seen.recorded:
-            self._find(UNRECORDED, line["trigger"], line["id"], _where(line))
+            self._add_finding(UNRECORDED, line["trigger"], line["id"], _describe_origin(line))
         seen.unacknowledged = None
 
-    def _find(self, kind: str, trigger: str | None, id_: str | None, text: str, *, certain: bool = True) -> None:
+    def _add_finding(self, kind: str, trigger: str | None, id_: str | None, text: str, *, certain: bool = True) -> None:
         self._report.findings.append(JournalFinding(kind=kind, trigger=trigger, id=id_, text=text, certain=certain))
 
 
-def _where(line: Line) -> str:
+def _describe_origin(line: Line) -> str:
     when = datetime.fromtimestamp(line["time"], UTC).isoformat(timespec="milliseconds")
     return f"at {when} in {line['run']}"

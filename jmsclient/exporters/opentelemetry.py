@@ -25,7 +25,7 @@ from jmsclient.exporters.totals import (
     COUNTERS,
     DESCRIPTIONS,
     OUTBOX_GAUGES,
-    STANDSTILL,
+    STANDSTILL_DESCRIPTION,
     HasTriggers,
     buffers,
     outboxes,
@@ -74,7 +74,7 @@ class OpenTelemetryExporter:
         self._failures: OrderedDict[tuple[object, ...], Event] = OrderedDict()
         """The `handler_failed` events of messages whose outcome is not known yet."""
         self._settled = meter.create_counter("jmsclient.settled", unit="{message}", description="Deliveries settled by triggers")
-        self._faults = meter.create_counter("jmsclient.faults", unit="{event}", description="Events of level warning and above")
+        self._warnings = meter.create_counter("jmsclient.faults", unit="{event}", description="Events of level warning and above")
         self._unsubscribe: Callable[[], None] | None = None
         if worker is not None:
             self._observe(meter, worker)
@@ -97,7 +97,7 @@ class OpenTelemetryExporter:
     def __call__(self, event: Event) -> None:
         """The listener."""
         if event.level >= logging.WARNING:
-            self._faults.add(1, {"jmsclient.area": event.area, "jmsclient.event": event.name})
+            self._warnings.add(1, {"jmsclient.area": event.area, "jmsclient.event": event.name})
         trigger = event.fields.get("trigger")
         if event.area != "trigger" or trigger is None:
             return
@@ -160,7 +160,7 @@ class OpenTelemetryExporter:
                 attributes = {"messaging.system": self._system, "jmsclient.trigger": trigger, "jmsclient.cause": cause}
                 yield Observation(0.0 if standstill is None else standstill.seconds, attributes)
 
-        meter.create_observable_gauge("jmsclient.standstill", [observed_standstills], "s", STANDSTILL)
+        meter.create_observable_gauge("jmsclient.standstill", [observed_standstills], "s", STANDSTILL_DESCRIPTION)
         for name in COUNTERS:
             meter.create_observable_counter(
                 f"jmsclient.trigger.{name}",

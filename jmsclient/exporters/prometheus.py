@@ -23,7 +23,7 @@ from jmsclient.exporters.totals import (
     COUNTERS,
     DESCRIPTIONS,
     OUTBOX_GAUGES,
-    STANDSTILL,
+    STANDSTILL_DESCRIPTION,
     HasTriggers,
     buffers,
     outboxes,
@@ -61,10 +61,10 @@ class PrometheusExporter:
             "jmsclient_decisions", "Deliveries by duplicate detection status", ["trigger", "status"], registry=registry
         )
         self._outcomes = Counter("jmsclient_outcomes", "Deliveries by outcome", ["trigger", "outcome"], registry=registry)
-        self._faults = Counter("jmsclient_faults", "Events of level warning and above", ["area", "event"], registry=registry)
+        self._warnings = Counter("jmsclient_faults", "Events of level warning and above", ["area", "event"], registry=registry)
         self._seconds = Histogram("jmsclient_process_seconds", "Seconds from start to completion", ["trigger"], registry=registry)
         self._suspended = Gauge("jmsclient_suspended", "1 while the trigger is suspended", ["trigger"], registry=registry)
-        self._metrics = [self._decisions, self._outcomes, self._faults, self._seconds, self._suspended]
+        self._metrics = [self._decisions, self._outcomes, self._warnings, self._seconds, self._suspended]
         if self._worker is not None:
             counters = TriggerCounters(self._worker)
             registry.register(counters)
@@ -83,7 +83,7 @@ class PrometheusExporter:
     def __call__(self, event: Event) -> None:
         """The listener."""
         if event.level >= logging.WARNING:
-            self._faults.labels(event.area, event.name).inc()
+            self._warnings.labels(event.area, event.name).inc()
         trigger = event.fields.get("trigger")
         if event.area != "trigger" or trigger is None:
             return
@@ -151,7 +151,7 @@ def _gauge_family(name: str) -> GaugeMetricFamily:
 
 
 def _standstill_family() -> GaugeMetricFamily:
-    return GaugeMetricFamily("jmsclient_standstill", STANDSTILL, labels=["trigger", "cause"], unit="seconds")
+    return GaugeMetricFamily("jmsclient_standstill", STANDSTILL_DESCRIPTION, labels=["trigger", "cause"], unit="seconds")
 
 
 def _outbox_family(name: str) -> GaugeMetricFamily:

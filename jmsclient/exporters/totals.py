@@ -72,7 +72,7 @@ OUTBOX_GAUGES = {
     "age": "Seconds since the oldest waiting outbox message was stored",
 }
 
-STANDSTILL = "Seconds for which work has made no progress, by what it waits for"
+STANDSTILL_DESCRIPTION = "Seconds for which work has made no progress, by what it waits for"
 
 
 class HasTriggers(Protocol):

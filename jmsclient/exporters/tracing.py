@@ -51,7 +51,7 @@ class OpenTelemetryTracing:
     def __init__(self, *, system: str | None = None, tracer_provider: TracerProvider | None = None) -> None:
         self._tracer = trace.get_tracer("jmsclient", tracer_provider=tracer_provider)
         self._system = system
-        self._faults = _TracingFaults()
+        self._guard = _ErrorGuard()
 
     def start(self) -> None:
         """Start tracing all producers and workers, and the consumers created from now on."""
@@ -67,10 +67,10 @@ class OpenTelemetryTracing:
     def sending(self, peer: Peer, destination: Destination) -> SendSpan:
         """See `MessageTracer` (not for applications)."""
         span: Span = trace.INVALID_SPAN
-        with self._faults:
+        with self._guard:
             name, attributes = self._operation("send", peer, destination)
             span = self._tracer.start_span(name, kind=SpanKind.PRODUCER, attributes=attributes)
-        return _ProducerSpan(span, self._faults)
+        return _ProducerSpan(span, self._guard)
 
     def processing(
         self, peer: Peer, destination: Destination, arrivals: Sequence[Arrival], trigger: str | None = None, attempt: int = 1
@@ -78,30 +78,32 @@ class OpenTelemetryTracing:
         """See `MessageTracer` (not for applications)."""
         span: Span = trace.INVALID_SPAN
         parent = context.Context()  # never the span in which the worker happened to be started
-        with self._faults:
+        with self._guard:
             name, attributes = self._operation("process", peer, destination)
             if trigger is not None:
                 attributes |= {"jmsclient.trigger": trigger, "jmsclient.attempt": attempt}
-            parent, links = _senders(arrivals)
-            span = self._tracer.start_span(name, parent, SpanKind.CONSUMER, attributes | _described(arrivals), links)
-        return _ConsumerSpan(span, parent, self._faults)
+            parent, links = _sender_contexts(arrivals)
+            span = self._tracer.start_span(name, parent, SpanKind.CONSUMER, attributes | _delivery_attributes(arrivals), links)
+        return _ConsumerSpan(span, parent, self._guard)
 
     def received(self, peer: Peer, destination: Destination, arrival: Arrival) -> None:
         """See `MessageTracer` (not for applications)."""
-        self._mark("receive", peer, destination, [arrival])
+        self._record_instant_span("receive", peer, destination, [arrival])
 
     def settling(self, peer: Peer, destination: Destination | None, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
         """See `MessageTracer` (not for applications)."""
         if unsettled := [one for one in arrivals if not one.settled]:
-            self._mark(SETTLEMENTS[outcome.verb], peer, destination, unsettled)
+            self._record_instant_span(SETTLEMENTS[outcome.verb], peer, destination, unsettled)
 
-    def _mark(self, operation: str, peer: Peer, destination: Destination | None, arrivals: Sequence[Arrival]) -> None:
+    def _record_instant_span(
+        self, operation: str, peer: Peer, destination: Destination | None, arrivals: Sequence[Arrival]
+    ) -> None:
         """Make a span that ends at once: below the caller's span, or without one below the sender's."""
-        with self._faults:
+        with self._guard:
             name, attributes = self._operation(operation, peer, destination)
-            sender, links = _senders(arrivals)
+            sender, links = _sender_contexts(arrivals)
             parent = None if trace.get_current_span().get_span_context().is_valid else sender
-            self._tracer.start_span(name, parent, SpanKind.CLIENT, attributes | _described(arrivals), links).end()
+            self._tracer.start_span(name, parent, SpanKind.CLIENT, attributes | _delivery_attributes(arrivals), links).end()
 
     def _operation(self, operation: str, peer: Peer, destination: Destination | None) -> tuple[str, Attributes]:
         """The name of a span and its first attributes. Names are few, so none is that of a temporary destination."""
@@ -120,10 +122,10 @@ class OpenTelemetryTracing:
         return f"{operation} {destination.name}", attributes
 
 
-class _TracingFaults:
+class _ErrorGuard:
     """Keeps what a sampler, a span processor or a propagator raises in a `with` block from the message, and tells of the first."""
 
-    _told = False
+    _reported = False
 
     def __enter__(self) -> None:
         pass
@@ -131,25 +133,25 @@ class _TracingFaults:
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, frames: TracebackType | None) -> bool:
         if not isinstance(error, Exception):
             return False
-        if not self._told:
-            self._told = True
+        if not self._reported:
+            self._reported = True
             text = f"tracing failed, so spans may be missing; messages are not affected: {in_words(error)}"
             emit("tracing", "tracing_failed", text, level=logging.ERROR, traceback_of=error)
         return True
 
 
 class _ProducerSpan(SendSpan):
-    def __init__(self, span: Span, faults: _TracingFaults) -> None:
+    def __init__(self, span: Span, faults: _ErrorGuard) -> None:
         self._span = span
-        self._faults = faults
+        self._guard = faults
         self._count = 0
         self._last: Attributes = {}
 
     def inject(self, contents: Sequence[PlainContent]) -> None:
         """A message that has a trace context keeps it, and the span links to that."""
-        with self._faults:
+        with self._guard:
             self._count += len(contents)
-            self._last = _identity(contents[-1])
+            self._last = _id_attributes(contents[-1])
             carrier: dict[str, str] = {}
             propagate.inject(carrier, trace.set_span_in_context(self._span))
             properties = checked_properties({name.replace("-", DASH): value for name, value in carrier.items()})
@@ -160,19 +162,19 @@ class _ProducerSpan(SendSpan):
                     content.add_properties(properties)
 
     def end(self, error: BaseException | None) -> None:
-        with self._faults:
+        with self._guard:
             self._span.set_attributes(self._last if self._count == 1 else {"messaging.batch.message_count": self._count})
             _end(self._span, error)
 
 
 class _ConsumerSpan(OpenSpan):
-    def __init__(self, span: Span, parent: context.Context, faults: _TracingFaults) -> None:
+    def __init__(self, span: Span, parent: context.Context, faults: _ErrorGuard) -> None:
         self._span = span
-        self._faults = faults
+        self._guard = faults
         self._token = context.attach(trace.set_span_in_context(span, parent))
 
     def end(self, error: BaseException | None) -> None:
-        with self._faults:
+        with self._guard:
             context.detach(self._token)
             _end(self._span, error)
 
@@ -186,17 +188,17 @@ def _end(span: Span, error: BaseException | None) -> None:
     span.end()
 
 
-def _senders(arrivals: Sequence[Arrival]) -> tuple[context.Context, list[Link]]:
+def _sender_contexts(arrivals: Sequence[Arrival]) -> tuple[context.Context, list[Link]]:
     """The sender's context, which is empty for several messages, and a link to each sender."""
     senders = [_extract(one.content) for one in arrivals]
     links = [link for sender, one in zip(senders, arrivals, strict=True) if (link := _link(sender, one.content))]
     return senders[0] if len(senders) == 1 else context.Context(), links
 
 
-def _described(arrivals: Sequence[Arrival]) -> Attributes:
+def _delivery_attributes(arrivals: Sequence[Arrival]) -> Attributes:
     if len(arrivals) > 1:
         return {"messaging.batch.message_count": len(arrivals)}
-    return {**_identity(arrivals[0].content), "jmsclient.delivery_count": arrivals[0].delivery_count}
+    return {**_id_attributes(arrivals[0].content), "jmsclient.delivery_count": arrivals[0].delivery_count}
 
 
 def _extract(content: Content) -> context.Context:
@@ -209,10 +211,10 @@ def _extract(content: Content) -> context.Context:
 
 def _link(sender: context.Context, content: Content) -> Link | None:
     linked = trace.get_current_span(sender).get_span_context()
-    return Link(linked, _identity(content)) if linked.is_valid else None
+    return Link(linked, _id_attributes(content)) if linked.is_valid else None
 
 
-def _identity(content: Content) -> Attributes:
+def _id_attributes(content: Content) -> Attributes:
     try:
         found = {"messaging.message.id": content.message_id, "messaging.message.conversation_id": content.header("correlation_id")}
     except MessageFormatError:

@@ -19,7 +19,7 @@ from weakref import WeakKeyDictionary, WeakSet
 from jmsclient.concurrency.queries import CachedQuery, start_query
 from jmsclient.errors import JmsClientError
 from jmsclient.events import emit
-from jmsclient.exporters.aggregation import AddedMetrics, ProcessMetrics
+from jmsclient.exporters.aggregation import MetricsAggregator, ProcessMetrics
 from jmsclient.supervisor.assignment import Assignment
 from jmsclient.supervisor.child import ChildProcess
 from jmsclient.supervisor.parent import Supervisor
@@ -53,7 +53,7 @@ class SupervisorHealthSource:
 
     def __init__(self, supervisor: Supervisor) -> None:
         self._supervisor = supervisor
-        self._combined_metrics = AddedMetrics()
+        self._combined_metrics = MetricsAggregator()
         self._unresponsive_since: WeakKeyDictionary[ChildProcess, float] = WeakKeyDictionary()
         self._reported: WeakSet[ChildProcess] = WeakSet()
         self._liveness = CachedQuery(self._query_liveness, max_age=CACHE_TTL)
@@ -98,7 +98,7 @@ class SupervisorHealthSource:
 
     def _query_metrics(self) -> str:
         responses = {number: ProcessMetrics(**response) for number, response in self._query_children("metrics").items()}
-        return self._combined_metrics.scraped(responses, restarts=sum(slot.restarts for slot in self._supervisor.slots)).decode()
+        return self._combined_metrics.aggregate(responses, restarts=sum(slot.restarts for slot in self._supervisor.slots)).decode()
 
     def _query_children(self, query: str) -> dict[int, dict[str, Any]]:
         """The answers that come in time, by the number of the process."""

@@ -10,7 +10,7 @@ from typing import Protocol
 
 from jmsclient.concurrency.queries import CachedQuery, await_result, start_query
 from jmsclient.errors import JmsClientError
-from jmsclient.exporters.scraping import scraped
+from jmsclient.exporters.scraping import render_metrics
 from jmsclient.transport.administration import DestinationStatistics
 from jmsclient.worker import Worker
 from jmsclient.worker.health import Health
@@ -71,7 +71,9 @@ class WorkerHealthSource:
         except (JmsClientError, TimeoutError):  # old numbers must not look like new ones
             depths = {}
         connected = self._health.connected
-        text = await await_result(start_query(partial(scraped, self._worker, connected=connected, depths=depths)), SCRAPE_TIMEOUT)
+        text = await await_result(
+            start_query(partial(render_metrics, self._worker, connected=connected, depths=depths)), SCRAPE_TIMEOUT
+        )
         return text.decode()
 
 

@@ -9,4 +9,4 @@ from jmsclient_amqp.transport import AmqpTransport
 def cut(transport: Transport) -> None:
     """Break the transport's socket without closing the AMQP connection."""
     assert isinstance(transport, AmqpTransport)
-    transport.context.loop.cut()
+    transport.context.loop.break_socket()

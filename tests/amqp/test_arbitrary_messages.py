@@ -6,7 +6,7 @@ import struct
 import pytest
 
 import jmsclient
-from jmsclient_amqp.primitives import NULL, binary, described, listed, long, mapped, symbol, text, timestamp, uint, ulong
+from jmsclient_amqp.primitives import NULL, binary, described, encode_list, encode_map, long, symbol, text, timestamp, uint, ulong
 from tests.support.amqp.peer import ATTACH, DISPOSITION, FALSE, TRANSFER, TRUE, attach
 
 MESSAGES = 200
@@ -30,9 +30,9 @@ SCALARS = [
 def value(rng, depth=0):
     match rng.randrange(12 if depth < 3 else 9):
         case 9:
-            return listed([value(rng, depth + 1) for _ in range(rng.randrange(3))])
+            return encode_list([value(rng, depth + 1) for _ in range(rng.randrange(3))])
         case 10:
-            return mapped([value(rng, depth + 1) for _ in range(2 * rng.randrange(3))])
+            return encode_map([value(rng, depth + 1) for _ in range(2 * rng.randrange(3))])
         case 11:
             return b"\0" + value(rng, depth + 1) + value(rng, depth + 1)
     return rng.choice(SCALARS) if rng.random() < 0.6 else text(rng.choice(TEXTS))
@@ -45,15 +45,15 @@ def message(rng, number):
         return value(rng) if rng.random() < oddness else encoded
 
     def entries(names, encode):
-        return mapped([part for name in rng.sample(names, rng.randrange(3)) for part in (usually(encode(name)), value(rng))])
+        return encode_map([part for name in rng.sample(names, rng.randrange(3)) for part in (usually(encode(name)), value(rng))])
 
     fields = [text(f"ID:{number}"), *[NULL] * 3, text(rng.choice(TEXTS)), NULL, text(rng.choice(CONTENT_TYPES)), *[NULL] * 6]
-    bodies = [(0x75, binary(rng.choice(TEXTS).encode())), (0x76, listed([value(rng)])), (0x77, value(rng))]
+    bodies = [(0x75, binary(rng.choice(TEXTS).encode())), (0x76, encode_list([value(rng)])), (0x77, value(rng))]
     sections = [
-        (0x70, listed([TRUE, usually(NULL), NULL, NULL, usually(NULL)])),
+        (0x70, encode_list([TRUE, usually(NULL), NULL, NULL, usually(NULL)])),
         (0x71, entries(ANNOTATIONS, symbol)),
         (0x72, entries(ANNOTATIONS, symbol)),
-        (0x73, listed([usually(field) for field in fields])),
+        (0x73, encode_list([usually(field) for field in fields])),
         (0x74, entries(NAMES, text)),
         rng.choice([*bodies, (0x77, entries(NAMES, text))]),
         (0x78, entries(NAMES, symbol)),
@@ -75,7 +75,9 @@ def refuse_senders(conversation, frame):
     if frame[2]:
         attach(conversation, frame)
     else:
-        conversation.detach(attach(conversation, frame, target=NULL), described(0x1D, listed([symbol("amqp:unauthorized-access")])))
+        conversation.detach(
+            attach(conversation, frame, target=NULL), described(0x1D, encode_list([symbol("amqp:unauthorized-access")]))
+        )
 
 
 SETUPS = {

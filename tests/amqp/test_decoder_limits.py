@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from jmsclient.errors import MessageFormatError
-from jmsclient_amqp.primitives import NULL, described, listed, long, mapped, read
+from jmsclient_amqp.primitives import NULL, described, encode_list, encode_map, long, read
 from tests.support.amqp.sections import content
 
 
@@ -16,8 +16,8 @@ def array(count, elements):
 
 PAIRS = {
     "array": lambda one: array(2, one + one[1:]),
-    "list": lambda one: listed([one, one]),
-    "map": lambda one: mapped([long(1), one, long(2), one]),
+    "list": lambda one: encode_list([one, one]),
+    "map": lambda one: encode_map([long(1), one, long(2), one]),
     "descriptor": lambda one: b"\x00" + one + one,
 }
 
@@ -32,7 +32,7 @@ def test_zero_width_elements_are_limited_for_the_whole_value(pair, constructor):
 
 def test_a_large_map_is_refused_only_if_its_keys_collide():
     def uuid_map(step):
-        return mapped([part for number in range(500) for part in (b"\x98" + (number * step).to_bytes(16, "big"), NULL)])
+        return encode_map([part for number in range(500) for part in (b"\x98" + (number * step).to_bytes(16, "big"), NULL)])
 
     assert len(read(uuid_map(1))[0]) == 500
     with pytest.raises(MessageFormatError, match="colliding keys"):

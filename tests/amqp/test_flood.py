@@ -12,7 +12,7 @@ import pytest
 import jmsclient
 from jmsclient import Connection, MessageConsumer
 from jmsclient.jms.receiving.browser_core import FIRST_PAGE_SIZE, MAX_PAGE_SIZE
-from jmsclient_amqp.engine.connection import INCOMING_FRAMES
+from jmsclient_amqp.engine.connection import INCOMING_WINDOW
 from jmsclient_amqp.primitives import NULL, binary, described, text, uint
 from tests.support.amqp.peer import BEGIN, FALSE, FLOW, TRANSFER, TRUE, Conversation, Frame, Link, Peer
 from tests.support.amqp.peer import answer as plain_answer
@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]  # the first test of a
 MIB = 1 << 20
 FRAME = 16384
 WINDOW_BYTES = 8 * MIB
-ON_ITS_WAY = INCOMING_FRAMES * FRAME
+ON_ITS_WAY = INCOMING_WINDOW * FRAME
 BOUND = 2 * WINDOW_BYTES + ON_ITS_WAY
 TAKEN = "?readAheadAllowed=yes"
 

@@ -16,7 +16,7 @@ pytestmark = GUARDED
 
 def sending_link(peer: Peer) -> Link:
     found: Link = peer.last.wait_for(
-        lambda: next((link for link in peer.last.links.values() if not link.receives), None), "no sender was attached"
+        lambda: next((link for link in peer.last.links.values() if not link.is_receiver), None), "no sender was attached"
     )
     return found
 

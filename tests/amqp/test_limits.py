@@ -33,7 +33,7 @@ def single(peer: Peer, request: pytest.FixtureRequest, monkeypatch: pytest.Monke
         peer.parameters = f"?provider={request.param}"
     peer.on[BEGIN] = begin
     monkeypatch.setattr(
-        "jmsclient_amqp.connection.engine_sessions.PATIENCE", 0.05
+        "jmsclient_amqp.connection.engine_sessions.ECHO_TIMEOUT", 0.05
     )  # this peer never tells the state of its session
     return peer
 

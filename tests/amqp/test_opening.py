@@ -12,7 +12,7 @@ import pytest
 
 import jmsclient
 from jmsclient.errors import ConfigurationError, ConnectionLostError, JmsClientError
-from jmsclient_amqp.primitives import described, listed, symbol, text
+from jmsclient_amqp.primitives import described, encode_list, symbol, text
 from tests.support.amqp.peer import CLOSE, OPEN, SASL, Conversation, Frame, Peer
 from tests.support.waiting import TIMEOUT
 
@@ -37,7 +37,7 @@ def test_a_connection_that_is_closed_instead_of_opened(
 ) -> None:
     def close(conversation: Conversation, frame: Frame) -> None:
         conversation.send(0, OPEN, text("peer"))
-        conversation.send(0, CLOSE, described(0x1D, listed([symbol(name), text("because")])))
+        conversation.send(0, CLOSE, described(0x1D, encode_list([symbol(name), text("because")])))
 
     peer.on[OPEN] = close
     error = refused(peer.url, client_id=client_id)

@@ -18,11 +18,11 @@ from jmsclient_amqp.primitives import (
     Symbol,
     binary,
     described,
-    listed,
+    encode_list,
+    encode_map,
+    encode_simple,
     long,
-    mapped,
     read,
-    simple,
     skip,
     symbol,
     symbols,
@@ -85,7 +85,7 @@ def test_an_array_is_a_list() -> None:
 
 
 def test_a_described_value_keeps_its_descriptor() -> None:
-    raw = described(0x24, listed([]))
+    raw = described(0x24, encode_list([]))
     assert read(raw) == (Described(0x24, []), len(raw))
     assert skip(raw, 0) == len(raw)
 
@@ -112,7 +112,7 @@ def test_both_widths_of_text_bytes_and_symbols(length: int) -> None:
     ],
 )  # fmt: skip
 def test_a_number_keeps_its_width(value: Any, data: str) -> None:
-    raw = simple(value)
+    raw = encode_simple(value)
     assert raw == bytes.fromhex(data)
     assert repr(read(raw)[0]) == repr(value)
 
@@ -133,14 +133,14 @@ simple_values = st.one_of(
 
 @given(st.lists(simple_values, max_size=300))
 def test_lists_come_back(values: list[Any]) -> None:
-    raw = listed([simple(value) for value in values])
+    raw = encode_list([encode_simple(value) for value in values])
     assert read(raw) == (values, len(raw))
     assert skip(raw, 0) == len(raw)
 
 
 @given(st.dictionaries(st.text(st.characters(exclude_categories=["Cs"])), simple_values))
 def test_maps_come_back(values: dict[str, Any]) -> None:
-    raw = mapped([part for name, value in values.items() for part in (text(name), simple(value))])
+    raw = encode_map([part for name, value in values.items() for part in (text(name), encode_simple(value))])
     assert read(raw) == (values, len(raw))
 
 
@@ -155,7 +155,7 @@ def test_no_bytes_do_more_than_raise(raw: bytes) -> None:
 
 @given(st.integers(0, 40), st.data())
 def test_what_is_cut_short_is_refused(cut: int, data: st.DataObject) -> None:
-    raw = listed([text("abc"), long(1 << 40), binary(b"xyz"), mapped([text("k"), timestamp(5)])])
+    raw = encode_list([text("abc"), long(1 << 40), binary(b"xyz"), encode_map([text("k"), timestamp(5)])])
     with pytest.raises(MessageFormatError):
         read(raw[: min(cut, len(raw) - 1)])
 
@@ -185,4 +185,4 @@ def test_hostile_bytes_are_refused(raw: bytes) -> None:
 def test_what_amqp_cannot_carry_is_refused() -> None:
     for value in (1 << 63, object(), "\ud800"):
         with pytest.raises(MessageFormatError):
-            simple(value)
+            encode_simple(value)

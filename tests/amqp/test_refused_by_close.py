@@ -19,7 +19,7 @@ import jmsclient
 from jmsclient import Connection, events
 from jmsclient.errors import ConnectionLostError, IllegalStateError, InvalidDestinationError, JmsClientError
 from jmsclient.transport.openings import OpeningLostError, ended_link
-from jmsclient_amqp.primitives import described, listed, symbol, text
+from jmsclient_amqp.primitives import described, encode_list, symbol, text
 from tests.support.amqp.peer import ATTACH, CLOSE, Conversation, Frame, Peer, answer, attach
 from tests.support.amqp.transport import Client
 from tests.support.waiting import TIMEOUT, wait_until
@@ -29,7 +29,7 @@ FAST = "initial_reconnect_delay=0.01&max_reconnect_delay=0.05"
 
 
 def error(name: str) -> bytes:
-    return described(0x1D, listed([symbol(name), text("no such thing here")]))
+    return described(0x1D, encode_list([symbol(name), text("no such thing here")]))
 
 
 def address(frame: Frame) -> str:

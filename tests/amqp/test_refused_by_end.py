@@ -12,7 +12,7 @@ import pytest
 from jmsclient.destination import Queue, Topic
 from jmsclient.errors import ConfigurationError, ConnectionLostError, InvalidDestinationError, SendError
 from jmsclient.message import MessageKind, PlainContent
-from jmsclient_amqp.primitives import described, listed, symbol, text
+from jmsclient_amqp.primitives import described, encode_list, symbol, text
 from tests.support.amqp.peer import ATTACH, BEGIN, END, TRANSFER, Conversation, Frame, Peer, attach
 from tests.support.amqp.transport import Client, wait_for
 from tests.support.waiting import TIMEOUT
@@ -30,7 +30,7 @@ def refusing(name: str, *unwanted: str) -> Callable[[Conversation, Frame], None]
 
     def answer(conversation: Conversation, frame: Frame) -> None:
         if address(frame) in unwanted:
-            conversation.end(frame.channel, described(0x1D, listed([symbol(name), text("inequivalent arg")])))
+            conversation.end(frame.channel, described(0x1D, encode_list([symbol(name), text("inequivalent arg")])))
         else:
             attach(conversation, frame)
 
@@ -90,7 +90,7 @@ def test_a_refused_message_fails_alone(peer: Peer, client: Client) -> None:
     receiver, sink = client.receive(destination=Queue("third"))
     sender = client.session.open_sender(Queue("q"), client.deadline())
     peer.on[TRANSFER] = lambda conversation, frame: conversation.end(
-        frame.channel, described(0x1D, listed([symbol("amqp:unauthorized-access"), text("not you")]))
+        frame.channel, described(0x1D, encode_list([symbol("amqp:unauthorized-access"), text("not you")]))
     )
     for number in range(3):
         content = PlainContent(kind=MessageKind.TEXT, body="x", message_id=f"ID:{number}")
@@ -109,7 +109,7 @@ def test_a_session_that_is_ended_without_a_sender_is_not_begun_again(peer: Peer,
     """It would go on for ever, where the broker allows none."""
     client.receive()
     peer.last.end(
-        peer.last.heard(BEGIN)[1].channel, described(0x1D, listed([symbol("amqp:resource-limit-exceeded"), text("none")]))
+        peer.last.heard(BEGIN)[1].channel, described(0x1D, encode_list([symbol("amqp:resource-limit-exceeded"), text("none")]))
     )
     peer.last.wait_for(lambda: len(peer.last.heard(END)) > 1, "the end was not answered")
     with pytest.raises(ConnectionLostError, match="none"):

@@ -133,4 +133,4 @@ def test_addresses_are_the_brokers_own(connection: Connection, queue: Queue) -> 
     assert (message.destination, message.reply_to) == (queue, Queue("live.back"))
     product: Any = connection._core.transport.present.context.product  # type: ignore[attr-defined]
     prefix = {"rabbitmq": "/queue/", "rabbitmq-4": "/queues/"}.get(product.provider, "")
-    assert product.naming.address(queue) == prefix + queue.name
+    assert product.address_format.address(queue) == prefix + queue.name

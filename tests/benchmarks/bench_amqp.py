@@ -19,10 +19,10 @@ from bench_pairs import Ratio, Size, on_a_thread, with_peers
 
 import jmsclient
 from jmsclient_amqp.codec.content import AmqpContent
-from jmsclient_amqp.codec.header import Headers
+from jmsclient_amqp.codec.header import HeaderCache
 from jmsclient_amqp.codec.sections import scan
-from jmsclient_amqp.connection.connector import reach
-from jmsclient_amqp.connection.settings import settings_of
+from jmsclient_amqp.connection.connector import open_socket
+from jmsclient_amqp.connection.settings import parse_endpoint
 from jmsclient_amqp.engine.connection import Engine
 from jmsclient_amqp.engine.delivery_states import ACCEPT
 from jmsclient_amqp.engine.performatives import Source, Target
@@ -81,15 +81,15 @@ def bare(bytes_: int) -> Callable[[Size], float]:
     """The engine, a blocking socket, and the same decoding: nothing that a client needs besides."""
 
     def measured(size: Size) -> float:
-        settings = settings_of(jmsclient.transport.registry.parse_url(firehose(bytes_)))
+        settings = parse_endpoint(jmsclient.transport.registry.parse_url(firehose(bytes_)))
         clock = jmsclient.clock.SYSTEM_CLOCK
-        connection, _ = reach(settings, clock, None)
+        connection, _ = open_socket(settings, clock, None)
         connection.settimeout(None)
         engine = Engine(container="bare")
         engine.open()
         link = engine.session().receiver("bare", Source("firehose"), Target("bare"))
         link.grant(WINDOW)
-        headers = Headers()
+        headers = HeaderCache()
 
         def write() -> None:
             while (data := engine.pending()) is not None:
@@ -103,7 +103,7 @@ def bare(bytes_: int) -> Callable[[Size], float]:
                 for first, messages, _ in link.take().runs:
                     for raw in messages:
                         at = scan(raw)
-                        content = AmqpContent(raw, at, headers.of(raw, at.header), GENERIC, False, None)
+                        content = AmqpContent(raw, at, headers.header_at(raw, at.header), GENERIC, False, None)
                         content.message_id  # noqa: B018
                         content.body()
                     found += len(messages)

@@ -17,8 +17,8 @@ from typing import Any
 
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient_amqp.codec.encoding import encode
-from jmsclient_amqp.primitives import NULL, binary, described, listed, mapped, read, symbol, symbols, text, uint
-from jmsclient_amqp.products.addresses import Naming
+from jmsclient_amqp.primitives import NULL, binary, described, encode_list, encode_map, read, symbol, symbols, text, uint
+from jmsclient_amqp.products.addresses import AddressFormat
 
 OPEN, BEGIN, ATTACH, FLOW, _, _, DETACH, END, CLOSE = range(0x10, 0x19)
 SASL = b"AMQP\x03\x01\x00\x00"
@@ -39,7 +39,7 @@ def message(size: int) -> tuple[bytes, int]:
         timestamp=1_700_000_000.0,
         properties={"kind": "order", "n": 7},
     )
-    raw = encode(content, "firehose", Naming())
+    raw = encode(content, "firehose", AddressFormat())
     return raw, raw.index(b"0" * ID_DIGITS)
 
 
@@ -60,7 +60,7 @@ class Link:
 
     def make(self, raw: bytes, digits: int) -> None:
         settled = b"\x41" if self.settled else b"\x42"
-        fields = listed([uint(self.handle), b"\x70\0\0\0\0", binary(b"\0\0\0\0"), b"\x43", settled])
+        fields = encode_list([uint(self.handle), b"\x70\0\0\0\0", binary(b"\0\0\0\0"), b"\x43", settled])
         start = described(0x14, fields)
         one = frame(0, self.channel, start + raw)
         identity = len(one) - len(raw) - len(fields) + fields.index(b"\x70") + 1
@@ -115,9 +115,9 @@ class Conversation:
 
     def _shake_hands(self) -> None:
         if self._take(8) == SASL:
-            self._connection.sendall(SASL + frame(1, 0, described(0x40, listed([symbols(["ANONYMOUS"])]))))
+            self._connection.sendall(SASL + frame(1, 0, described(0x40, encode_list([symbols(["ANONYMOUS"])]))))
             self._take(struct.unpack(">I", self._take(4))[0] - 4)
-            self._connection.sendall(frame(1, 0, described(0x44, listed([b"\x50\x00"]))))
+            self._connection.sendall(frame(1, 0, described(0x44, encode_list([b"\x50\x00"]))))
             self._take(8)
         self._connection.sendall(AMQP)
 
@@ -145,11 +145,11 @@ class Conversation:
         return True
 
     def _send(self, channel: int, code: int, *fields: bytes) -> None:
-        self._connection.sendall(frame(0, channel, described(code, listed(list(fields)))))
+        self._connection.sendall(frame(0, channel, described(code, encode_list(list(fields)))))
 
     def _answer(self, channel: int, code: int, fields: list[Any]) -> None:
         if code == OPEN:
-            product = mapped([symbol("product"), text("apache-activemq-artemis"), symbol("version"), text("0")])
+            product = encode_map([symbol("product"), text("apache-activemq-artemis"), symbol("version"), text("0")])
             self._send(0, OPEN, text("firehose"), NULL, uint(65536), b"\x60\x00\xff", NULL, NULL, NULL, NULL, NULL, product)
         elif code == BEGIN:
             self._send(channel, BEGIN, b"\x60" + channel.to_bytes(2, "big"), uint(0), WINDOW, WINDOW, uint(255))
@@ -157,7 +157,7 @@ class Conversation:
             link = Link(channel, fields[1], 0, fields[3] == 1)
             link.make(self._raw, self._digits)
             self._links[channel, fields[1]] = link
-            source, target = described(0x28, listed([text("firehose")])), described(0x29, listed([text("client")]))
+            source, target = described(0x28, encode_list([text("firehose")])), described(0x29, encode_list([text("client")]))
             mode = bytes((0x50, fields[3] or 0))
             self._send(
                 channel, ATTACH, text(fields[0]), uint(fields[1]), b"\x42", mode, b"\x50\x00", source, target, NULL, NULL, b"\x43"

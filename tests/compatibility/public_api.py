@@ -178,15 +178,17 @@ def configuration():
     from jmsclient.settings import CONFIG_VARIABLE, VARIABLES
     from jmsclient.transport.capabilities import Capabilities
     from jmsclient.transport.failover import NAMES
-    from jmsclient_amqp.connection.settings import _KNOWN
-    from jmsclient_amqp.products.measured import HABITS, document_of
+    from jmsclient_amqp.connection.settings import _PARAMETERS
+    from jmsclient_amqp.products.measured import QUIRKS, build_document
     from jmsclient_embedded.parameters import ALLOWED
 
     yield from (f"setting {name}" for name in VARIABLES)
     yield from (f"variable {name}" for name in (*VARIABLES.values(), CONFIG_VARIABLE))
-    for scheme, names in {"destination": _PROPERTIES, "failover": NAMES, "amqp": _KNOWN, "embedded": ALLOWED}.items():
+    for scheme, names in {"destination": _PROPERTIES, "failover": NAMES, "amqp": _PARAMETERS, "embedded": ALLOWED}.items():
         yield from (f"url-parameter {scheme} {name}" for name in names)
-    for section, values in document_of(Mock(), {}, dict.fromkeys([*inspect.signature(Capabilities).parameters, *HABITS])).items():
+    for section, values in build_document(
+        Mock(), {}, dict.fromkeys([*inspect.signature(Capabilities).parameters, *QUIRKS])
+    ).items():
         yield f"capabilities-file {section}"
         if isinstance(values, dict):
             yield from (f"capabilities-file {section}.{name}" for name in values)

@@ -10,7 +10,7 @@ import pytest
 
 from jmsclient.transport.contract import Peer
 from jmsclient.transport.probe import Finding
-from jmsclient_amqp.products.profiles import capabilities_of, product_of
+from jmsclient_amqp.products.profiles import effective_capabilities, select_profile
 from tests.support.docs import ROOT
 
 OFFERS = {
@@ -44,8 +44,8 @@ def test_the_library_takes_for_granted_what_was_measured(name: str) -> None:
     """Or less, where some tries cannot show that something never happens."""
     document: dict[str, Any] = MADE.found(name)
     offered = frozenset(OFFERS[name])
-    product = product_of(Peer(**document["broker"]), None, offered)
-    capabilities = capabilities_of(product, offered)
+    product = select_profile(Peer(**document["broker"]), None, offered)
+    capabilities = effective_capabilities(product, offered)
     for finding, measured in document["found"].items():
         holder = capabilities if hasattr(capabilities, finding) else product
         assumed = getattr(holder, finding, True)

@@ -13,7 +13,7 @@ from jmsclient.cli.logs import LineFormatter
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.exporters import gauges
 from jmsclient.exporters.opentelemetry import OpenTelemetryExporter
-from jmsclient.exporters.scraping import scraped
+from jmsclient.exporters.scraping import render_metrics
 from jmsclient.history.registry import open_history
 from jmsclient.instrumentation import instruments
 from jmsclient.testing import Jms, TestBroker
@@ -23,7 +23,7 @@ RULES = Path(__file__).parents[2] / "examples/containers/alerts.yml"
 
 
 def scrape(worker):
-    text = scraped(worker, connected=True, depths={}).decode()
+    text = render_metrics(worker, connected=True, depths={}).decode()
     return {name: float(value) for name, value in re.findall(r"(?m)^jmsclient_(\w+)\S* (\S+)$", text)}
 
 

@@ -104,7 +104,7 @@ def test_whoever_emits_waits_for_nobody(journal: Journal, path: Path, monkeypatc
         write(batch)
 
     monkeypatch.setattr(journal, "_write", slowly)
-    monkeypatch.setattr(journal_module, "MOST_WAITING", 50)
+    monkeypatch.setattr(journal_module, "MAX_PENDING_EVENTS", 50)
     emit("trigger", "first", "")
     assert writing.wait(30)
     for number in range(200):

@@ -6,7 +6,7 @@ import threading
 import pytest
 
 from jmsclient import HistoryUnavailableError, Queue, Worker
-from jmsclient.exporters.scraping import scraped
+from jmsclient.exporters.scraping import render_metrics
 from jmsclient.history import open_history
 from jmsclient.history.commands import Complete
 from jmsclient.outbox import relay
@@ -34,7 +34,7 @@ def worker(url, outbox):
 
 def gauge(worker, name):
     """The largest value of a metric, or None if it is absent."""
-    text = scraped(worker, connected=True, depths={}).decode()
+    text = render_metrics(worker, connected=True, depths={}).decode()
     return max(map(float, re.findall(rf"(?m)^jmsclient_{name}\S* (\S+)$", text)), default=None)
 
 

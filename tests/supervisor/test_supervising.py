@@ -11,7 +11,7 @@ import pytest
 
 from jmsclient import Worker, WorkerOptions
 from jmsclient.errors import ConfigurationError, StoreError
-from jmsclient.exporters.aggregation import AddedMetrics, ProcessMetrics
+from jmsclient.exporters.aggregation import MetricsAggregator, ProcessMetrics
 from jmsclient.supervisor.assignment import Assignment
 from jmsclient.supervisor.child import ChildCommand
 from jmsclient.supervisor.control import forward_to_children
@@ -109,7 +109,7 @@ def test_a_silent_child_is_not_passed_over(monkeypatch: pytest.MonkeyPatch) -> N
     ],
 )
 def test_metrics_while_a_child_dies_and_is_replaced(kind: str, sample: str, expected: list[int]) -> None:
-    added, found = AddedMetrics(), []
+    added, found = MetricsAggregator(), []
     for scrape in ({1: (101, 3), 2: (102, 5)}, {1: (101, 4)}, {1: (101, 4), 2: (103, 2)}):
         answers = {number: ProcessMetrics(pid, f"# TYPE {kind}\n{sample} {value}\n") for number, (pid, value) in scrape.items()}
         lines = added.scraped(answers, restarts=0).decode().splitlines()

@@ -11,7 +11,7 @@ from jmsclient.errors import JmsClientError
 from jmsclient.history import SqlHistory, open_history
 from jmsclient.transport.redaction import redact
 from jmsclient.transport.registry import parse_places
-from jmsclient_amqp.connection.settings import settings_of
+from jmsclient_amqp.connection.settings import parse_endpoint
 
 SECRETS = ["hush", *(f"hush{mark}hush" for mark in [*"@/?#&;,:=% )[\n", "://", "?x=", "&x="])]
 FORMATS = [
@@ -45,7 +45,7 @@ def output_of(call, *arguments):
 
 def describe_broker(url):
     places = parse_places(url)
-    return str(places), places, [output_of(settings_of, one) for one in places.endpoints if one.scheme.startswith("amqp")]
+    return str(places), places, [output_of(parse_endpoint, one) for one in places.endpoints if one.scheme.startswith("amqp")]
 
 
 def describe_history(url):

@@ -7,7 +7,7 @@ from jmsclient.errors import ConfigurationError
 from jmsclient.history.registry import open_history
 from jmsclient.transport.redaction import redact
 from jmsclient.transport.registry import find_backend, parse_places, parse_url
-from jmsclient_amqp.connection.settings import settings_of
+from jmsclient_amqp.connection.settings import parse_endpoint
 
 KEY = "SharedAccessKeyName=Root;SharedAccessKey=a+b/c="
 
@@ -26,7 +26,7 @@ KEY = "SharedAccessKeyName=Root;SharedAccessKey=a+b/c="
     ],
 )
 def test_accepted_forms(url, expected):
-    settings = settings_of(parse_url(url))
+    settings = parse_endpoint(parse_url(url))
     assert {name: getattr(settings, name) for name in expected} == expected
 
 

@@ -27,7 +27,7 @@ class DeadLetterRoutes:
         """
         product, queues = self._context.product, self._context.queues
         if isinstance(queues, DeclaredQueues):
-            return self._on_rabbitmq(queues, unquote(address.removeprefix(product.naming.queue_prefix)))
+            return self._on_rabbitmq(queues, unquote(address.removeprefix(product.address_format.queue_prefix)))
         match product.provider:
             case "artemis":
                 return self._on_artemis(spec)

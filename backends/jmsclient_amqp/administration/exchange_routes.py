@@ -8,11 +8,11 @@ from jmsclient.destination import Destination, Queue
 from jmsclient.errors import InvalidDestinationError
 from jmsclient.message import Content
 from jmsclient_amqp.links.rabbitmq.declared_queues import DeclaredQueues, queue_path
-from jmsclient_amqp.products.addresses import DEAD_LETTER_EXCHANGE, Naming
+from jmsclient_amqp.products.addresses import DEAD_LETTER_EXCHANGE, AddressFormat
 
 
 def exchange_route(
-    queues: DeclaredQueues, naming: Naming, destination: Destination, messages: Sequence[Content], deadline: float | None
+    queues: DeclaredQueues, naming: AddressFormat, destination: Destination, messages: Sequence[Content], deadline: float | None
 ) -> Destination:
     """Resolve `/dlx/QUEUE`, and complete an exchange without a routing key with the messages' own key, as the broker would.
 

@@ -19,7 +19,7 @@ from jmsclient_amqp.engine.receiving import ReceivingLink
 from jmsclient_amqp.engine.session import Session
 from jmsclient_amqp.links.request_channel import ChannelLinks, RequestChannel
 from jmsclient_amqp.links.termini import sender_source
-from jmsclient_amqp.primitives import NULL, described, listed, read, text
+from jmsclient_amqp.primitives import NULL, described, encode_list, read, text
 
 REQUEST_TIMEOUT: Final = 30.0
 """Seconds that an answer may take."""
@@ -71,7 +71,7 @@ class ManagementNode(RequestChannel[Request, Response]):
         deadline = context.clock.deadline(max(request.timeout for request in requests))
         futures: list[SignalSafeFuture[Response]] = [SignalSafeFuture(context.clock) for _ in requests]
         for future, request in zip(futures, requests, strict=True):
-            context.loop.tell(self.submit, future, request)
+            context.loop.post(self.submit, future, request)
         if context.dead:
             for future in futures:
                 future.fail(context.lost_error())
@@ -110,6 +110,6 @@ class ManagementNode(RequestChannel[Request, Response]):
 
 
 def _encode_request(name: str, reply_to: str, request: Request) -> bytes:
-    properties = listed([text(name), NULL, NULL, NULL, text(reply_to)])
+    properties = encode_list([text(name), NULL, NULL, NULL, text(reply_to)])
     application = encode(dict(request.properties))
     return described(PROPERTIES, properties) + described(APPLICATION, application) + described(VALUE, encode(request.body))

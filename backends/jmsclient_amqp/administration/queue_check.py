@@ -22,7 +22,7 @@ from jmsclient_amqp.administration.exchange_routes import exchange_route
 from jmsclient_amqp.connection.context import AmqpContext
 from jmsclient_amqp.engine.performatives import Target
 from jmsclient_amqp.links.rabbitmq.declared_queues import DeclaredQueues
-from jmsclient_amqp.products.profiles import Product
+from jmsclient_amqp.products.profiles import ProductProfile
 from jmsclient_amqp.session import AmqpSession
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ class QueueCheck:
         product = self._context.product
         _check_name(product, destination)
         if isinstance(queues := self._context.queues, DeclaredQueues):
-            return exchange_route(queues, product.naming, destination, messages, deadline)
+            return exchange_route(queues, product.address_format, destination, messages, deadline)
         if product.provider == "artemis" and self._may_list and (route := self._listed_route(destination, messages)):
             return route
         if product.queue_check is not None:
@@ -82,9 +82,9 @@ class QueueCheck:
                 session.close(deadline)
 
 
-def _check_name(product: Product, destination: Destination) -> None:
+def _check_name(product: ProductProfile, destination: Destination) -> None:
     """Raise NotAQueueError if the broker reads this queue name as topics, or as an exchange that confirms unrouted messages."""
-    naming = product.naming
+    naming = product.address_format
     if naming.exchange(destination) and not product.releases_unheard:
         raise NotAQueueError.of(destination)
     if naming.topic_prefix and all(part.strip().startswith(naming.topic_prefix) for part in naming.address(destination).split(",")):

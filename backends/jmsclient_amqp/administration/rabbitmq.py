@@ -50,7 +50,7 @@ class RabbitMQAdministration(PartialAdministration):
     def __init__(self, context: AmqpContext, browser: Browser) -> None:
         assert isinstance(context.queues, DeclaredQueues), "a product that declares its queues"
         self._queues = context.queues
-        self._naming = context.product.naming
+        self._naming = context.product.address_format
         self._clock = context.clock
         self._forwarder = Forwarder(browser.open_session, context.clock)
 

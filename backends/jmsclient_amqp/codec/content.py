@@ -26,7 +26,7 @@ from jmsclient_amqp.codec.sections import DATA, SEQUENCE, VALUE, Sections
 from jmsclient_amqp.codec.values import as_annotation, as_element, as_property, read_each, split_list, split_map
 from jmsclient_amqp.primitives import ElementBudget, Unsigned, read, skip
 from jmsclient_amqp.products.addresses import QUEUE, TOPIC
-from jmsclient_amqp.products.profiles import Product
+from jmsclient_amqp.products.profiles import ProductProfile
 
 KIND: Final = "x-opt-jms-msg-type"
 DESTINATION: Final = "x-opt-jms-dest"
@@ -37,7 +37,7 @@ BASIC_TYPE: Final = "x-basic-type"
 """RabbitMQ's annotation for the `type` of AMQP 0-9-1."""
 ENCODED_TEXT: Final = "x-opt-jmsclient-text"
 """Marks text that is compressed or not UTF-8. It is declared as BYTES, because JMS clients could not read it as TEXT."""
-SERIALIZED: Final = "application/x-java-serialized-object"
+JAVA_SERIALIZED: Final = "application/x-java-serialized-object"
 
 _KINDS = {
     0: MessageKind.MESSAGE,
@@ -49,22 +49,27 @@ _KINDS = {
 }
 _TEXT, _BYTES = MessageKind.TEXT, MessageKind.BYTES  # a global is faster than an attribute of an enum
 _BINARY_KINDS = (MessageKind.BYTES, MessageKind.OBJECT)
-_OBJECTS = (SERIALIZED, "application/x-python-serialize", "application/x-python-pickle", "application/python-pickle")
-_STRINGS = {0xA1: 2, 0xB1: 5}
+_OBJECT_CONTENT_TYPES = (
+    JAVA_SERIALIZED,
+    "application/x-python-serialize",
+    "application/x-python-pickle",
+    "application/python-pickle",
+)
+_STRING_OFFSETS = {0xA1: 2, 0xB1: 5}
 """Where the text begins in a string of either width."""
-_TEXTS = ("application/json", "application/xml", "application/javascript", "application/ecmascript")
+_TEXT_CONTENT_TYPES = ("application/json", "application/xml", "application/javascript", "application/ecmascript")
 _find_utf8_headers = re.compile(rb"\xa3(?:\x0atext/plain|\x10application/json)\x40").search
 """Finds a common content type followed by a null content encoding, without decoding the fields."""
-_MAY_NAME_ENCODING = frozenset((BOM, "<", "\0"))
+_ENCODING_MARKERS = frozenset((BOM, "<", "\0"))
 """How text begins that has a byte order mark or an XML declaration, if it is read as UTF-8."""
-_SIZE_MARK = b"_LARGE_SIZE"
+_SIZE_PROPERTY_SUFFIX = b"_LARGE_SIZE"
 """The end of both `LARGE_SIZE` and `FULL_SIZE`."""
-_LARGEST_TIME = 1 << 62
+_MAX_MILLISECONDS = 1 << 62
 """Milliseconds. A larger value could overflow an AMQP timestamp when the message is copied."""
 _ID, _USER, _TO, _SUBJECT, _REPLY_TO, _CORRELATION, _CONTENT_TYPE, _ENCODING, _EXPIRY, _CREATED, _GROUP, _GROUP_SEQUENCE = range(12)
 
 
-def _short_strings(raw: bytes, at: int) -> dict[str, PropertyValue] | None:
+def _read_short_string_map(raw: bytes, at: int) -> dict[str, PropertyValue] | None:
     """Decode a small map of strings, or return None for any other. A trigger reads the properties of every message."""
     if not at or raw[at] != 0xC1:
         return None
@@ -109,7 +114,7 @@ class AmqpContent(Content):
     )
 
     def __init__(
-        self, raw: bytes, sections: Sections, header: Header, product: Product, topic: bool, expires_at: float | None
+        self, raw: bytes, sections: Sections, header: Header, product: ProductProfile, topic: bool, expires_at: float | None
     ) -> None:
         self._raw = raw
         self.sections = sections
@@ -217,7 +222,7 @@ class AmqpContent(Content):
             return None
         kind = self.annotations().get(annotation)
         try:
-            return self._product.naming.uri(address, kind if isinstance(kind, int) else TOPIC if self._topic else QUEUE)
+            return self._product.address_format.uri(address, kind if isinstance(kind, int) else TOPIC if self._topic else QUEUE)
         except InvalidDestinationError:  # blank, or with a control character: like an empty address, it names no destination
             return None
 
@@ -238,10 +243,10 @@ class AmqpContent(Content):
     def annotations(self) -> dict[Any, Any]:
         """The message annotations by symbol."""
         if self._annotations is None:
-            self._annotations = self._map(self.sections.annotations)
+            self._annotations = self._read_map(self.sections.annotations)
         return self._annotations
 
-    def _map(self, at: int) -> dict[Any, Any]:
+    def _read_map(self, at: int) -> dict[Any, Any]:
         try:
             value = read(self._raw, at)[0] if at else {}
         except MessageFormatError:  # one invalid entry must not hide the others
@@ -256,7 +261,9 @@ class AmqpContent(Content):
     def properties(self) -> Mapping[str, PropertyValue]:
         if self._properties is None:
             raw, at = self._raw, self.sections.application
-            properties = _short_strings(raw, at) or {str(name): as_property(value) for name, value in self._map(at).items()}
+            properties = _read_short_string_map(raw, at) or {
+                str(name): as_property(value) for name, value in self._read_map(at).items()
+            }
             if _lacks_user_and_group(raw, self.sections.properties):
                 self._properties = properties
                 return properties
@@ -278,7 +285,9 @@ class AmqpContent(Content):
             at, raw = self.sections.annotations, self._raw
             said = None
             if at:
-                said = _said(raw[at : at + 2 + raw[at + 1]]) if raw[at] == 0xC1 else _said(raw[at : skip(raw, at)])
+                said = (
+                    _annotated_kind(raw[at : at + 2 + raw[at + 1]]) if raw[at] == 0xC1 else _annotated_kind(raw[at : skip(raw, at)])
+                )
             self._kind = said or self._kind_by_section()
         return self._kind
 
@@ -312,32 +321,32 @@ class AmqpContent(Content):
         if section == DATA:
             stop = at + size
             is_one_short_section = raw[at] == 0xA0 and raw[at + 1] == size - 2
-            data = raw[at + 2 : stop] if is_one_short_section else self._data(at, stop)
+            data = raw[at + 2 : stop] if is_one_short_section else self._read_data(at, stop)
             if kind is _TEXT and fields and _find_utf8_headers(raw, fields, application or at):  # the hot path on RabbitMQ
                 try:
                     text = data.decode()
                 except UnicodeDecodeError:
-                    return self._decoded(data)  # UTF-16 with a byte order mark, or an error
-                if text[:1] not in _MAY_NAME_ENCODING or KIND in self.annotations():  # from a JMS client, the mark is text
+                    return self._decode_text(data)  # UTF-16 with a byte order mark, or an error
+                if text[:1] not in _ENCODING_MARKERS or KIND in self.annotations():  # from a JMS client, the mark is text
                     return text
-            elif application and kind is _BYTES and raw.find(_SIZE_MARK, application, at) > 0:
-                return self._whole(data)
+            elif application and kind is _BYTES and raw.find(_SIZE_PROPERTY_SUFFIX, application, at) > 0:
+                return self._verify_size(data)
             return self._from_data(kind, data)
         if section == SEQUENCE:
-            return self._checked(kind, self._sequence(at))
-        if kind is _TEXT and raw[at] in _STRINGS:
+            return self._convert_body(kind, self._read_sequence(at))
+        if kind is _TEXT and raw[at] in _STRING_OFFSETS:
             try:
-                return str(raw[at + _STRINGS[raw[at]] : at + size], "utf-8")
+                return str(raw[at + _STRING_OFFSETS[raw[at]] : at + size], "utf-8")
             except UnicodeDecodeError:
                 pass  # said below, as for any string
         value = read(raw, at)[0]
         if kind is MessageKind.OBJECT and not isinstance(value, bytes):
             return raw[at : at + size]
         if kind is MessageKind.TEXT and isinstance(value, bytes):
-            return self._decoded(value)
-        return self._checked(kind, value)
+            return self._decode_text(value)
+        return self._convert_body(kind, value)
 
-    def _whole(self, data: bytes) -> bytes:
+    def _verify_size(self, data: bytes) -> bytes:
         """Check bytes against the size that Artemis recorded. It cuts or pads a compressed BytesMessage to its compressed size."""
         properties = self.properties()
         size = properties.get(LARGE_SIZE, properties.get(FULL_SIZE))
@@ -350,7 +359,7 @@ class AmqpContent(Content):
             )
         return data[:size] if properties.get(LARGE_COMPRESSED) and size > 0 else data
 
-    def _data(self, at: int, stop: int) -> bytes:
+    def _read_data(self, at: int, stop: int) -> bytes:
         """The bytes of all data sections, in order."""
         raw = self._raw
         if raw[at] == 0xB0 and at + 5 + int.from_bytes(raw[at + 1 : at + 5], "big") == stop:
@@ -365,7 +374,7 @@ class AmqpContent(Content):
                 _, at = read(raw, at + 1)  # the descriptor of the next one
         return b"".join(parts)
 
-    def _sequence(self, at: int) -> list[Any]:
+    def _read_sequence(self, at: int) -> list[Any]:
         elements: list[Any] = []
         budget = ElementBudget()
         stop = at + self.sections.size
@@ -382,16 +391,16 @@ class AmqpContent(Content):
         if kind in _BINARY_KINDS:
             return data
         if kind is _TEXT:
-            return self._decoded(data)
+            return self._decode_text(data)
         if kind is MessageKind.MESSAGE and not data:  # what one broker makes of a message without a body
             return None
         raise MessageFormatError(f"a {kind.name} message whose body is bytes")
 
-    def _decoded(self, data: bytes) -> str:
+    def _decode_text(self, data: bytes) -> str:
         default = "utf-8" if KIND in self.annotations() else ""  # a JMS client encodes a string, whatever that declares
         return decode_text(data, _text(self._field(_CONTENT_TYPE)), _text(self._field(_ENCODING)), default=default)
 
-    def _checked(self, kind: MessageKind, value: Any) -> Body:
+    def _convert_body(self, kind: MessageKind, value: Any) -> Body:
         if value is None:
             return None
         if kind is MessageKind.TEXT and isinstance(value, str):
@@ -405,7 +414,7 @@ class AmqpContent(Content):
 
 
 @lru_cache(maxsize=256)
-def _said(annotations: bytes) -> MessageKind | None:
+def _annotated_kind(annotations: bytes) -> MessageKind | None:
     """The kind that the annotations say. The same bytes come again with nearly every message of a sender."""
     if annotations[0] not in (0xC1, 0xD1) or KIND.encode() not in annotations:
         return None
@@ -418,9 +427,9 @@ def _said(annotations: bytes) -> MessageKind | None:
 
 def _kind_by_content_type(content_type: str) -> MessageKind:
     name = content_type.partition(";")[0].strip().lower()
-    if name in _OBJECTS:
+    if name in _OBJECT_CONTENT_TYPES:
         return MessageKind.OBJECT
-    if name.startswith("text/") or name in _TEXTS or name.endswith(("+xml", "+json")):
+    if name.startswith("text/") or name in _TEXT_CONTENT_TYPES or name.endswith(("+xml", "+json")):
         return MessageKind.TEXT
     return MessageKind.BYTES
 
@@ -428,7 +437,7 @@ def _kind_by_content_type(content_type: str) -> MessageKind:
 # -- values -------------------------------------------------------------------------------------------------------------
 
 
-TYPED_IDS: Final = ("ID:AMQP_UUID:", "ID:AMQP_ULONG:", "ID:AMQP_BINARY:", "ID:AMQP_STRING:", "ID:AMQP_NO_PREFIX:")
+TYPED_ID_PREFIXES: Final = ("ID:AMQP_UUID:", "ID:AMQP_ULONG:", "ID:AMQP_BINARY:", "ID:AMQP_STRING:", "ID:AMQP_NO_PREFIX:")
 """How JMS clients begin an id whose type on the wire has to be told."""
 
 
@@ -445,7 +454,7 @@ def as_correlation_id(value: Any) -> str | None:
     if value is None:
         return None
     if isinstance(value, str):
-        return f"ID:AMQP_STRING:{value}" if value.startswith(TYPED_IDS) else str(value)
+        return f"ID:AMQP_STRING:{value}" if value.startswith(TYPED_ID_PREFIXES) else str(value)
     return _typed_id(value)
 
 
@@ -464,6 +473,6 @@ def _text(value: Any) -> str | None:
 
 
 def _seconds(milliseconds: Any) -> float | None:
-    if isinstance(milliseconds, bool) or not isinstance(milliseconds, int) or abs(milliseconds) > _LARGEST_TIME:
+    if isinstance(milliseconds, bool) or not isinstance(milliseconds, int) or abs(milliseconds) > _MAX_MILLISECONDS:
         return None
     return milliseconds / 1000

@@ -14,15 +14,15 @@ from jmsclient.message.wire import ORIGINAL_EXCHANGE, ORIGINAL_ROUTING_KEY
 from jmsclient_amqp.codec.content import BASIC_TYPE, DESTINATION, ENCODED_TEXT, KIND, REPLY_TO
 from jmsclient_amqp.codec.sections import ANNOTATIONS, APPLICATION, DATA, HEADER, PROPERTIES, body_start, scan
 from jmsclient_amqp.codec.values import as_property, read_each, split_list, split_map
-from jmsclient_amqp.primitives import NULL, described, listed, mapped, read, simple, symbol, text
+from jmsclient_amqp.primitives import NULL, described, encode_list, encode_map, encode_simple, read, symbol, text
 
 ORIGINAL_USER: Final = "JMS_jmsclient_user_id"
-IN_FIELDS: Final = ("JMSXGroupID", "JMSXGroupSeq", "JMSXUserID", "JMSXDeliveryCount")
+FIELD_PROPERTIES: Final = ("JMSXGroupID", "JMSXGroupSeq", "JMSXUserID", "JMSXDeliveryCount")
 """JMS properties that AMQP carries outside the application properties."""
-_OF_THE_BODY: Final = (KIND, ENCODED_TEXT)
-_OF_THE_HEADERS: Final = (DESTINATION, REPLY_TO, BASIC_TYPE, "x-basic-delivery-mode", "x-basic-priority")
+_BODY_ANNOTATIONS: Final = (KIND, ENCODED_TEXT)
+_HEADER_ANNOTATIONS: Final = (DESTINATION, REPLY_TO, BASIC_TYPE, "x-basic-delivery-mode", "x-basic-priority")
 """Annotations that describe the body, and those that repeat or qualify a header."""
-_STRINGS: Final = (0xA1, 0xB1)
+_STRING_CODES: Final = (0xA1, 0xB1)
 _ID, _USER, _TO, _REPLY_TO, _CONTENT_TYPE, _EXPIRY, _REPLY_TO_GROUP, _FIELD_COUNT = 0, 1, 2, 4, 6, 8, 12, 13
 
 
@@ -32,16 +32,16 @@ class MessageCopy:
     def __init__(self, raw: bytes) -> None:
         sections = scan(raw)
         self._header = split_list(raw, sections.header)[:3]  # durable, priority, time to live
-        self._received = split_map(raw, sections.annotations)
-        self._annotations = kept_by_copy(self._received)
-        self._fields = [*map(_in_standard_utf8, split_list(raw, sections.properties))]
+        self._original_annotations = split_map(raw, sections.annotations)
+        self._annotations = kept_by_copy(self._original_annotations)
+        self._fields = [*map(_to_standard_utf8, split_list(raw, sections.properties))]
         self._fields += [NULL] * (_FIELD_COUNT - len(self._fields))
         self._properties = {
-            name: (_in_standard_utf8(key), _in_standard_utf8(value))
+            name: (_to_standard_utf8(key), _to_standard_utf8(value))
             for name, (key, value) in kept_by_copy(split_map(raw, sections.application)).items()
         }
         self.has_data_body = sections.body_kind == DATA
-        self.is_from_jms = KIND in self._received
+        self.is_from_jms = KIND in self._original_annotations
         self.body = raw[body_start(raw) :]
 
     def content_headers(self) -> list[str | None]:
@@ -64,17 +64,17 @@ class MessageCopy:
         """Keep the listed properties and add the new ones. Only jmsclient's own properties change their value."""
         old = self._properties
         self._properties = {
-            name: old[name] if name in old and not name.startswith("JMS_jmsclient_") else (text(name), simple(value))
+            name: old[name] if name in old and not name.startswith("JMS_jmsclient_") else (text(name), encode_simple(value))
             for name, value in properties.items()
-            if name in old or name not in IN_FIELDS
+            if name in old or name not in FIELD_PROPERTIES
         }
 
     def rabbitmq_reply_to(self) -> str | None:
         """Return the reply address of a message from RabbitMQ 4, where other protocols write it in their own way."""
         (address,) = read_each([self._fields[_REPLY_TO]])
-        return address if isinstance(address, str) and "x-exchange" in self._received else None
+        return address if isinstance(address, str) and "x-exchange" in self._original_annotations else None
 
-    def renew(self, raw: bytes, annotations: Container[str], *, same_body: bool, same_reply_to: bool) -> None:
+    def merge_forward(self, raw: bytes, annotations: Container[str], *, same_body: bool, same_reply_to: bool) -> None:
         """Become the new message `raw`, but keep the listed `annotations` and the encoding of whatever is the same in both."""
         sections = scan(raw)
         self._header = split_list(raw, sections.header)
@@ -85,18 +85,21 @@ class MessageCopy:
         properties = split_map(raw, sections.application)
         for name, entry in properties.items():
             old = self._properties.get(name, entry)
-            if old != entry and simple(as_property(read_each([old[1]])[0])) == entry[1]:
+            if old != entry and encode_simple(as_property(read_each([old[1]])[0])) == entry[1]:
                 properties[name] = old
         kept = {
             name: entry
             for name, entry in self._annotations.items()
-            if name in annotations and name not in (*_OF_THE_BODY, *_OF_THE_HEADERS) and name not in properties and entry[1] != NULL
+            if name in annotations
+            and name not in (*_BODY_ANNOTATIONS, *_HEADER_ANNOTATIONS)
+            and name not in properties
+            and entry[1] != NULL
         }
         kept |= split_map(raw, sections.annotations)
         if same_body:
             fields[_CONTENT_TYPE:_EXPIRY] = self._fields[_CONTENT_TYPE:_EXPIRY]
-            kept = {name: entry for name, entry in kept.items() if name not in _OF_THE_BODY}
-            kept |= {name: entry for name, entry in self._annotations.items() if name in _OF_THE_BODY}
+            kept = {name: entry for name, entry in kept.items() if name not in _BODY_ANNOTATIONS}
+            kept |= {name: entry for name, entry in self._annotations.items() if name in _BODY_ANNOTATIONS}
         else:
             self.body = raw[body_start(raw) :]
         self._annotations, self._fields, self._properties = kept, fields, properties
@@ -107,14 +110,14 @@ class MessageCopy:
         Null annotations are dropped, because RabbitMQ 4.2 accepts them and then fails every AMQP 1.0 session that reads the copy.
         """
         self._annotations = {name: entry for name, entry in self._annotations.items() if entry[1] != NULL}
-        exchange, key = (self._received.get(name, (NULL, NULL))[1] for name in ("x-exchange", "x-routing-key"))
+        exchange, key = (self._original_annotations.get(name, (NULL, NULL))[1] for name in ("x-exchange", "x-routing-key"))
         exchange_name, routing_key, user = read_each([exchange, key, self._fields[_USER]])
         recorded = {ORIGINAL_EXCHANGE: exchange_name, ORIGINAL_ROUTING_KEY: routing_key} if exchange_name else {}
         if isinstance(user, bytes):
             recorded[ORIGINAL_USER] = user.decode("utf-8", "replace")
         self._fields[_USER] = NULL
         for name, value in recorded.items():
-            self._properties[name] = text(name), simple(as_property(value))
+            self._properties[name] = text(name), encode_simple(as_property(value))
 
     def encode(self) -> bytes:
         """Return the whole message."""
@@ -123,22 +126,22 @@ class MessageCopy:
             fields.pop()
         return b"".join(
             (
-                described(HEADER, listed(self._header or [simple(False)])),
+                described(HEADER, encode_list(self._header or [encode_simple(False)])),
                 _map_section(ANNOTATIONS, self._annotations),
-                described(PROPERTIES, listed(fields)) if fields else b"",
+                described(PROPERTIES, encode_list(fields)) if fields else b"",
                 _map_section(APPLICATION, self._properties),
                 self.body,
             )
         )
 
 
-def _in_standard_utf8(encoded: bytes) -> bytes:
+def _to_standard_utf8(encoded: bytes) -> bytes:
     """Re-encode a string in Java's modified UTF-8. ActiveMQ Classic sends such strings, but cannot read them."""
-    if encoded[0] in _STRINGS and (b"\xed" in encoded or b"\xc0\x80" in encoded):
+    if encoded[0] in _STRING_CODES and (b"\xed" in encoded or b"\xc0\x80" in encoded):
         with suppress(MessageFormatError):
             return text(read(encoded, 0)[0])
     return encoded
 
 
 def _map_section(code: int, entries: dict[str, tuple[bytes, bytes]]) -> bytes:
-    return described(code, mapped([*chain.from_iterable(entries.values())])) if entries else b""
+    return described(code, encode_map([*chain.from_iterable(entries.values())])) if entries else b""

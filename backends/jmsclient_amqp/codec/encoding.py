@@ -28,34 +28,34 @@ from jmsclient_amqp.codec.content import (
     DELIVERY_TIME,
     DESTINATION,
     ENCODED_TEXT,
+    JAVA_SERIALIZED,
     KIND,
     REPLY_TO,
-    SERIALIZED,
-    TYPED_IDS,
+    TYPED_ID_PREFIXES,
     AmqpContent,
 )
-from jmsclient_amqp.codec.copies import IN_FIELDS, MessageCopy
-from jmsclient_amqp.codec.header import ABSENT
+from jmsclient_amqp.codec.copies import FIELD_PROPERTIES, MessageCopy
+from jmsclient_amqp.codec.header import DEFAULT_HEADER
 from jmsclient_amqp.codec.sections import scan
 from jmsclient_amqp.primitives import (
     NULL,
     binary,
-    listed,
+    encode_list,
+    encode_map,
+    encode_simple,
     long,
-    mapped,
-    simple,
     symbol,
     text,
     timestamp,
     uint,
     ulong,
 )
-from jmsclient_amqp.products.addresses import QUEUE, Naming, kind_of_uri
+from jmsclient_amqp.products.addresses import QUEUE, AddressFormat, destination_kind
 from jmsclient_amqp.products.profiles import GENERIC
 
-Encoded = bytes | tuple[bytes, bytes]
+EncodedMessage = bytes | tuple[bytes, bytes]
 """A message, in one piece or in two that make one."""
-_LONGEST_TTL = 0xFFFFFFFF
+_MAX_TTL = 0xFFFFFFFF
 _KINDS = {
     MessageKind.MESSAGE: 0,
     MessageKind.OBJECT: 1,
@@ -66,28 +66,30 @@ _KINDS = {
 }
 _PROPERTIES = b"\x00\x53\x73"
 _LONG_DATA = b"\x00\x53\x75\xb0"
-_LONG = 1024
+_LARGE_BODY_SIZE = 1024
 """Bytes of a body from which on a copy of it that is spared is worth a part of its own."""
-_LONGER = 4096
+_SPLIT_BODY_SIZE = 4096
 """And from which on the whole message is left in two pieces: a call of the engine more costs less than a copy."""
-_OCTETS = symbol("application/octet-stream")
-_CONTENT_TYPES = {MessageKind.BYTES: _OCTETS, MessageKind.OBJECT: symbol(SERIALIZED)}
+_OCTET_STREAM = symbol("application/octet-stream")
+_CONTENT_TYPES = {MessageKind.BYTES: _OCTET_STREAM, MessageKind.OBJECT: symbol(JAVA_SERIALIZED)}
 _RABBITMQ_CONTENT_TYPES = {**_CONTENT_TYPES, MessageKind.TEXT: symbol("text/plain")}
 _DATA = b"\x00\x53\x75"
 _XML_STARTS = frozenset("<\ufeff")
 _GROUP, _GROUP_SEQUENCE = "JMSXGroupID", "JMSXGroupSeq"
 
 
-def encode_all(contents: Iterable[PlainContent], address: str, naming: Naming, *, rabbitmq: bool = False) -> list[Encoded]:
+def encode_all(
+    contents: Iterable[PlainContent], address: str, naming: AddressFormat, *, rabbitmq: bool = False
+) -> list[EncodedMessage]:
     """The whole messages, for a sender to `address`; long ones in two pieces, of which the second is the body itself. What is
     around the id of one is that of the next, as long as all is alike that decides it; so it is made once for most batches."""
-    made: list[Encoded] = []
+    made: list[EncodedMessage] = []
     kind: MessageKind | None = None
     content_type: str | None = None
     persistent = priority = destination = timestamp = expiration = None
     start, end, fields = b"", b"", 0
     openings: dict[int, bytes] = {}  # by the length of an id
-    application = _Application()
+    application = _ApplicationPropertiesCache()
     for content in contents:
         properties, body = content.properties(), content.body()
         if (
@@ -128,19 +130,19 @@ def encode_all(contents: Iterable[PlainContent], address: str, naming: Naming, *
                 made.append(encode(content, address, naming, rabbitmq=rabbitmq))
                 continue
             opening = openings[len(identity)] = start + bytes((0xC0, size, fields))
-        between = end + application.encoded(properties) if properties else end
-        if body.__class__ is bytes and len(body) >= _LONG:
+        between = end + application.encode(properties) if properties else end
+        if body.__class__ is bytes and len(body) >= _LARGE_BODY_SIZE:
             head = b"".join((opening, identity, between, _LONG_DATA, len(body).to_bytes(4, "big")))
-            made.append((head, body) if len(body) >= _LONGER else head + body)
+            made.append((head, body) if len(body) >= _SPLIT_BODY_SIZE else head + body)
         else:
             made.append(b"".join((opening, identity, between, _body(kind, body, rabbitmq))))
     return made
 
 
-def encode(content: PlainContent, address: str, naming: Naming, *, rabbitmq: bool = False) -> bytes:
+def encode(content: PlainContent, address: str, naming: AddressFormat, *, rabbitmq: bool = False) -> bytes:
     """One whole message, for a sender to `address`."""
     wire = content.wire
-    if wire is None or (copy := _copy_of(wire)) is None:
+    if wire is None or (copy := _editable_copy(wire)) is None:
         return _encode_new(content, address, naming, rabbitmq)
     if wire.forwarded:
         return _encode_forward(copy, wire, content, _encode_new(content, address, naming, rabbitmq), naming, rabbitmq)
@@ -149,17 +151,17 @@ def encode(content: PlainContent, address: str, naming: Naming, *, rabbitmq: boo
     return _encode_copy(copy, content, address, rabbitmq)
 
 
-def _encode_new(content: PlainContent, address: str, naming: Naming, rabbitmq: bool) -> bytes:
+def _encode_new(content: PlainContent, address: str, naming: AddressFormat, rabbitmq: bool) -> bytes:
     wire, body, kind = content.wire, content.body(), content.kind
     extra: tuple[bytes, ...] = (symbol(BASIC_TYPE), text(content.type)) if rabbitmq and _fits_short_string(content.type) else ()
     if isinstance(body, str) and body[:1] in _XML_STARTS and (rabbitmq or (wire and wire.content_encoding)):  # sent as bytes
         body, wire = _with_declared_charset(body, wire or WireDetails())
     if wire is not None and isinstance(body, str) and not is_plain_utf8(wire.content_type, wire.content_encoding):
         kind, body = MessageKind.BYTES, encode_text(body, wire.content_type, wire.content_encoding)
-        extra += (symbol(ENCODED_TEXT), simple(True))
+        extra += (symbol(ENCODED_TEXT), encode_simple(True))
     properties = content.properties()
     fields = _fields(content, wire, address, naming, properties, rabbitmq)
-    sections = [_header(content), _annotations(content, kind, extra), _PROPERTIES, listed(fields)]
+    sections = [_header(content), _annotations(content, kind, extra), _PROPERTIES, encode_list(fields)]
     if properties:
         sections.append(_application_properties(properties))
     sections.append(_body(kind, body, rabbitmq))
@@ -181,7 +183,7 @@ def _fits_short_string(value: str | None) -> TypeGuard[str]:
     return value is not None and len(value.encode("utf-8", "replace")) < 256
 
 
-def _copy_of(wire: WireDetails) -> MessageCopy | None:
+def _editable_copy(wire: WireDetails) -> MessageCopy | None:
     """Return None for a new message, and for one that is too malformed to edit: its substitute is sent instead."""
     if wire.original is not None:
         with suppress(MessageFormatError):
@@ -202,7 +204,7 @@ def _edited_body(copy: MessageCopy, content: PlainContent, rabbitmq: bool) -> by
 
 
 def _encode_forward(
-    copy: MessageCopy, wire: WireDetails, content: PlainContent, new: bytes, naming: Naming, rabbitmq: bool
+    copy: MessageCopy, wire: WireDetails, content: PlainContent, new: bytes, naming: AddressFormat, rabbitmq: bool
 ) -> bytes:
     """Return the message `new` with the annotations, types and body bytes that its producer chose."""
     body, same_body, same_reply_to = content.body(), False, False
@@ -211,20 +213,20 @@ def _encode_forward(
     )
     if wire.original and not wire.body_replaced and not needs_data_body:
         with suppress(MessageFormatError):  # a middleware may have changed the body in place
-            source = AmqpContent(wire.original, scan(wire.original), ABSENT, GENERIC, False, None)
+            source = AmqpContent(wire.original, scan(wire.original), DEFAULT_HEADER, GENERIC, False, None)
             same_body = source.kind is content.kind and source.body() == body
     if rabbitmq and (reply_to := copy.rabbitmq_reply_to()):
         with suppress(InvalidDestinationError):
             same_reply_to = naming.uri(reply_to, QUEUE) == content.reply_to
-    copy.renew(new, wire.annotations, same_body=same_body, same_reply_to=same_reply_to)
+    copy.merge_forward(new, wire.annotations, same_body=same_body, same_reply_to=same_reply_to)
     return copy.encode()
 
 
 def _encode_copy(copy: MessageCopy, content: PlainContent, address: str, rabbitmq: bool) -> bytes:
     copy.readdress(address, message_id(content.message_id))
-    copy.annotate(DESTINATION, bytes((0x51, kind_of_uri(content.destination or ""))), only_if_present=True)
+    copy.annotate(DESTINATION, bytes((0x51, destination_kind(content.destination or ""))), only_if_present=True)
     if content.delivery_time is not None:
-        copy.annotate(*_schedule(content.delivery_time, content.timestamp))
+        copy.annotate(*_delay_annotation(content.delivery_time, content.timestamp))
     copy.set_properties(content.properties())
     if rabbitmq:
         copy.adapt_to_rabbitmq()
@@ -234,12 +236,12 @@ def _encode_copy(copy: MessageCopy, content: PlainContent, address: str, rabbitm
 def _application_properties(properties: Mapping[str, Any]) -> bytes:
     parts: list[bytes] = []
     for name, value in properties.items():
-        if name not in IN_FIELDS:
-            parts += (text(name), simple(value))
-    return b"\x00\x53\x74" + mapped(parts) if parts else b""
+        if name not in FIELD_PROPERTIES:
+            parts += (text(name), encode_simple(value))
+    return b"\x00\x53\x74" + encode_map(parts) if parts else b""
 
 
-class _Application:
+class _ApplicationPropertiesCache:
     """The section of the last message, which is often that of the next."""
 
     def __init__(self) -> None:
@@ -247,7 +249,7 @@ class _Application:
         self._types: list[type] = []
         self._section = b""
 
-    def encoded(self, properties: Mapping[str, Any]) -> bytes:
+    def encode(self, properties: Mapping[str, Any]) -> bytes:
         """The types are compared as well, for True is 1 and 1.0; floats are never alike, for 0.0 is -0.0."""
         if properties == self._properties and [*map(type, properties.values())] == self._types:
             return self._section
@@ -267,7 +269,7 @@ def _time_to_live(content: PlainContent) -> int:
     if content.expiration is None or content.timestamp is None:
         return 0
     ttl = max(1, round((content.expiration - content.timestamp) * 1000))
-    return ttl if ttl <= _LONGEST_TTL else 0
+    return ttl if ttl <= _MAX_TTL else 0
 
 
 @lru_cache(maxsize=256)
@@ -278,19 +280,19 @@ def header_bytes(durable: bool, priority: int, ttl: int) -> bytes:
         fields.append(bytes((0x50, priority)))
     if ttl:
         fields.append(uint(ttl))
-    return b"\x00\x53\x70" + listed(fields)
+    return b"\x00\x53\x70" + encode_list(fields)
 
 
 def _annotations(content: PlainContent, kind: MessageKind, extra: tuple[bytes, ...] = ()) -> bytes:
     reply = content.reply_to
-    fixed = _fixed_annotations(kind, kind_of_uri(content.destination or ""), -1 if reply is None else kind_of_uri(reply))
+    fixed = _fixed_annotations(kind, destination_kind(content.destination or ""), -1 if reply is None else destination_kind(reply))
     if content.delivery_time is None:
         return _annotation_map(fixed + extra)
-    name, when = _schedule(content.delivery_time, content.timestamp)
-    return b"\x00\x53\x72" + mapped([*fixed, *extra, symbol(name), when])
+    name, when = _delay_annotation(content.delivery_time, content.timestamp)
+    return b"\x00\x53\x72" + encode_map([*fixed, *extra, symbol(name), when])
 
 
-def _schedule(due: float, sent_at: float | None) -> tuple[str, bytes]:
+def _delay_annotation(due: float, sent_at: float | None) -> tuple[str, bytes]:
     """Return the annotation that delays a message."""
     if sent_at is None:
         return DELIVERY_TIME, long(round(due * 1000))
@@ -307,11 +309,16 @@ def _fixed_annotations(kind: MessageKind, destination: int, reply: int) -> tuple
 
 @lru_cache(maxsize=64)
 def _annotation_map(parts: tuple[bytes, ...]) -> bytes:
-    return b"\x00\x53\x72" + mapped(parts)
+    return b"\x00\x53\x72" + encode_map(parts)
 
 
 def _fields(
-    content: PlainContent, wire: WireDetails | None, address: str, naming: Naming, properties: Mapping[str, Any], rabbitmq: bool
+    content: PlainContent,
+    wire: WireDetails | None,
+    address: str,
+    naming: AddressFormat,
+    properties: Mapping[str, Any],
+    rabbitmq: bool,
 ) -> list[bytes]:
     """The fields of the properties section: message-id, user-id, to, subject, reply-to, correlation-id, content-type,
     content-encoding, absolute-expiry-time, creation-time, group-id, group-sequence; what follows the last that is set is left
@@ -355,7 +362,7 @@ def message_id(value: str | None) -> bytes:
     has no value of it."""
     if value is None:
         return NULL
-    if value.startswith("ID:AMQP_") and value.startswith(TYPED_IDS):
+    if value.startswith("ID:AMQP_") and value.startswith(TYPED_ID_PREFIXES):
         return _typed_id(value)
     return text(value)
 
@@ -410,5 +417,5 @@ def _body(kind: MessageKind, body: Body, rabbitmq: bool) -> bytes:
 
 def _element(value: Any) -> bytes:
     if isinstance(value, dict):
-        return mapped([part for key, one in value.items() for part in (text(key), _element(one))])
-    return listed([_element(one) for one in value]) if isinstance(value, list) else simple(value)
+        return encode_map([part for key, one in value.items() for part in (text(key), _element(one))])
+    return encode_list([_element(one) for one in value]) if isinstance(value, list) else encode_simple(value)

@@ -9,11 +9,11 @@ from typing import Any, NamedTuple
 
 from jmsclient.errors import MessageFormatError
 from jmsclient.message import DEFAULT_PRIORITY
-from jmsclient_amqp.codec.sections import ANNOTATIONS, BEGINNING, Sections, Start, scan, usual
+from jmsclient_amqp.codec.sections import ANNOTATIONS, INITIAL_SCAN_STATE, ScanState, Sections, scan, scan_common
 from jmsclient_amqp.primitives import read
 
-_MOST = 1024
-_LARGEST_COUNT = (1 << 31) - 2  # plus this delivery, it still fits a JMS int and every history
+_MAX_CACHED_HEADERS = 1024
+_MAX_DELIVERY_COUNT = (1 << 31) - 2  # plus this delivery, it still fits a JMS int and every history
 _PROPERTIES = b"\x00\x53\x73"  # how their section begins, in its usual form
 
 
@@ -27,47 +27,47 @@ class Header(NamedTuple):
     delivery_count: int | None = None
 
 
-ABSENT = Header()
+DEFAULT_HEADER = Header()
 
 
-class Headers:
+class HeaderCache:
     """Reads headers. One a connection, used by its I/O thread only."""
 
     def __init__(self) -> None:
-        self._known: dict[bytes, Header] = {}
-        self._begin = b""  # of the last message, header and annotations as they were,
-        self._start = BEGINNING  # what a walk finds there,
-        self._header = ABSENT  # and what the header says
+        self._headers: dict[bytes, Header] = {}
+        self._last_prefix = b""  # of the last message, header and annotations as they were,
+        self._last_scan_state = INITIAL_SCAN_STATE  # what a walk finds there,
+        self._last_header = DEFAULT_HEADER  # and what the header says
 
     def find(self, raw: bytes) -> tuple[Sections, Header]:
         """Where the sections of a message are, and its header. Raises MessageFormatError.
 
         Of one sender's messages, header and annotations mostly are the same bytes; these are walked and looked up once.
         """
-        begin = self._begin
+        begin = self._last_prefix
         if begin and raw.startswith(begin):
-            return usual(raw, self._start) or scan(raw, self._start), self._header
+            return scan_common(raw, self._last_scan_state) or scan(raw, self._last_scan_state), self._last_header
         sections = scan(raw)
-        header = self.of(raw, sections.header)
+        header = self.header_at(raw, sections.header)
         end = sections.properties - len(_PROPERTIES)
         if sections.annotations and raw[end : sections.properties] == _PROPERTIES:
-            self._begin = raw[:end]
-            self._start = Start(sections.header, sections.annotations, ANNOTATIONS, end)
-            self._header = header
+            self._last_prefix = raw[:end]
+            self._last_scan_state = ScanState(sections.header, sections.annotations, ANNOTATIONS, end)
+            self._last_header = header
         return sections, header
 
-    def of(self, raw: bytes, at: int) -> Header:
+    def header_at(self, raw: bytes, at: int) -> Header:
         """The header whose value begins at `at` (0: there is none). Raises MessageFormatError."""
         if not at:
-            return ABSENT
+            return DEFAULT_HEADER
         key = raw[at : at + 2 + raw[at + 1]] if raw[at] == 0xC0 else raw[at : at + 1] if raw[at] == 0x45 else None
-        header = None if key is None else self._known.get(key)
+        header = None if key is None else self._headers.get(key)
         if header is None:
             header = read_header(raw, at)
             if key is not None:
-                if len(self._known) >= _MOST:  # ttl of a broker that counts it down: each is another
-                    self._known.clear()
-                self._known[key] = header
+                if len(self._headers) >= _MAX_CACHED_HEADERS:  # ttl of a broker that counts it down: each is another
+                    self._headers.clear()
+                self._headers[key] = header
         return header
 
 
@@ -86,7 +86,7 @@ def read_header(raw: bytes, at: int) -> Header:
         DEFAULT_PRIORITY if priority is None else max(0, min(int(priority), 9)),
         None if ttl is None else int(ttl),
         first,
-        None if count is None else max(0, min(int(count), _LARGEST_COUNT)),
+        None if count is None else max(0, min(int(count), _MAX_DELIVERY_COUNT)),
     )
 
 

@@ -9,68 +9,68 @@ from __future__ import annotations
 from struct import Struct
 from typing import Final, NamedTuple
 
-from jmsclient_amqp.codec.header import Header, Headers, absolute_expiry
+from jmsclient_amqp.codec.header import Header, HeaderCache, absolute_expiry
 from jmsclient_amqp.codec.sections import Sections
 from jmsclient_amqp.primitives import skip
 
-_MOST: Final = 256
-_PAUSE: Final = 16
+_MAX_LAYOUTS: Final = 256
+_LEARN_INTERVAL: Final = 16
 """Messages that are looked into before the next is learned: where each looks different, learning would cost more than it spares."""
-_CREATED: Final = 10
+_FIELDS_THROUGH_CREATION_TIME: Final = 10
 """So many fields have properties that end with the time of sending."""
 
 
-class MessageFacts(NamedTuple):
+class MessageLayout(NamedTuple):
     """What decides a message's fate on its arrival. `dies`: its absolute expiry, in seconds since 1970, where that counts."""
 
     sections: Sections
     header: Header
-    dies: float | None
+    absolute_expiry: float | None
 
     def expires_at(self, now: float) -> float | None:
         """When it expires if it arrives now, in seconds since 1970; None: never.
 
         Its time to live decides, counted from its arrival: the broker has just said that the message lives, and its sender's clock
         may be wrong. So the absolute time counts only where there is no time to live (RA-11)."""
-        return now + self.header.ttl / 1000 if self.header.ttl else self.dies
+        return now + self.header.ttl / 1000 if self.header.ttl else self.absolute_expiry
 
 
-class Finder:
+class LayoutCache:
     """Looks into messages. One a connection, used by its I/O thread only."""
 
     def __init__(self) -> None:
-        self._headers = Headers()
-        self._known: dict[int, tuple[Struct, tuple[bytes, ...], MessageFacts]] = {}  # by the length of the message
-        self._pause = 0
+        self._headers = HeaderCache()
+        self._layouts: dict[int, tuple[Struct, tuple[bytes, ...], MessageLayout]] = {}  # by the length of the message
+        self._misses_to_skip = 0
 
-    def find(self, raw: bytes) -> MessageFacts:
+    def find(self, raw: bytes) -> MessageLayout:
         """Raises MessageFormatError where the bytes are no message."""
-        known = self._known.get(len(raw))
+        known = self._layouts.get(len(raw))
         if known is not None:
             shape, same, found = known
             if shape.unpack_from(raw) == same:
                 return found
         sections, header = self._headers.find(raw)
-        found = MessageFacts(sections, header, None if header.ttl else absolute_expiry(raw, sections))
-        if self._pause:
-            self._pause -= 1
+        found = MessageLayout(sections, header, None if header.ttl else absolute_expiry(raw, sections))
+        if self._misses_to_skip:
+            self._misses_to_skip -= 1
         else:
-            self._pause = _PAUSE
-            self._learn(raw, found)
+            self._misses_to_skip = _LEARN_INTERVAL
+            self._cache_layout(raw, found)
         return found
 
-    def _learn(self, raw: bytes, found: MessageFacts) -> None:
+    def _cache_layout(self, raw: bytes, found: MessageLayout) -> None:
         """Keep what decided, where the message has the usual form: an id that is text, sizes of one byte up to the body, and one
         section of a body at the end."""
         _, _, properties, application, body, _, _ = found.sections
-        if found.dies is not None:
+        if found.absolute_expiry is not None:
             return  # each has another
         if not properties or not body or raw[properties] != 0xC0 or raw[properties + 3] != 0xA1 or skip(raw, body) != len(raw):
             return
         id_begins = properties + 5
         id_ends = id_begins + raw[properties + 4]
         end = properties + 2 + raw[properties + 1]
-        created = 8 if raw[properties + 2] == _CREATED and raw[end - 9] == 0x83 else 0
+        created = 8 if raw[properties + 2] == _FIELDS_THROUGH_CREATION_TIME and raw[end - 9] == 0x83 else 0
         if id_ends > end - created:
             return  # whoever reads it will be told
         form = f"{id_begins}s{id_ends - id_begins}x{end - created - id_ends}s{created}x"
@@ -84,6 +84,6 @@ class Finder:
             return
         shape = Struct(f"{form}{8 if raw[body] >= 0xB0 and raw[body] & 0x10 else 5}s")
         if shape.size <= len(raw):
-            if len(self._known) >= _MOST:
-                self._known.clear()
-            self._known[len(raw)] = shape, shape.unpack_from(raw), found
+            if len(self._layouts) >= _MAX_LAYOUTS:
+                self._layouts.clear()
+            self._layouts[len(raw)] = shape, shape.unpack_from(raw), found

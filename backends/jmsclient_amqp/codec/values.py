@@ -8,7 +8,7 @@ from typing import Any
 
 from jmsclient.errors import MessageFormatError
 from jmsclient.message import PropertyValue
-from jmsclient_amqp.primitives import Described, ElementBudget, Opaque, Symbol, Timestamp, Unsigned, read, skip, truncated
+from jmsclient_amqp.primitives import Described, ElementBudget, Opaque, Symbol, Timestamp, Unsigned, read, skip, truncation_error
 
 _LISTS, _MAPS = (0xC0, 0xD0), (0xC1, 0xD1)
 _TEXT_OFFSETS = {0xA1: 2, 0xA3: 2, 0xB1: 5, 0xB3: 5}
@@ -99,7 +99,7 @@ def _split(raw: bytes, at: int, codes: tuple[int, int]) -> list[bytes]:
             parts.append(raw[start:following])
             start = following
     except IndexError as error:
-        raise truncated(at) from error
+        raise truncation_error(at) from error
     if start != end or len(parts) != count:
         raise MessageFormatError(f"byte {at}: the elements of a section do not match its size")
     return parts

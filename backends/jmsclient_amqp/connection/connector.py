@@ -14,11 +14,11 @@ from jmsclient.clock import Clock
 from jmsclient.concurrency.daemon import call_on_daemon
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.errors import ConfigurationError, ConnectionLostError, JmsClientError, MessageFormatError, RequestTimeoutError
-from jmsclient_amqp.connection.sasl import Mechanism, Scram, choose
+from jmsclient_amqp.connection.sasl import Mechanism, Scram, choose_mechanism
 from jmsclient_amqp.connection.settings import PORTS, Settings
-from jmsclient_amqp.connection.tls import bound, certificate_wanted, encrypted
-from jmsclient_amqp.connection.tls_detection import SecondLook
-from jmsclient_amqp.engine.frames import SASL, SASL_HEADER, frame, head
+from jmsclient_amqp.connection.tls import apply_deadline, client_certificate_error, start_tls
+from jmsclient_amqp.connection.tls_detection import TlsMismatchDetector
+from jmsclient_amqp.engine.frames import FRAME_HEADER, SASL, SASL_HEADER, frame
 from jmsclient_amqp.engine.performatives import (
     Performative,
     SaslChallenge,
@@ -26,46 +26,46 @@ from jmsclient_amqp.engine.performatives import (
     SaslMechanisms,
     SaslOutcome,
     SaslResponse,
-    decoded,
-    encoded,
+    decode_performative,
+    encode_composite,
 )
 
-_LONGEST_FRAME: Final = 1 << 16
+_MAX_SASL_FRAME_SIZE: Final = 1 << 16
 
 
-def reach(settings: Settings, clock: Clock, deadline: float | None) -> tuple[socket.socket, bytes]:
+def open_socket(settings: Settings, clock: Clock, deadline: float | None) -> tuple[socket.socket, bytes]:
     """The socket after a successful log in, and bytes that came after that. Raises ConnectionLostError, RequestTimeoutError and
     ConfigurationError, each naming the cause and the fix; nothing is left open then."""
-    connection = _connected(settings, clock, deadline)
+    connection = _connect_tcp(settings, clock, deadline)
     try:
-        with SecondLook(connection, settings) as look:
+        with TlsMismatchDetector(connection, settings) as look:
             if settings.tls:
-                connection = encrypted(connection, settings, clock, deadline)
-                look.heard()
-            return connection, _Login(connection, settings, clock, deadline, look.heard).run()
+                connection = start_tls(connection, settings, clock, deadline)
+                look.mark_responsive()
+            return connection, _SaslHandshake(connection, settings, clock, deadline, look.mark_responsive).run()
     except BaseException:
         connection.close()
         raise
 
 
-def _connected(settings: Settings, clock: Clock, deadline: float | None) -> socket.socket:
+def _connect_tcp(settings: Settings, clock: Clock, deadline: float | None) -> socket.socket:
     """At one of its addresses: each has its share of the time, so that one that never answers leaves some for the others."""
-    places = _addresses_in_time(settings, clock, deadline)
+    places = _resolve_with_deadline(settings, clock, deadline)
     failure: OSError = TimeoutError()
     for rest in range(len(places), 0, -1):
         left = clock.remaining(deadline)
         if left is not None and left <= 0:
             break
         try:
-            return _connected_to(places[-rest], None if left is None else left / rest)
+            return _connect_address(places[-rest], None if left is None else left / rest)
         except OSError as error:
             failure = error
     if isinstance(failure, TimeoutError):
         raise RequestTimeoutError(f"{settings.peer} is not responding; check the host and any firewall") from None
-    raise ConnectionLostError(f"{settings.peer}: {_unreached(failure, settings)}") from failure
+    raise ConnectionLostError(f"{settings.peer}: {_explain_connect_error(failure, settings)}") from failure
 
 
-def _connected_to(place: Any, timeout: float | None) -> socket.socket:
+def _connect_address(place: Any, timeout: float | None) -> socket.socket:
     """One address as `getaddrinfo` gives it. Raises OSError."""
     family, kind, protocol, _, address = place
     connection = socket.socket(family, kind, protocol)
@@ -79,10 +79,10 @@ def _connected_to(place: Any, timeout: float | None) -> socket.socket:
     return connection
 
 
-def _addresses_in_time(settings: Settings, clock: Clock, deadline: float | None) -> list[Any]:
+def _resolve_with_deadline(settings: Settings, clock: Clock, deadline: float | None) -> list[Any]:
     """The system's resolver takes no time-out, and may take minutes: whoever asks it is left to it when the time is over."""
     found: SignalSafeFuture[list[Any]] = SignalSafeFuture(clock)
-    call_on_daemon(f"jmsclient-amqp-resolve-{settings.host}", lambda: _addresses(settings), found.set_result, found.fail)
+    call_on_daemon(f"jmsclient-amqp-resolve-{settings.host}", lambda: _resolve(settings), found.set_result, found.fail)
     if not found.wait_until(deadline):
         raise RequestTimeoutError(
             f"{settings.peer}: the DNS lookup of host {settings.host!r} timed out; "
@@ -91,7 +91,7 @@ def _addresses_in_time(settings: Settings, clock: Clock, deadline: float | None)
     return found.wait(None)
 
 
-def _addresses(settings: Settings) -> list[Any]:
+def _resolve(settings: Settings) -> list[Any]:
     try:
         return socket.getaddrinfo(settings.host, settings.port, type=socket.SOCK_STREAM)
     except socket.gaierror as error:
@@ -104,7 +104,7 @@ def _addresses(settings: Settings) -> list[Any]:
         ) from None
 
 
-def _unreached(error: OSError, settings: Settings) -> str:
+def _explain_connect_error(error: OSError, settings: Settings) -> str:
     if error.errno == errno.ECONNREFUSED:
         with_tls = "with TLS " if settings.tls else ""
         return (
@@ -120,7 +120,7 @@ def _unreached(error: OSError, settings: Settings) -> str:
 # -- SASL ---------------------------------------------------------------------------------------------------------------
 
 
-class _Login:
+class _SaslHandshake:
     """The SASL layer of one connection."""
 
     def __init__(
@@ -128,40 +128,40 @@ class _Login:
     ) -> None:
         self._connection = connection
         self._settings = settings
-        self._heard = heard
-        self._bind: Callable[[], None] = lambda: bound(connection, settings, clock, deadline)
-        self._data = bytearray()
+        self._on_header = heard
+        self._apply_deadline: Callable[[], None] = lambda: apply_deadline(connection, settings, clock, deadline)
+        self._buffer = bytearray()
 
     def run(self) -> bytes:
         """Log in; what came after the outcome."""
         self._send(SASL_HEADER)
         self._expect_header()
-        self._heard()
+        self._on_header()
         mechanism: Mechanism | None = None
         while True:
-            said = self._frame()
+            said = self._read_frame()
             if isinstance(said, SaslMechanisms) and mechanism is None:
-                mechanism = choose(self._settings, tuple(str(one) for one in said.mechanisms))
+                mechanism = choose_mechanism(self._settings, tuple(str(one) for one in said.mechanisms))
                 host = self._settings.vhost or self._settings.host
                 name = host if host.isascii() else host.encode("idna").decode()
-                self._say(SaslInit(mechanism.name, mechanism.first(), name[:255]))
+                self._send_frame(SaslInit(mechanism.name, mechanism.initial_response(), name[:255]))
             elif isinstance(said, SaslChallenge) and mechanism is not None:
-                self._say(SaslResponse(mechanism.answer(said.challenge)))
+                self._send_frame(SaslResponse(mechanism.respond(said.challenge)))
             elif isinstance(said, SaslOutcome) and mechanism is not None:
-                self._judge(mechanism, said.code, said.additional_data or b"")
-                return bytes(self._data)
+                self._check_outcome(mechanism, said.code, said.additional_data or b"")
+                return bytes(self._buffer)
             else:
-                raise self._garbage()
+                raise self._wrong_protocol_error()
 
-    def _say(self, performative: Performative) -> None:
-        self._send(frame(0, encoded(performative), SASL))
+    def _send_frame(self, performative: Performative) -> None:
+        self._send(frame(0, encode_composite(performative), SASL))
 
-    def _judge(self, mechanism: Mechanism, code: int, more: bytes) -> None:
+    def _check_outcome(self, mechanism: Mechanism, code: int, more: bytes) -> None:
         settings = self._settings
         if code == 0:
             if isinstance(mechanism, Scram):
-                mechanism.last(more)
-            mechanism.check()
+                mechanism.verify_outcome(more)
+            mechanism.check_server_verified()
         elif code == 1:
             who = f"user {settings.username!r}" if mechanism.name not in ("ANONYMOUS", "EXTERNAL") else "this client"
             raise ConfigurationError(
@@ -175,9 +175,9 @@ class _Login:
             )
 
     def _expect_header(self) -> None:
-        data = self._need(8)
+        data = self._peek(8)
         if data == SASL_HEADER:
-            del self._data[:8]
+            del self._buffer[:8]
             return
         peer = self._settings.peer
         if data[:4] == b"AMQP":
@@ -191,11 +191,11 @@ class _Login:
                 raise ConfigurationError(
                     f"{peer} does not offer SASL on that port, and this client requires it; enable SASL ANONYMOUS on the broker"
                 )
-        raise self._garbage()
+        raise self._wrong_protocol_error()
 
-    def _garbage(self) -> JmsClientError:
+    def _wrong_protocol_error(self) -> JmsClientError:
         """What it is that answered."""
-        peer, data = self._settings.peer, bytes(self._data[:64])
+        peer, data = self._settings.peer, bytes(self._buffer[:64])
         if data[:5] == b"HTTP/" or data.lower().startswith((b"<!doctype", b"<html")):
             return ConfigurationError(
                 f"{peer} speaks HTTP on that port: it is a web server or a broker's console; use the broker's AMQP port"
@@ -204,54 +204,54 @@ class _Login:
             return ConfigurationError(f"{peer} speaks TLS on that port; write the URL as amqps://…")
         return ConfigurationError(f"{peer} does not speak AMQP 1.0 on that port; it sent {data[:24]!r}")
 
-    def _frame(self) -> Performative:
-        size, offset, kind, _ = head.unpack(self._need(8))
-        if kind != SASL or offset < 2 or not offset * 4 <= size <= _LONGEST_FRAME:
-            raise self._garbage()
+    def _read_frame(self) -> Performative:
+        size, offset, kind, _ = FRAME_HEADER.unpack(self._peek(8))
+        if kind != SASL or offset < 2 or not offset * 4 <= size <= _MAX_SASL_FRAME_SIZE:
+            raise self._wrong_protocol_error()
         try:
-            said, _ = decoded(memoryview(self._need(size))[offset * 4 :])
+            said, _ = decode_performative(memoryview(self._peek(size))[offset * 4 :])
         except MessageFormatError:
-            raise self._garbage() from None
-        del self._data[:size]
+            raise self._wrong_protocol_error() from None
+        del self._buffer[:size]
         return said
 
-    def _need(self, count: int) -> bytes:
+    def _peek(self, count: int) -> bytes:
         """The next `count` bytes, left where they are."""
-        while len(self._data) < count:
-            self._bind()
+        while len(self._buffer) < count:
+            self._apply_deadline()
             try:
                 received = self._connection.recv(4096)
             except TimeoutError:
-                self._too_late()
+                self._raise_timeout()
             except OSError as error:
-                self._closed(error)
+                self._raise_closed(error)
             if not received:
-                if self._data and not self._data.startswith(SASL_HEADER[: len(self._data)]):
-                    raise self._garbage()
-                self._closed(None)
-            self._data += received
-            if len(self._data) < count and not b"AMQP".startswith(self._data[:4]) and self._data[:1] != b"\x00":
-                raise self._garbage()  # it need not say more to be known as something else
-        return bytes(self._data[:count])
+                if self._buffer and not self._buffer.startswith(SASL_HEADER[: len(self._buffer)]):
+                    raise self._wrong_protocol_error()
+                self._raise_closed(None)
+            self._buffer += received
+            if len(self._buffer) < count and not b"AMQP".startswith(self._buffer[:4]) and self._buffer[:1] != b"\x00":
+                raise self._wrong_protocol_error()  # it need not say more to be known as something else
+        return bytes(self._buffer[:count])
 
     def _send(self, data: bytes) -> None:
-        self._bind()
+        self._apply_deadline()
         try:
             self._connection.sendall(data)
         except TimeoutError:
-            self._too_late()
+            self._raise_timeout()
         except OSError as error:
-            self._closed(error)
+            self._raise_closed(error)
 
-    def _too_late(self) -> NoReturn:
+    def _raise_timeout(self) -> NoReturn:
         other = "amqp" if self._settings.tls else "amqps"
         raise RequestTimeoutError(
             f"{self._settings.peer} accepted the connection but is not responding; "
             f"check that this is an AMQP 1.0 port, and whether it needs {other}://"
         )
 
-    def _closed(self, error: OSError | None) -> NoReturn:
-        wanted = certificate_wanted(self._settings, error)
+    def _raise_closed(self, error: OSError | None) -> NoReturn:
+        wanted = client_certificate_error(self._settings, error)
         if wanted is not None:
             raise wanted from error
         why = f" ({error.strerror or type(error).__name__})" if error is not None else ""

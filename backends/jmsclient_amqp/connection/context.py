@@ -1,6 +1,6 @@
 """The state that a connection's sessions and links share: I/O thread, clock, engine, broker profile and pending requests.
 
-Sessions and links depend on this instead of the transport, and links see their session only as a `Home`. Members that belong to
+Sessions and links depend on this instead of the transport, and links see their session only as a `LinkSession`. Members that belong to
 the I/O thread are marked.
 """
 
@@ -17,51 +17,51 @@ from jmsclient.destination import Destination, Queue
 from jmsclient.errors import ConnectionLostError, IllegalStateError, JmsClientError
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Peer, ReceiverSpec
-from jmsclient_amqp.codec.layout_cache import Finder
+from jmsclient_amqp.codec.layout_cache import LayoutCache
 from jmsclient_amqp.connection.engine_sessions import EngineSessions
-from jmsclient_amqp.connection.errors import merely_broke, opening_ended
-from jmsclient_amqp.connection.io_loop import Loop
+from jmsclient_amqp.connection.errors import attach_interrupted, is_unrelated_to_attach
+from jmsclient_amqp.connection.io_loop import IoLoop
 from jmsclient_amqp.connection.link_names import LinkNames
 from jmsclient_amqp.connection.settings import Settings
 from jmsclient_amqp.engine.connection import Engine
 from jmsclient_amqp.engine.delivery_states import DeliveryState
 from jmsclient_amqp.engine.errors import Condition
 from jmsclient_amqp.engine.session import Session
-from jmsclient_amqp.products.profiles import Product
+from jmsclient_amqp.products.profiles import ProductProfile
 
 
 class AmqpContext:
     """One connection, as far as its sessions and links have to know it."""
 
-    loop: Loop
+    loop: IoLoop
     sessions: EngineSessions
     peer: Peer
     """Who the peer is. This and the next two are known once the peer has opened the connection."""
-    product: Product
+    product: ProductProfile
     capabilities: Capabilities
     dead_letter_queue: Callable[[ReceiverSpec, str], str | None]
     """Looks up where a receiver's rejected messages go; see `DeadLetterRoutes.queue_for`."""
-    queues: QueueMaker | None = None
+    queues: QueueDeclarer | None = None
     """Where the broker makes none by itself: links ask it before they attach."""
 
     def __init__(self, settings: Settings, clock: Clock, engine: Engine, *, has_client_id: bool) -> None:
         self.settings = settings
         self.clock = clock
         self.engine = engine
-        self.container = engine.hello.container_id
+        self.container = engine.local_open.container_id
         self.has_client_id = has_client_id
         self.closing = False
         """The connection was closed by its user, or is about to be."""
         self.unreceivable: dict[object, str] = {}
         """Per link, the first message that it had to leave on its queue, and why. Other threads read a copy."""
-        self.finder = Finder()  # these five belong to the I/O thread
+        self.layout_cache = LayoutCache()  # these five belong to the I/O thread
         self.link_names = LinkNames(has_client_id=has_client_id)
-        self._awaited: set[SignalSafeFuture[Any]] = set()
-        self._attaches: dict[SignalSafeFuture[Any], tuple[Home, str]] = {}  # of these: in which session, and what
-        self._numbers = itertools.count(1)
-        self._ids = itertools.count(1)
+        self._pending: set[SignalSafeFuture[Any]] = set()
+        self._pending_attaches: dict[SignalSafeFuture[Any], tuple[LinkSession, str]] = {}  # of these: in which session, and what
+        self._link_numbers = itertools.count(1)
+        self._message_numbers = itertools.count(1)
 
-    def runs_on(self, loop: Loop) -> None:
+    def bind_loop(self, loop: IoLoop) -> None:
         """The connection's I/O thread is about to start: sessions can be begun on it from now on."""
         self.loop = loop
         self.sessions = EngineSessions(self.engine, loop)
@@ -70,7 +70,7 @@ class AmqpContext:
 
     def next_message_id(self) -> str:
         """A message id for a message that was sent without one."""
-        return f"ID:{self.container}-{next(self._ids)}"
+        return f"ID:{self.container}-{next(self._message_numbers)}"
 
     @property
     def dead(self) -> bool:
@@ -93,49 +93,49 @@ class AmqpContext:
 
     # -- on the I/O thread ------------------------------------------------------------------------------------------
 
-    def awaited(self, answer: SignalSafeFuture[Any]) -> SignalSafeFuture[Any]:
+    def track(self, answer: SignalSafeFuture[Any]) -> SignalSafeFuture[Any]:
         """Remember an answer that somebody waits for: it fails when the connection ends, unless it was given before."""
-        self._awaited.add(answer)
+        self._pending.add(answer)
         return answer
 
-    def attaching(self, answer: SignalSafeFuture[Any], home: Home, what: str) -> SignalSafeFuture[Any]:
+    def track_attach(self, answer: SignalSafeFuture[Any], home: LinkSession, what: str) -> SignalSafeFuture[Any]:
         """Remember an answer, as `awaited` does, where the peer is to attach something."""
-        self._attaches[answer] = home, what
-        return self.awaited(answer)
+        self._pending_attaches[answer] = home, what
+        return self.track(answer)
 
-    def answered(self, answer: SignalSafeFuture[Any]) -> None:
+    def untrack(self, answer: SignalSafeFuture[Any]) -> None:
         """Forget an answer that was given, or that nobody waits for any more."""
-        self._awaited.discard(answer)
-        self._attaches.pop(answer, None)
+        self._pending.discard(answer)
+        self._pending_attaches.pop(answer, None)
 
-    def fail_attaches(self, condition: Condition | None, end: JmsClientError, home: Home | None = None) -> None:
+    def fail_attaches(self, condition: Condition | None, end: JmsClientError, home: LinkSession | None = None) -> None:
         """The peer has ended the connection, or that session, with `end`: whoever waits for an attach there hears whether that may
         be why."""
-        if condition is None or merely_broke(condition):
+        if condition is None or is_unrelated_to_attach(condition):
             return
-        attaches = {answer: what for answer, (where, what) in self._attaches.items() if home in (None, where)}
+        attaches = {answer: what for answer, (where, what) in self._pending_attaches.items() if home in (None, where)}
         for answer, what in attaches.items():
-            self.answered(answer)
-            answer.fail(opening_ended(what, condition, end, alone=len(attaches) == 1))
+            self.untrack(answer)
+            answer.fail(attach_interrupted(what, condition, end, alone=len(attaches) == 1))
 
-    def fail_awaited(self, error: Exception) -> None:
+    def fail_pending(self, error: Exception) -> None:
         """The connection has ended: whoever waits for an answer hears so."""
-        awaited, self._awaited = self._awaited, set()
+        awaited, self._pending = self._pending, set()
         for answer in awaited:
             answer.fail(error)
 
     def barrier(self, answer: SignalSafeFuture[None], _: Any = None) -> None:
         """Give the answer when the peer has processed all that was sent before."""
-        self.awaited(answer)
-        self.sessions.after_all(lambda: self._pass(answer))
+        self.track(answer)
+        self.sessions.after_round_trip(lambda: self._complete_barrier(answer))
 
-    def _pass(self, answer: SignalSafeFuture[None]) -> None:
-        self.answered(answer)
+    def _complete_barrier(self, answer: SignalSafeFuture[None]) -> None:
+        self.untrack(answer)
         answer.set_result(None)
 
     def link_name(self, what: str) -> str:
         """A name that no other link of this container has."""
-        return f"{self.container}-{what}-{next(self._numbers)}"
+        return f"{self.container}-{what}-{next(self._link_numbers)}"
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -149,13 +149,13 @@ class SourceQueue:
     hold_limit: float | None = None
 
 
-class QueueMaker(Protocol):
+class QueueDeclarer(Protocol):
     """The queues of a broker that makes none by itself. Each call waits for the broker until `deadline`."""
 
-    def for_sender(self, destination: Destination, deadline: float | None) -> None:
+    def declare_for_sender(self, destination: Destination, deadline: float | None) -> None:
         """See that there is a queue to send to."""
 
-    def for_receiver(self, spec: ReceiverSpec, deadline: float | None) -> SourceQueue:
+    def declare_for_receiver(self, spec: ReceiverSpec, deadline: float | None) -> SourceQueue:
         """Declare and bind the queue of a receiver as necessary."""
 
     def unsubscribe(self, name: str, deadline: float | None) -> None:
@@ -168,10 +168,10 @@ class QueueMaker(Protocol):
         """Delete a temporary destination of this connection."""
 
 
-class InTransaction(Protocol):
+class LinkTransaction(Protocol):
     """What links know of the transaction that their messages belong to (I/O thread)."""
 
-    doomed: JmsClientError | None
+    rollback_error: JmsClientError | None
 
     @property
     def open(self) -> bool:
@@ -182,41 +182,41 @@ class InTransaction(Protocol):
         """The state that accepts a delivery within the transaction."""
 
     @property
-    def sending(self) -> DeliveryState | None:
+    def transfer_state(self) -> DeliveryState | None:
         """The state that a message carries which is sent within the transaction."""
 
     def when_declared(self, run: Callable[[], None]) -> None:
         """Call `run` now, or as soon as the transaction has its id."""
 
-    def at_end(self, tell: Callable[[DeliveryState | None], None]) -> None:
+    def before_discharge(self, tell: Callable[[DeliveryState | None], None]) -> None:
         """Call `tell` right before the transaction is committed, with the state that accepts within it, or undone, with None."""
 
 
-class Part(Protocol):
+class SessionMember(Protocol):
     """What takes part in a session: a receiver, a sender, or what else has a link."""
 
-    def look(self) -> None:
+    def on_event(self) -> None:
         """Something has happened to its link (I/O thread)."""
 
     def lost(self, error: JmsClientError) -> None:
         """The session or the connection has ended (I/O thread)."""
 
 
-class Home(Protocol):
+class LinkSession(Protocol):
     """What a link knows of its session."""
 
     handle: Session
     """The engine's; another one after a broker has refused something by ending it."""
 
     @property
-    def transaction(self) -> InTransaction | None:
+    def transaction(self) -> LinkTransaction | None:
         """The transaction of a transacted session; None in any other."""
 
     def check_open(self) -> None:
         """Raises ConnectionLostError where the link or the session is gone, IllegalStateError where it was closed."""
 
-    def joined(self, part: Any) -> None:
+    def add_member(self, part: Any) -> None:
         """A link opens in the session, and hears of its events and its end from now on (I/O thread)."""
 
-    def left(self, part: Any) -> None:
+    def remove_member(self, part: Any) -> None:
         """A link is gone, and the session need not tell it anything any more (I/O thread)."""

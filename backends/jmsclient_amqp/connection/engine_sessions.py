@@ -11,41 +11,41 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
 
-from jmsclient_amqp.connection.io_loop import Loop
+from jmsclient_amqp.connection.io_loop import IoLoop
 from jmsclient_amqp.engine.connection import Engine
 from jmsclient_amqp.engine.errors import RESOURCE_LIMIT_EXCEEDED, Condition, EngineError
 from jmsclient_amqp.engine.session import Session
 
-PATIENCE: Final = 1.0
+ECHO_TIMEOUT: Final = 1.0
 """Seconds after which a broker that was asked for the state of a session counts as having answered."""
-Run = Callable[[], None]
+Callback = Callable[[], None]
 
 
 class EngineSessions:
     """Begins the engine's sessions of one connection, and shares one where the broker allows no more."""
 
-    def __init__(self, engine: Engine, loop: Loop) -> None:
-        self.one_only = False
+    def __init__(self, engine: Engine, loop: IoLoop) -> None:
+        self.single_session = False
         """The broker allows one session, whatever it says when it opens."""
         self._engine = engine
         self._loop = loop
-        self._one: Session | None = None
+        self._shared_session: Session | None = None
         self._users: dict[Any, None] = {}  # who shares it
-        self._asked: deque[Run] = deque()  # what runs when it has told its state
-        self._waiting: list[Run] = []  # what waits for a channel to ask on
+        self._awaiting_echo: deque[Callback] = deque()  # what runs when it has told its state
+        self._awaiting_channel: list[Callback] = []  # what waits for a channel to ask on
 
     @property
     def shared(self) -> bool:
         """The broker allows one session a connection, so that everybody has a part of that."""
-        return self.one_only or self._engine.most_sessions == 1
+        return self.single_session or self._engine.max_sessions == 1
 
     def begin(self, owner: Any) -> Session:
         """A session whose events `owner` hears. Raises EngineError where the broker allows no more."""
         if self.shared:
             self._users[owner] = None
-            return self._the_one()
-        most = self._engine.most_sessions - 1  # one is for questions
-        if self._engine.begun >= most:
+            return self._ensure_shared_session()
+        most = self._engine.max_sessions - 1  # one is for questions
+        if self._engine.session_count >= most:
             raise EngineError(Condition(RESOURCE_LIMIT_EXCEEDED, f"the broker allows {most} sessions per connection"))
         session = self._engine.session()
         session.owner = owner
@@ -55,63 +55,63 @@ class EngineSessions:
         """A user of the shared session has ended, and hears nothing of it any more."""
         self._users.pop(owner, None)
 
-    def _the_one(self) -> Session:
-        if self._one is None or self._one.remote_closed:
-            self._one = self._engine.session()
-            self._one.owner = self
-        return self._one
+    def _ensure_shared_session(self) -> Session:
+        if self._shared_session is None or self._shared_session.remote_closed:
+            self._shared_session = self._engine.session()
+            self._shared_session.owner = self
+        return self._shared_session
 
-    def look(self) -> None:
+    def on_event(self) -> None:
         """The shared session has begun, told its state, or ended."""
-        if self._asked:
-            self._asked.popleft()()
+        if self._awaiting_echo:
+            self._awaiting_echo.popleft()()
         for user in tuple(self._users):
-            user.look()
+            user.on_event()
 
-    def after_all(self, run: Run) -> None:
+    def after_round_trip(self, run: Callback) -> None:
         """Call `run` when the broker has processed all that was sent before; never, where the connection ends first."""
         if self.shared:
-            self._ask(run)
-        elif self._engine.begun < self._engine.most_sessions:
-            Question(self, self._engine.session(), [run])
+            self._request_echo(run)
+        elif self._engine.session_count < self._engine.max_sessions:
+            BarrierSession(self, self._engine.session(), [run])
         else:
-            self._waiting.append(run)
+            self._awaiting_channel.append(run)
 
-    def _ask(self, run: Run) -> None:
+    def _request_echo(self, run: Callback) -> None:
         """Ask for the state of the shared session; where that has not begun, the peer's begin is the answer."""
-        one = self._the_one()
-        self._asked.append(run)
+        one = self._ensure_shared_session()
+        self._awaiting_echo.append(run)
         if one.remote_open:
             one.flow(echo=True)
-            self._loop.after(PATIENCE, lambda: self._answer_for(run))
+            self._loop.call_later(ECHO_TIMEOUT, lambda: self._on_echo_timeout(run))
 
-    def _answer_for(self, run: Run) -> None:
-        if run in self._asked:
-            self._asked.remove(run)
+    def _on_echo_timeout(self, run: Callback) -> None:
+        if run in self._awaiting_echo:
+            self._awaiting_echo.remove(run)
             run()
 
-    def ask_again(self) -> None:
+    def on_channel_free(self) -> None:
         """A channel is free: ask for all that wait."""
-        waiting, self._waiting = self._waiting, []
+        waiting, self._awaiting_channel = self._awaiting_channel, []
         if waiting:
-            Question(self, self._engine.session(), waiting)
+            BarrierSession(self, self._engine.session(), waiting)
 
 
-class Question:
+class BarrierSession:
     """The owner of a session that is begun for the sake of the answer."""
 
-    def __init__(self, sessions: EngineSessions, session: Session, runs: list[Run]) -> None:
+    def __init__(self, sessions: EngineSessions, session: Session, runs: list[Callback]) -> None:
         self._sessions = sessions
         self._session = session
-        self._runs = runs
+        self._callbacks = runs
         session.owner = self
 
-    def look(self) -> None:
+    def on_event(self) -> None:
         """The broker has answered, or ended it after us."""
-        runs, self._runs = self._runs, []
+        runs, self._callbacks = self._callbacks, []
         if not self._session.remote_closed:
             self._session.end()
         for run in runs:
             run()
-        if self._session.over:
-            self._sessions.ask_again()
+        if self._session.fully_closed:
+            self._sessions.on_channel_free()

@@ -23,10 +23,10 @@ from jmsclient.transport.openings import OpeningLostError, QueueUnavailableError
 from jmsclient_amqp.engine.errors import MESSAGE_SIZE_EXCEEDED, Condition, EngineError
 
 _FORBIDDEN = ("amqp:unauthorized-access", "amqp:not-allowed")
-_NO_RIGHT = "check this user's permissions on the broker"
-_NOT_NOW = ("amqp:resource-locked", "amqp:illegal-state", "amqp:internal-error")
+_PERMISSION_ADVICE = "check this user's permissions on the broker"
+_ILLEGAL_STATE = ("amqp:resource-locked", "amqp:illegal-state", "amqp:internal-error")
 """Somebody else has it, or it is not in a state for that: such as a subscription that is in use with another selector."""
-_OF_THE_LINK = ("amqp:connection:", "amqp:session:")
+_CONNECTION_LEVEL_PREFIXES = ("amqp:connection:", "amqp:session:")
 """Beginnings of what a broker says that stops, or that could not follow us; nothing of that is about one thing to open."""
 _TOO_LARGE = re.compile(r"AMQ149005|AMQ149007|Record is too large")
 """Artemis has no condition for a message whose headers do not fit in a journal record."""
@@ -44,7 +44,7 @@ def queue_unavailable(what: str, reason: object) -> QueueUnavailableError | None
     return QueueUnavailableError(f"the broker refused {what}: {reason}; try again when the queue's node is running")
 
 
-def of_another_kind(condition: Condition | None) -> bool:
+def is_type_mismatch(condition: Condition | None) -> bool:
     """The destination exists, and is not what naming it so would make."""
     return condition is not None and condition.name == "amqp:precondition-failed"
 
@@ -60,28 +60,28 @@ def link_refused(what: str, condition: Condition | None, *, selector: bool = Fal
     if name == "amqp:not-found":
         return InvalidDestinationError(f"{text}; create the destination on the broker, or enable automatic creation")
     if name in _FORBIDDEN or (name == "amqp:internal-error" and "permission" in condition.description):  # so Artemis, of senders
-        return ConfigurationError(f"{text}; {_NO_RIGHT}")
+        return ConfigurationError(f"{text}; {_PERMISSION_ADVICE}")
     if name == "amqp:invalid-field" and selector:
         return InvalidSelectorError(text)
     if name == "amqp:not-implemented":
         return UnsupportedFeatureError(text)
     if name == "amqp:resource-limit-exceeded":
         return ResourceAllocationError(text)
-    if name in _NOT_NOW:
+    if name in _ILLEGAL_STATE:
         return IllegalStateError(text)
     return InvalidDestinationError(text)
 
 
-def merely_broke(condition: Condition | None) -> bool:
+def is_unrelated_to_attach(condition: Condition | None) -> bool:
     """A connection or session ended for a reason that has nothing to do with what was to be opened on it."""
-    if condition is None or condition.name.startswith(_OF_THE_LINK):
+    if condition is None or condition.name.startswith(_CONNECTION_LEVEL_PREFIXES):
         return True
     if condition.description.startswith("Connection forced") or _NODE_DOWN.search(condition.description):  # RabbitMQ
         return True
     return condition.name == "amqp:resource-limit-exceeded" and "idle" in condition.description
 
 
-def opening_ended(what: str, condition: Condition, end: JmsClientError, *, alone: bool) -> JmsClientError:
+def attach_interrupted(what: str, condition: Condition, end: JmsClientError, *, alone: bool) -> JmsClientError:
     """The peer did not answer the attach of `what` and ended the connection or session, with `end`. `alone`: it had no other to
     answer (see `openings.py`)."""
     if not alone:
@@ -91,7 +91,7 @@ def opening_ended(what: str, condition: Condition, end: JmsClientError, *, alone
     return error
 
 
-def no_room(what: str, error: EngineError) -> ResourceAllocationError:
+def limit_reached(what: str, error: EngineError) -> ResourceAllocationError:
     """The broker allows no more links or sessions."""
     return ResourceAllocationError(
         f"{what} cannot be opened: {error.condition.description}; "
@@ -116,17 +116,17 @@ def session_ended(condition: Condition | None, *, ours: bool = False) -> JmsClie
         return ConnectionLostError(f"the session was ended because the broker violated the AMQP protocol ({condition})")
     error = ConnectionLostError(f"the broker ended the session {_reason(condition)}")
     if condition is not None and condition.name in _FORBIDDEN:  # RabbitMQ 3 checks the right to send only when a message arrives
-        error.__cause__ = ConfigurationError(_NO_RIGHT)
+        error.__cause__ = ConfigurationError(_PERMISSION_ADVICE)
     return error
 
 
 def _reason(condition: Condition | None) -> str:
     if condition is None:
         return "without a reason"
-    return f"({condition}); {_NO_RIGHT}" if condition.name in _FORBIDDEN else f"({condition})"
+    return f"({condition}); {_PERMISSION_ADVICE}" if condition.name in _FORBIDDEN else f"({condition})"
 
 
-def not_opened(peer: str, condition: Condition | None, client_id: str | None) -> JmsClientError:
+def open_refused(peer: str, condition: Condition | None, client_id: str | None) -> JmsClientError:
     """The connection was closed instead of opened. `client_id` where the user gave one."""
     if condition is not None and condition.name == "amqp:invalid-field" and client_id is not None:
         return ConnectionLostError(  # it may be free again soon: it is worth another try
@@ -151,17 +151,17 @@ def connection_ended(peer: str, condition: Condition | None) -> JmsClientError:
     return ConnectionLostError(f"the connection to {peer} ended: {condition}")
 
 
-def never_accepted(what: str, condition: Condition | None) -> JmsClientError | None:
+def permanent_rejection(what: str, condition: Condition | None) -> JmsClientError | None:
     """Return why another attempt would be rejected too: because of the destination, the user's rights or the message itself."""
     if condition is None:
         return None
     if condition.name == MESSAGE_SIZE_EXCEEDED or _TOO_LARGE.search(condition.description):
-        return MessageTooLargeError(f"{what}: the broker {not_accepted(condition)}; send less, or raise the broker's limit")
+        return MessageTooLargeError(f"{what}: the broker {describe_rejection(condition)}; send less, or raise the broker's limit")
     if condition.name in ("amqp:decode-error", "amqp:invalid-field"):
-        return MessageFormatError(f"{what}: the broker {not_accepted(condition)}")
+        return MessageFormatError(f"{what}: the broker {describe_rejection(condition)}")
     return link_refused(what, condition) if condition.name in (*_FORBIDDEN, "amqp:not-found") else None
 
 
-def not_accepted(condition: Condition | None) -> str:
+def describe_rejection(condition: Condition | None) -> str:
     """What a rejected send says."""
     return "rejected it without a reason" if condition is None else f"rejected it ({condition})"

@@ -27,9 +27,9 @@ from jmsclient_amqp.engine.errors import Condition, EngineError
 
 T = TypeVar("T")
 
-MOST_AT_ONCE = 1 << 20
+MAX_READ_BYTES = 1 << 20
 """Bytes that are read before the states are looked at."""
-LONGEST_SLEEP = 1.0
+MAX_POLL_TIMEOUT = 1.0
 """Seconds. A command whose teller was struck by an exception before it woke the thread is found then."""
 JOIN_TIMEOUT = 5.0
 
@@ -42,20 +42,20 @@ class Failable(Protocol):
         """Tell whoever waits that no answer will come. May be called more than once."""
 
 
-class Owner(Protocol):
+class LoopOwner(Protocol):
     """What the loop works for."""
 
-    def look(self) -> None:
+    def on_event(self) -> None:
         """New bytes have been processed, or a timer has run. Raises EngineError or JmsClientError where the connection is over."""
 
-    def ended(self, error: Exception) -> None:
+    def on_loop_ended(self, error: Exception) -> None:
         """The thread is about to end. Once."""
 
 
-class Loop:
+class IoLoop:
     """The I/O thread of one connection; `start` it once."""
 
-    def __init__(self, connection: socket.socket, engine: Engine, clock: Clock, owner: Owner, name: str) -> None:
+    def __init__(self, connection: socket.socket, engine: Engine, clock: Clock, owner: LoopOwner, name: str) -> None:
         self.clock = clock
         self.engine = engine
         self.error: Exception | None = None
@@ -67,64 +67,66 @@ class Loop:
         self._timer_number = 0
         self._after_writing: deque[Callable[[], None]] = deque()
         self._asleep = False  # these two are the thread's:
-        self._sleep = 0  # which sleep this is
-        self._woken = 0  # the last sleep that somebody ended
-        self._stopped: Exception | None = None
-        self._wants_to_write = False
+        self._sleep_number = 0  # which sleep this is
+        self._woken_sleep_number = 0  # the last sleep that somebody ended
+        self._stop_reason: Exception | None = None
+        self._write_blocked = False
         self._encrypted = isinstance(connection, ssl.SSLSocket)
-        self._wakeable, self._waker = socket.socketpair()
-        self._wakeable.setblocking(False)
-        self._waker.setblocking(False)
+        self._wakeup_reader, self._wakeup_writer = socket.socketpair()
+        self._wakeup_reader.setblocking(False)
+        self._wakeup_writer.setblocking(False)
         self._connection.setblocking(False)
         self._poll = poller()
-        self._poll.register(self._wakeable, READABLE)
+        self._poll.register(self._wakeup_reader, READABLE)
         self._poll.register(connection, READABLE)
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         disown_after_fork(self)
 
     def disown(self) -> None:
         """In the child of a fork: close its copy of the socket, which would keep the link when the parent is gone (IF-10)."""
-        for one in (self._connection, self._wakeable, self._waker):
+        for one in (self._connection, self._wakeup_reader, self._wakeup_writer):
             one.close()
 
     def start(self, already: bytes = b"") -> None:
         """`already`: bytes that the handshake read too much."""
         if already:
-            self.tell(self._feed_early, already)
+            self.post(self._feed_initial_data, already)
         self._thread.start()
 
-    def _feed_early(self, data: bytes, _: Any) -> None:
+    def _feed_initial_data(self, data: bytes, _: Any) -> None:
         self.engine.receive(data)
-        self._owner.look()
+        self._owner.on_event()
 
     @property
-    def here(self) -> bool:
+    def in_io_thread(self) -> bool:
         """The caller is the I/O thread, which must never wait."""
         return get_ident() == self._thread.ident
 
     # -- told by others ---------------------------------------------------------------------------------------------
 
-    def tell(self, run: Callable[[Any, Any], None], first: Any = None, second: Any = None) -> None:
+    def post(self, run: Callable[[Any, Any], None], first: Any = None, second: Any = None) -> None:
         """Have the thread call `run(first, second)`, in the order told. Any thread; returns at once."""
         self._commands.append((run, first, second))
-        sleep = self._sleep
-        if self._asleep and self._woken != sleep:
+        sleep = self._sleep_number
+        if self._asleep and self._woken_sleep_number != sleep:
             try:
-                self._waker.send(b"w")
+                self._wakeup_writer.send(b"w")
             except OSError:  # it is full, so the thread will wake; or closed, so there is none
                 pass
-            self._woken = sleep  # after the byte, and of that sleep only: struck or late, it keeps nobody from waking the next
+            self._woken_sleep_number = (
+                sleep  # after the byte, and of that sleep only: struck or late, it keeps nobody from waking the next
+            )
 
     @waits
-    def ask(
+    def call(
         self, start: Callable[[SignalSafeFuture[T], Any], None], deadline: float | None, what: str, argument: Any = None
     ) -> WaitSteps[T]:
         """Have the thread call `start(answer, argument)` and wait until the answer is given. Raises what it fails with, and
         RequestTimeoutError."""
-        return (yield from as_steps(self.ask_with, SignalSafeFuture(self.clock), start, deadline, what, argument))
+        return (yield from as_steps(self.call_with, SignalSafeFuture(self.clock), start, deadline, what, argument))
 
     @waits
-    def ask_with(
+    def call_with(
         self,
         answer: SignalSafeFuture[T],
         start: Callable[[SignalSafeFuture[T], Any], None],
@@ -133,13 +135,13 @@ class Loop:
         argument: Any = None,
     ) -> WaitSteps[T]:
         """Ask, as `ask` does, with an answer of the caller's, who may have to name it later."""
-        assert not self.here, f"a blocking call on the I/O thread would deadlock: {what}"
-        self.tell(start, answer, argument)
+        assert not self.in_io_thread, f"a blocking call on the I/O thread would deadlock: {what}"
+        self.post(start, answer, argument)
         if self.error is not None:
             answer.fail(self.error)
         return (yield from answer.wait_in_steps(deadline, what))
 
-    def after(self, seconds: float, run: Callable[[], None]) -> None:
+    def call_later(self, seconds: float, run: Callable[[], None]) -> None:
         """Call `run` so many seconds from now; on the thread itself."""
         self._timer_number += 1
         heappush(self._timers, (self.clock.monotonic() + seconds, self._timer_number, run))
@@ -150,9 +152,9 @@ class Loop:
 
     def stop(self, error: Exception) -> None:
         """End the thread, in order; on the thread itself."""
-        self._stopped = error
+        self._stop_reason = error
 
-    def cut(self) -> None:
+    def break_socket(self) -> None:
         """Break the socket as a pulled cable does. Any thread; the probe uses it."""
         try:
             self._connection.shutdown(socket.SHUT_RDWR)
@@ -160,23 +162,23 @@ class Loop:
             pass  # it is broken already
 
     def join(self) -> None:
-        if not self.here:
+        if not self.in_io_thread:
             self._thread.join(JOIN_TIMEOUT)
 
     # -- the thread -------------------------------------------------------------------------------------------------
 
     def _run(self) -> None:
         try:
-            while self._stopped is None:
-                self._turn()
-            error = self._stopped
+            while self._stop_reason is None:
+                self._run_once()
+            error = self._stop_reason
         except (EngineError, JmsClientError, OSError) as failure:
             error = failure
         except Exception as failure:  # noqa: BLE001  a fault of ours must not leave others waiting for ever
             error = failure
-        self._end(error)
+        self._shut_down(error)
 
-    def _turn(self) -> None:
+    def _run_once(self) -> None:
         commands = self._commands
         for _ in range(len(commands)):
             run, first, second = commands.popleft()
@@ -185,28 +187,28 @@ class Loop:
         timers = self._timers
         while timers and timers[0][0] <= now:
             heappop(timers)[2]()
-            self._owner.look()  # others may have waited for what this ended
+            self._owner.on_event()  # others may have waited for what this ended
         due = self.engine.tick(now)
         if timers:
             due = timers[0][0] if due is None else min(due, timers[0][0])
         self._write()
-        while self._after_writing and not self._wants_to_write:
+        while self._after_writing and not self._write_blocked:
             self._after_writing.popleft()()
             self._write()
-        if self._stopped is not None:
+        if self._stop_reason is not None:
             return
-        patience = LONGEST_SLEEP if due is None else min(max(due - now, 0.0), LONGEST_SLEEP)
+        patience = MAX_POLL_TIMEOUT if due is None else min(max(due - now, 0.0), MAX_POLL_TIMEOUT)
         if self._encrypted and self._connection.pending():  # type: ignore[attr-defined]
             patience = 0.0
-        self._sleep += 1
+        self._sleep_number += 1
         self._asleep = True
         if commands:
             patience = 0.0
         ready = self._poll.poll(patience * 1000)
         self._asleep = False
         for descriptor, events in ready:
-            if descriptor == self._wakeable.fileno():
-                self._wakeable.recv(4096)
+            if descriptor == self._wakeup_reader.fileno():
+                self._wakeup_reader.recv(4096)
             elif events & ~WRITABLE:
                 self._read()
                 return
@@ -219,7 +221,7 @@ class Loop:
         read = 0
         failure: Exception | None = None
         try:
-            while read < MOST_AT_ONCE:
+            while read < MAX_READ_BYTES:
                 room = engine.incoming
                 count = self._connection.recv_into(room)
                 if not count:
@@ -234,7 +236,7 @@ class Loop:
         except (OSError, EngineError) as error:
             failure = error
         if read:
-            self._owner.look()  # a peer that cuts the connection may have said why before
+            self._owner.on_event()  # a peer that cuts the connection may have said why before
         if failure is not None:
             raise failure
         if read:
@@ -254,23 +256,23 @@ class Loop:
                 full = True
             else:
                 engine.sent(sent)
-        if full != self._wants_to_write:
-            self._wants_to_write = full
+        if full != self._write_blocked:
+            self._write_blocked = full
             self._poll.modify(self._connection, READABLE | (WRITABLE if full else 0))
 
-    def _end(self, error: Exception) -> None:
+    def _shut_down(self, error: Exception) -> None:
         try:
             self._write()  # what the engine has to say about it
         except (OSError, EngineError):
             pass
         self.error = error
         try:
-            self._owner.ended(error)
+            self._owner.on_loop_ended(error)
         finally:
             while self._commands:
                 _, first, _ = self._commands.popleft()
                 if isinstance(first, Failable):
                     first.fail(error if self.error is None else self.error)
             self._connection.close()
-            self._wakeable.close()
-            self._waker.close()
+            self._wakeup_reader.close()
+            self._wakeup_writer.close()

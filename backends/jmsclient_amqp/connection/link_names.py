@@ -10,7 +10,7 @@ from jmsclient.errors import IllegalStateError
 from jmsclient.transport.contract import ReceiverSpec
 
 
-def global_link(name: str) -> str:
+def global_link_name(name: str) -> str:
     """The name of the first link of a durable subscription that is shared and of no client."""
     return f"{name}|global"
 
@@ -22,7 +22,7 @@ class LinkNames:
         self._has_client_id = has_client_id
         self._open: dict[str, str | None] = {}  # by link name: the durable subscription, None where it is not durable
 
-    def take(self, spec: ReceiverSpec) -> str:
+    def acquire(self, spec: ReceiverSpec) -> str:
         """A name for a new link. Raises IllegalStateError where the subscription has its one consumer already."""
         assert spec.name is not None
         if spec.kind == "durable":
@@ -31,22 +31,22 @@ class LinkNames:
             name = spec.name
         else:
             number = 1
-            while (name := self._shared(spec, number)) in self._open:
+            while (name := self._shared_name(spec, number)) in self._open:
                 number += 1
         self._open[name] = None if spec.kind == "shared" else spec.name
         return name
 
-    def _shared(self, spec: ReceiverSpec, number: int) -> str:
+    def _shared_name(self, spec: ReceiverSpec, number: int) -> str:
         if spec.kind == "shared":
             return f"{spec.name}|{'' if self._has_client_id else 'global-'}volatile{number}"
-        first = self.of_durable(str(spec.name), shared=True)
+        first = self.durable_name(str(spec.name), shared=True)
         return first if number == 1 else f"{first}|{number}" if self._has_client_id else f"{first}{number}"
 
-    def of_durable(self, name: str, *, shared: bool) -> str:
+    def durable_name(self, name: str, *, shared: bool) -> str:
         """The name of the first link of a durable subscription."""
-        return name if self._has_client_id or not shared else global_link(name)
+        return name if self._has_client_id or not shared else global_link_name(name)
 
-    def give(self, name: str) -> None:
+    def release(self, name: str) -> None:
         """A link is gone: its name is free for another."""
         self._open.pop(name, None)
 

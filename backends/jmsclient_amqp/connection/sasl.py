@@ -17,7 +17,7 @@ from abc import ABC, abstractmethod
 from jmsclient.errors import ConfigurationError
 from jmsclient_amqp.connection.settings import Settings
 
-_MOST_ROUNDS = 1_000_000  # half a second of a processor, and more than anybody is advised to have
+_MAX_SCRAM_ROUNDS = 1_000_000  # half a second of a processor, and more than anybody is advised to have
 
 
 class Mechanism(ABC):
@@ -26,14 +26,14 @@ class Mechanism(ABC):
     name: str
 
     @abstractmethod
-    def first(self) -> bytes:
+    def initial_response(self) -> bytes:
         """The initial response."""
 
-    def answer(self, challenge: bytes) -> bytes:
+    def respond(self, challenge: bytes) -> bytes:
         """The answer to a challenge. Raises ConfigurationError where the mechanism expects none."""
         raise ConfigurationError(f"the broker sent an unexpected SASL {self.name} challenge")
 
-    def check(self) -> None:  # noqa: B027  most prove nothing
+    def check_server_verified(self) -> None:  # noqa: B027  most prove nothing
         """The broker says that all is well: raise ConfigurationError where it has not proved who it is."""
 
 
@@ -43,10 +43,10 @@ class External(Mechanism):
     name = "EXTERNAL"
 
     def __init__(self, settings: Settings) -> None:
-        self._authorize = settings.username or ""
+        self._authorization_id = settings.username or ""
 
-    def first(self) -> bytes:
-        return self._authorize.encode()
+    def initial_response(self) -> bytes:
+        return self._authorization_id.encode()
 
 
 class Plain(Mechanism):
@@ -57,7 +57,7 @@ class Plain(Mechanism):
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
 
-    def first(self) -> bytes:
+    def initial_response(self) -> bytes:
         return f"\0{self._settings.username}\0{self._settings.password}".encode()
 
 
@@ -69,7 +69,7 @@ class Anonymous(Mechanism):
     def __init__(self, settings: Settings) -> None:
         self._trace = settings.username or "jmsclient"
 
-    def first(self) -> bytes:
+    def initial_response(self) -> bytes:
         return self._trace.encode()
 
 
@@ -79,18 +79,18 @@ class Scram(Mechanism):
     def __init__(self, settings: Settings, name: str, nonce: str | None = None) -> None:
         self.name = name
         self._hash = {"SCRAM-SHA-1": "sha1", "SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}[name]
-        self._password = prepared(settings.password or "").encode()
+        self._password = saslprep(settings.password or "").encode()
         self._nonce = nonce or secrets.token_urlsafe(18)
-        user = prepared(settings.username or "").replace("=", "=3D").replace(",", "=2C")
-        self._bare = f"n={user},r={self._nonce}"
-        self._signature: bytes | None = None
-        self._proved = False
+        user = saslprep(settings.username or "").replace("=", "=3D").replace(",", "=2C")
+        self._client_first_bare = f"n={user},r={self._nonce}"
+        self._server_signature: bytes | None = None
+        self._server_verified = False
 
-    def first(self) -> bytes:
-        return f"n,,{self._bare}".encode()
+    def initial_response(self) -> bytes:
+        return f"n,,{self._client_first_bare}".encode()
 
-    def answer(self, challenge: bytes) -> bytes:
-        if self._signature is not None:
+    def respond(self, challenge: bytes) -> bytes:
+        if self._server_signature is not None:
             self._verify(challenge)
             return b""
         said = _attributes(challenge)
@@ -100,28 +100,28 @@ class Scram(Mechanism):
             raise ConfigurationError(f"the broker's first SASL {self.name} challenge cannot be read") from None
         if not nonce.startswith(self._nonce) or len(nonce) == len(self._nonce):
             raise ConfigurationError(f"the broker's first SASL {self.name} challenge does not match the client's nonce")
-        if not 1 <= rounds <= _MOST_ROUNDS:
+        if not 1 <= rounds <= _MAX_SCRAM_ROUNDS:
             raise ConfigurationError(
-                f"the broker asks for {rounds} rounds of {self.name}; this client supports 1 to {_MOST_ROUNDS}"
+                f"the broker asks for {rounds} rounds of {self.name}; this client supports 1 to {_MAX_SCRAM_ROUNDS}"
             )
         salted = hashlib.pbkdf2_hmac(self._hash, self._password, salt, rounds)
         client_key = self._mac(salted, b"Client Key")
         final = f"c=biws,r={nonce}"
-        signed = f"{self._bare},{challenge.decode()},{final}".encode()
+        signed = f"{self._client_first_bare},{challenge.decode()},{final}".encode()
         proof = bytes(
             one ^ other
             for one, other in zip(client_key, self._mac(hashlib.new(self._hash, client_key).digest(), signed), strict=True)
         )
-        self._signature = self._mac(self._mac(salted, b"Server Key"), signed)
+        self._server_signature = self._mac(self._mac(salted, b"Server Key"), signed)
         return f"{final},p={base64.b64encode(proof).decode()}".encode()
 
-    def check(self) -> None:
-        if not self._proved:
+    def check_server_verified(self) -> None:
+        if not self._server_verified:
             raise ConfigurationError("the broker did not prove that it knows the password: check that this is the intended broker")
 
-    def last(self, data: bytes) -> None:
+    def verify_outcome(self, data: bytes) -> None:
         """What came with the outcome: brokers may prove themselves there."""
-        if not self._proved and data:
+        if not self._server_verified and data:
             self._verify(data)
 
     def _verify(self, data: bytes) -> None:
@@ -129,9 +129,9 @@ class Scram(Mechanism):
             given = base64.b64decode(_attributes(data).get("v", ""), validate=True)
         except ValueError:
             given = b""
-        if self._signature is None or not hmac.compare_digest(given, self._signature):
+        if self._server_signature is None or not hmac.compare_digest(given, self._server_signature):
             raise ConfigurationError("the broker does not know this user's password: check that this is the intended broker")
-        self._proved = True
+        self._server_verified = True
 
     def _mac(self, key: bytes, data: bytes) -> bytes:
         return hmac.new(key, data, self._hash).digest()
@@ -142,7 +142,7 @@ def _attributes(data: bytes) -> dict[str, str]:
     return {name: value for name, equals, value in pairs if equals}
 
 
-def prepared(value: str) -> str:
+def saslprep(value: str) -> str:
     """SASLprep (RFC 4013), so that the same password typed in two ways is one. Raises ConfigurationError."""
     mapped = "".join(" " if stringprep.in_table_c12(char) else "" if stringprep.in_table_b1(char) else char for char in value)
     mapped = unicodedata.normalize("NFKC", mapped)
@@ -155,7 +155,7 @@ def prepared(value: str) -> str:
     return mapped
 
 
-def choose(settings: Settings, offered: tuple[str, ...]) -> Mechanism:
+def choose_mechanism(settings: Settings, offered: tuple[str, ...]) -> Mechanism:
     """The best that both sides speak and that this endpoint has the means for. Raises ConfigurationError saying why there is
     none."""
     has_password = settings.username is not None and settings.password is not None

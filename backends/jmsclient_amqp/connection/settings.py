@@ -20,14 +20,14 @@ MECHANISMS: Final = ("EXTERNAL", "SCRAM-SHA-512", "SCRAM-SHA-256", "SCRAM-SHA-1"
 """What this client speaks, best first."""
 RABBITMQ_VHOST: Final = "vhost:"
 """RabbitMQ uses its default virtual host unless the name has this prefix."""
-_LEAST_IDLE_TIMEOUT: Final = 2.0
-_LEAST_DRAIN_TIMEOUT: Final = 1.0
-_LEAST_FRAME: Final = 512
-_LEAST_MESSAGE: Final = 1 << 16
-_DECLARE: Final[dict[str, Literal["quorum", "classic", "no"]]] = {"quorum": "quorum", "classic": "classic", "no": "no"}
-_SERVICE_BUS: Final = ".servicebus.windows.net"
+_MIN_IDLE_TIMEOUT: Final = 2.0
+_MIN_DRAIN_TIMEOUT: Final = 1.0
+_MIN_FRAME_SIZE: Final = 512
+_MIN_MESSAGE_SIZE: Final = 1 << 16
+_DECLARE_CHOICES: Final[dict[str, Literal["quorum", "classic", "no"]]] = {"quorum": "quorum", "classic": "classic", "no": "no"}
+_SERVICE_BUS_SUFFIX: Final = ".servicebus.windows.net"
 """How the host names of Azure Service Bus end."""
-_KNOWN: Final = (
+_PARAMETERS: Final = (
     "sasl", "insecure_plain", "vhost", "idle_timeout", "max_frame_bytes", "provider", "ca_file", "cert_file", "key_file",
     "key_password", "verify", "drain_timeout", "max_message_bytes", "declare", "capabilities", "announced_backups",
 )  # fmt: skip
@@ -97,18 +97,20 @@ class Settings:
         return f"{'amqps' if self.tls else 'amqp'}://{host}:{self.port}"
 
 
-def settings_of(endpoint: Endpoint) -> Settings:
+def parse_endpoint(endpoint: Endpoint) -> Settings:
     """Raises ConfigurationError naming the parameter and what it may be."""
     scheme = endpoint.scheme
     host, port = _authority(endpoint)
     given = endpoint.parameters
-    unknown = [name for name in given if name not in _KNOWN]
+    unknown = [name for name in given if name not in _PARAMETERS]
     if unknown and "key_password" in given:  # the name may be the end of that password
         raise ConfigurationError(
-            f"the {scheme}: URL has an unknown parameter; write & in a password as %26, and use {', '.join(_KNOWN)}"
+            f"the {scheme}: URL has an unknown parameter; write & in a password as %26, and use {', '.join(_PARAMETERS)}"
         )
     if unknown:
-        advice = f"write {_EQUIVALENTS[unknown[0]]}" if unknown[0] in _EQUIVALENTS else f"valid parameters: {', '.join(_KNOWN)}"
+        advice = (
+            f"write {_EQUIVALENTS[unknown[0]]}" if unknown[0] in _EQUIVALENTS else f"valid parameters: {', '.join(_PARAMETERS)}"
+        )
         raise ConfigurationError(f"the {scheme}: URL has no parameter {unknown[0]!r}; {advice}")
     tls = scheme == "amqps"
     if not tls:
@@ -127,13 +129,13 @@ def settings_of(endpoint: Endpoint) -> Settings:
         mechanisms=_mechanisms(given.get("sasl")),
         insecure_plain=parameters.boolean("insecure_plain", default=False),
         vhost=_vhost(endpoint),
-        idle_timeout=_at_least(parameters, "idle_timeout", 30.0, _LEAST_IDLE_TIMEOUT, or_zero=True),
-        drain_timeout=_at_least(parameters, "drain_timeout", 60.0, _LEAST_DRAIN_TIMEOUT, or_zero=True),
-        max_frame=int(_at_least(parameters, "max_frame_bytes", 16384, _LEAST_FRAME)),
-        max_message=int(_at_least(parameters, "max_message_bytes", 1 << 27, _LEAST_MESSAGE)),
-        provider=given.get("provider", "service-bus" if host.lower().endswith(_SERVICE_BUS) else None),
+        idle_timeout=_number_at_least(parameters, "idle_timeout", 30.0, _MIN_IDLE_TIMEOUT, or_zero=True),
+        drain_timeout=_number_at_least(parameters, "drain_timeout", 60.0, _MIN_DRAIN_TIMEOUT, or_zero=True),
+        max_frame=int(_number_at_least(parameters, "max_frame_bytes", 16384, _MIN_FRAME_SIZE)),
+        max_message=int(_number_at_least(parameters, "max_message_bytes", 1 << 27, _MIN_MESSAGE_SIZE)),
+        provider=given.get("provider", "service-bus" if host.lower().endswith(_SERVICE_BUS_SUFFIX) else None),
         capabilities=given.get("capabilities"),
-        declare=parameters.choice("declare", _DECLARE["quorum"], _DECLARE),
+        declare=parameters.choice("declare", _DECLARE_CHOICES["quorum"], _DECLARE_CHOICES),
         announced_backups=parameters.boolean("announced_backups", default=True),
         ca_file=given.get("ca_file"),
         cert_file=given.get("cert_file"),
@@ -183,6 +185,6 @@ def _mechanisms(given: str | None) -> tuple[str, ...]:
     return wanted
 
 
-def _at_least(parameters: UrlParameters, name: str, default: float, least: float, *, or_zero: bool = False) -> float:
+def _number_at_least(parameters: UrlParameters, name: str, default: float, least: float, *, or_zero: bool = False) -> float:
     expected = f"a number >= {least:g}{', or 0 for none' if or_zero else ''}"
     return parameters.number(name, default, expected, lambda value: least <= value < 1e9 or (or_zero and value == 0))

@@ -18,16 +18,16 @@ _CERTIFICATE_FIXES: Final = {
     62: "it is for another host name: connect with a name that the certificate lists",
     64: "it is for another address: connect with a name or address that the certificate lists",
 }
-_WANTS_CERTIFICATE: Final = (
+_CLIENT_CERTIFICATE_ALERTS: Final = (
     "TLSV13_ALERT_CERTIFICATE_REQUIRED", "TLSV1_ALERT_UNKNOWN_CA", "SSLV3_ALERT_BAD_CERTIFICATE", "SSLV3_ALERT_CERTIFICATE_UNKNOWN",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED",
 )  # fmt: skip
-_NOT_STRICT: Final = range(80, 95)
+_STRICT_CHECK_CODES: Final = range(80, 95)
 """What only a strict check finds (OpenSSL's X509_V_ERR_…): Python 3.13 and later make one by default."""
 _STRICT_FIX: Final = "it fails Python's strict checks: reissue it, or its CA certificate, with the missing fields"
 _UNKNOWN_AUTHORITY: Final = "it is not signed by a trusted CA: specify the CA certificate with ?ca_file=FILE"
 
-_told: Final[set[str]] = set()
+_warned_peers: Final[set[str]] = set()
 """Brokers that this process has warned of."""
 
 
@@ -44,14 +44,14 @@ def tls_context(settings: Settings) -> ssl.SSLContext:
     if not settings.verify:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
-        _warn_of_anybody(settings.peer)
+        _warn_unverified(settings.peer)
     return context
 
 
-def _warn_of_anybody(peer: str) -> None:
+def _warn_unverified(peer: str) -> None:
     """Warn that a broker's certificate is not checked, once a broker, however often it is connected to."""
-    if peer not in _told:
-        _told.add(peer)
+    if peer not in _warned_peers:
+        _warned_peers.add(peer)
         text = (
             f"{peer}: verify=no accepts any certificate, so an attacker on the network can read and change all messages; "
             "specify the broker's CA certificate with ca_file=FILE instead"
@@ -59,14 +59,14 @@ def _warn_of_anybody(peer: str) -> None:
         emit("amqp", "not_verified", text, level=logging.WARNING, peer=peer)
 
 
-def encrypted(plain: socket.socket, settings: Settings, clock: Clock, deadline: float | None) -> socket.socket:
+def start_tls(plain: socket.socket, settings: Settings, clock: Clock, deadline: float | None) -> socket.socket:
     """TLS over that socket. Raises ConfigurationError, ConnectionLostError and RequestTimeoutError that say what to do."""
     context = tls_context(settings)
-    bound(plain, settings, clock, deadline)
+    apply_deadline(plain, settings, clock, deadline)
     try:
         return context.wrap_socket(plain, server_hostname=settings.host)
     except ssl.SSLCertVerificationError as error:
-        otherwise = _STRICT_FIX if error.verify_code in _NOT_STRICT else _UNKNOWN_AUTHORITY
+        otherwise = _STRICT_FIX if error.verify_code in _STRICT_CHECK_CODES else _UNKNOWN_AUTHORITY
         fix = _CERTIFICATE_FIXES.get(error.verify_code, otherwise)
         raise ConfigurationError(f"{settings.peer}: its certificate is not accepted ({error.verify_message}); {fix}") from error
     except TimeoutError:
@@ -74,7 +74,7 @@ def encrypted(plain: socket.socket, settings: Settings, clock: Clock, deadline: 
             f"{settings.peer} did not answer the TLS handshake; if that port does not use TLS, write the URL as amqp://…"
         ) from None
     except ssl.SSLError as error:
-        wanted = certificate_wanted(settings, error)
+        wanted = client_certificate_error(settings, error)
         if wanted is not None:
             raise wanted from error
         if error.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "HTTP_REQUEST", "UNEXPECTED_MESSAGE"):
@@ -91,9 +91,9 @@ def encrypted(plain: socket.socket, settings: Settings, clock: Clock, deadline: 
         ) from error
 
 
-def certificate_wanted(settings: Settings, error: OSError | None) -> ConfigurationError | None:
+def client_certificate_error(settings: Settings, error: OSError | None) -> ConfigurationError | None:
     """What the broker says against our side of TLS, where it is that: before TLS is through, or right after."""
-    if not isinstance(error, ssl.SSLError) or error.reason not in _WANTS_CERTIFICATE:
+    if not isinstance(error, ssl.SSLError) or error.reason not in _CLIENT_CERTIFICATE_ALERTS:
         return None
     why = error.reason.partition("ALERT_")[2].lower().replace("_", " ")
     if settings.lacks_certificate:
@@ -103,7 +103,7 @@ def certificate_wanted(settings: Settings, error: OSError | None) -> Configurati
     )
 
 
-def bound(connection: socket.socket, settings: Settings, clock: Clock, deadline: float | None) -> None:
+def apply_deadline(connection: socket.socket, settings: Settings, clock: Clock, deadline: float | None) -> None:
     """What is done with it next takes no longer than is left. Raises RequestTimeoutError where nothing is."""
     left = clock.remaining(deadline)
     if left is not None and left <= 0:

@@ -17,32 +17,32 @@ from jmsclient.errors import ConfigurationError
 from jmsclient_amqp.connection.settings import Settings
 from jmsclient_amqp.engine.frames import SASL_HEADER
 
-SILENCE: Final = 1.0
+DETECTION_DELAY: Final = 1.0
 """Seconds without a word after which the other way is tried."""
-_PATIENCE: Final = 0.8
+_DETECTION_TIMEOUT: Final = 0.8
 """Seconds for its answer."""
 
 
-class SecondLook:
+class TlsMismatchDetector:
     """Around the handshake on `connection`. `heard` ends the suspicion: the peer speaks as we do."""
 
     def __init__(self, connection: socket.socket, settings: Settings) -> None:
         self._connection = connection.dup()  # the handshake may take the socket over, and close it
         self._settings = settings
-        self._heard = threading.Event()
-        self._mistaken = False
+        self._responsive = threading.Event()
+        self._mismatch = False
 
-    def heard(self) -> None:
+    def mark_responsive(self) -> None:
         """The peer has said something that we understand."""
-        self._heard.set()
+        self._responsive.set()
 
-    def __enter__(self) -> SecondLook:
-        threading.Thread(target=self._look, name=f"jmsclient-amqp-second-look-{self._settings.host}", daemon=True).start()
+    def __enter__(self) -> TlsMismatchDetector:
+        threading.Thread(target=self._detect, name=f"jmsclient-amqp-second-look-{self._settings.host}", daemon=True).start()
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        self.heard()
-        if self._mistaken and error is not None:
+        self.mark_responsive()
+        if self._mismatch and error is not None:
             peer = self._settings.peer
             if self._settings.tls:
                 raise ConfigurationError(
@@ -50,12 +50,12 @@ class SecondLook:
                 ) from None
             raise ConfigurationError(f"{peer} speaks TLS on that port; write the URL as amqps://…") from None
 
-    def _look(self) -> None:
+    def _detect(self) -> None:
         try:
-            if not self._heard.wait(SILENCE):
+            if not self._responsive.wait(DETECTION_DELAY):
                 speaks = _speaks_amqp if self._settings.tls else _speaks_tls
-                if speaks(self._connection.getpeername()) and not self._heard.is_set():
-                    self._mistaken = True
+                if speaks(self._connection.getpeername()) and not self._responsive.is_set():
+                    self._mismatch = True
                     self._connection.shutdown(socket.SHUT_RDWR)
         except OSError:
             pass  # it is no clearer than before
@@ -64,7 +64,7 @@ class SecondLook:
 
 
 def _speaks_amqp(place: Any) -> bool:
-    with socket.create_connection(place[:2], timeout=_PATIENCE) as one:
+    with socket.create_connection(place[:2], timeout=_DETECTION_TIMEOUT) as one:
         one.sendall(SASL_HEADER)
         return one.recv(8).startswith(b"AMQP")
 
@@ -74,7 +74,7 @@ def _speaks_tls(place: Any) -> bool:
     context = ssl.create_default_context()
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
-    with socket.create_connection(place[:2], timeout=_PATIENCE) as one:
+    with socket.create_connection(place[:2], timeout=_DETECTION_TIMEOUT) as one:
         try:
             context.wrap_socket(one).close()
         except ssl.SSLError as error:

@@ -18,17 +18,27 @@ from jmsclient_amqp.engine.errors import (
     Condition,
     EngineError,
 )
-from jmsclient_amqp.engine.events import EngineEvent, What
-from jmsclient_amqp.engine.frames import HEADER, LEAST_FRAME, Stream, frame, head
+from jmsclient_amqp.engine.events import EngineEvent, EventType
+from jmsclient_amqp.engine.frames import FRAME_HEADER, HEADER, MIN_MAX_FRAME_SIZE, FastPath, frame
 from jmsclient_amqp.engine.heartbeats import Heartbeats
-from jmsclient_amqp.engine.performatives import Begin, Close, End, Open, Performative, Symbols, Value, decoded, encoded
+from jmsclient_amqp.engine.performatives import (
+    Begin,
+    Close,
+    End,
+    Open,
+    Performative,
+    Symbols,
+    Value,
+    decode_performative,
+    encode_composite,
+)
 from jmsclient_amqp.engine.receiving import ReceivingLink
-from jmsclient_amqp.engine.serial import free_after
+from jmsclient_amqp.engine.serial import next_free_number
 from jmsclient_amqp.engine.session import Session
-from jmsclient_amqp.engine.states import FRESH, OPEN, AmqpEndpoint, Step, Verdict
+from jmsclient_amqp.engine.states import FRESH, OPEN, AmqpEndpoint, FrameRole, Verdict
 
-BUFFER: Final = 1 << 18
-INCOMING_FRAMES: Final = 2048
+READ_BUFFER_SIZE: Final = 1 << 18
+INCOMING_WINDOW: Final = 2048
 """How many frames a peer may send of a session before it hears from us: times the largest frame, what is on its way at most when
 credit is taken back (RA-9). Enough that with the usual windows of messages it is always renewed before it is used up."""
 _LAYERS: Final = {2: "TLS", 3: "SASL"}
@@ -52,15 +62,15 @@ class Engine(AmqpEndpoint):
         offered: Symbols = (),
         desired: Symbols = (),
         properties: Value = None,
-        serves: bool = False,
+        is_server: bool = False,
         first_id: int = 0,
     ) -> None:
-        self.max_frame = max(max_frame, LEAST_FRAME)
+        self.max_frame = max(max_frame, MIN_MAX_FRAME_SIZE)
         self.max_message = max_message
         self.handle_max = handle_max
-        self.serves = serves
+        self.is_server = is_server
         self.first_id = first_id
-        self.hello = Open(
+        self.local_open = Open(
             container,
             hostname,
             self.max_frame,
@@ -75,22 +85,24 @@ class Engine(AmqpEndpoint):
         """What the peer says of itself."""
         self.condition: Condition | None = None
         """Why the peer closed, where it said so."""
-        self.out: list[bytes] = []
+        self.output: list[bytes] = []
         """Frames of sessions that are to be sent, in order. They wait until the peer has opened: only then its limits are known."""
-        self.known: dict[bytes, Stream] = {}
+        self.fast_paths: dict[bytes, FastPath] = {}
         """Who takes runs of frames that begin so: links and sessions that had such a frame."""
-        self.news: dict[EngineEvent, None] = {}
-        self.asking: dict[ReceivingLink, None] = {}
+        self._events: dict[EngineEvent, None] = {}
+        self.pending_flows: dict[ReceivingLink, None] = {}
         """Links whose credit has changed. The peer is told once for all that changed, and after everything else: so a broker has
         the outcomes before it sends more, and one that counts badly has no two demands to add up."""
-        self._first: list[bytes] = []  # goes out before that: the header, open, and close with all that was to be sent before it
+        self._connection_frames: list[
+            bytes
+        ] = []  # goes out before that: the header, open, and close with all that was to be sent before it
         self._sending: memoryview | None = None
-        self._view = memoryview(bytearray(BUFFER))
-        self._end = 0  # up to here it holds what is not processed
-        self._greeted = self._greets = False
+        self._buffer = memoryview(bytearray(READ_BUFFER_SIZE))
+        self._buffered = 0  # up to here it holds what is not processed
+        self._header_received = self._header_sent = False
         self._sessions: dict[int, Session] = {}  # by our channel
-        self._theirs: dict[int, Session] = {}  # by the peer's
-        self._ended: set[int] = set()  # channels of the peer's whose session it has ended
+        self._remote_sessions: dict[int, Session] = {}  # by the peer's
+        self._ended_channels: set[int] = set()  # channels of the peer's whose session it has ended
         self._last_channel = -1
         self._epoch = 0
         self._heartbeats = Heartbeats(idle_timeout)
@@ -99,31 +111,31 @@ class Engine(AmqpEndpoint):
 
     def open(self) -> None:
         """Say hello, or answer the peer's."""
-        if self.say(Step.OPENS):
-            self._greet()
-            hello = encoded(self.hello)
-            if len(hello) + 8 > LEAST_FRAME:  # a peer need not take more yet, and nobody needs these
-                hello = encoded(self.hello._replace(properties=None))
-            self._first.append(frame(0, hello))
+        if self.advance_local(FrameRole.OPENS):
+            self._send_header()
+            hello = encode_composite(self.local_open)
+            if len(hello) + 8 > MIN_MAX_FRAME_SIZE:  # a peer need not take more yet, and nobody needs these
+                hello = encode_composite(self.local_open._replace(properties=None))
+            self._connection_frames.append(frame(0, hello))
 
-    def _greet(self) -> None:
-        if not self._greets:
-            self._greets = True
-            self._first.append(HEADER)
+    def _send_header(self) -> None:
+        if not self._header_sent:
+            self._header_sent = True
+            self._connection_frames.append(HEADER)
 
     def close(self, why: Condition | None = None) -> None:
         """Say goodbye; what was to be sent before goes out before, and nothing after."""
-        if self.say(Step.CLOSES):
-            self._ask()
-            if self.theirs is not FRESH:
-                self._first += self.out
-            self._first.append(frame(0, encoded(Close(why))))
-        self.out.clear()
+        if self.advance_local(FrameRole.CLOSES):
+            self._flush_flows()
+            if self.remote_state is not FRESH:
+                self._connection_frames += self.output
+            self._connection_frames.append(frame(0, encode_composite(Close(why))))
+        self.output.clear()
 
-    def session(self, *, window: int = INCOMING_FRAMES) -> Session:
+    def session(self, *, window: int = INCOMING_WINDOW) -> Session:
         """Begin one. `window`: frames that the peer may send before it hears from us. Raises EngineError where the peer allows
         no more."""
-        self._ask()
+        self._flush_flows()
         session = Session(self, window)
         session.begin()
         return session
@@ -135,32 +147,32 @@ class Engine(AmqpEndpoint):
         return frozenset(one for one in offered if isinstance(one, str))
 
     @property
-    def most_sessions(self) -> int:
+    def max_sessions(self) -> int:
         """How many the peer lets a connection have."""
-        return 1 + min(self.hello.channel_max, 0xFFFF if self.remote is None else self.remote.channel_max)
+        return 1 + min(self.local_open.channel_max, 0xFFFF if self.remote is None else self.remote.channel_max)
 
     @property
-    def begun(self) -> int:
+    def session_count(self) -> int:
         """How many sessions of ours there are, also such as the peer has yet to end."""
         return len(self._sessions)
 
     @property
-    def most_frame(self) -> int:
+    def remote_max_frame(self) -> int:
         """Bytes of a frame that the peer takes."""
-        return LEAST_FRAME if self.remote is None else max(LEAST_FRAME, self.remote.max_frame_size)
+        return MIN_MAX_FRAME_SIZE if self.remote is None else max(MIN_MAX_FRAME_SIZE, self.remote.max_frame_size)
 
     # -- for sessions -----------------------------------------------------------------------------------------------
 
-    def channel_for(self, session: Session) -> int:
+    def allocate_channel(self, session: Session) -> int:
         """A free channel, not the one that was freed last: some peers still think of that one's session."""
-        most = self.most_sessions
+        most = self.max_sessions
         if len(self._sessions) >= most:
             raise EngineError(Condition(RESOURCE_LIMIT_EXCEEDED, f"the peer allows {most} sessions per connection"))
-        channel = self._last_channel = free_after(self._last_channel, self._sessions, most)
+        channel = self._last_channel = next_free_number(self._last_channel, self._sessions, most)
         self._sessions[channel] = session
         return channel
 
-    def free(self, session: Session) -> None:
+    def free_channel(self, session: Session) -> None:
         """Both sides have ended a session: its channel is free."""
         if self._sessions.get(session.channel) is session:
             del self._sessions[session.channel]
@@ -170,23 +182,23 @@ class Engine(AmqpEndpoint):
         self._epoch += 1
         return self._epoch << 40
 
-    def tell(self, what: What, about: AmqpEndpoint) -> None:
+    def add_event(self, what: EventType, about: AmqpEndpoint) -> None:
         """Have `events` say so."""
-        self.news[EngineEvent(what, about)] = None
+        self._events[EngineEvent(what, about)] = None
 
     # -- what comes -------------------------------------------------------------------------------------------------
 
     def events(self) -> list[EngineEvent]:
         """What has happened since the last call, in order."""
-        if not self.news:
+        if not self._events:
             return []
-        news, self.news = self.news, {}
+        news, self._events = self._events, {}
         return list(news)
 
     @property
     def incoming(self) -> memoryview:
         """Where the socket's next bytes go before `feed`."""
-        return self._view[self._end :]
+        return self._buffer[self._buffered :]
 
     def receive(self, data: bytes) -> None:
         """Process these bytes, however many. As `feed`, for whoever has them already."""
@@ -201,50 +213,50 @@ class Engine(AmqpEndpoint):
     def feed(self, count: int) -> None:
         """Process the first `count` bytes of `incoming`. Raises EngineError where the connection is over; the peer is told why by
         what `pending` has then."""
-        self._heartbeats.heard = True
-        at, end, view, known = 0, self._end + count, self._view, self.known
-        self._end = 0
+        self._heartbeats.data_received = True
+        at, end, view, known = 0, self._buffered + count, self._buffer, self.fast_paths
+        self._buffered = 0
         try:
-            if not self._greeted:
-                at = self._header(end)
+            if not self._header_received:
+                at = self._read_header(end)
             while end - at >= 8:
                 stream = known.get(bytes(view[at + 4 : at + 16]))
                 after = at if stream is None else stream(view, at, end)
                 if after == at:
-                    after = self._frame(view, at, end)
+                    after = self._read_frame(view, at, end)
                     if after == at:
                         break
                 at = after
         except MessageFormatError as error:
             raise self.fail(DECODE_ERROR, str(error)) from error
-        self._keep(at, end)
+        self._keep_partial_frame(at, end)
 
-    def _keep(self, at: int, end: int) -> None:
+    def _keep_partial_frame(self, at: int, end: int) -> None:
         """The beginning of a frame goes to the front, and has room for the rest of it."""
-        rest, old = end - at, self._view
-        if rest >= 4 and self._greeted and len(old) < (size := int.from_bytes(old[at : at + 4], "big")) <= self.max_frame:
-            self._view = memoryview(bytearray(size + BUFFER))
-        if rest and (at or self._view is not old):
-            self._view[:rest] = old[at:end].tobytes()
-        self._end = rest
+        rest, old = end - at, self._buffer
+        if rest >= 4 and self._header_received and len(old) < (size := int.from_bytes(old[at : at + 4], "big")) <= self.max_frame:
+            self._buffer = memoryview(bytearray(size + READ_BUFFER_SIZE))
+        if rest and (at or self._buffer is not old):
+            self._buffer[:rest] = old[at:end].tobytes()
+        self._buffered = rest
 
-    def _header(self, end: int) -> int:
+    def _read_header(self, end: int) -> int:
         """The eight bytes before all frames; where the frames begin."""
-        header = bytes(self._view[: min(end, 8)])
+        header = bytes(self._buffer[: min(end, 8)])
         if not HEADER.startswith(header):
             layer = _LAYERS.get(header[4]) if len(header) > 4 and header.startswith(b"AMQP") else None
             said = f"asks for {layer}" if layer else f"begins with {header!r}"
             raise self.fail(FRAMING_ERROR, f"the peer {said} instead of sending the AMQP 1.0 header")
         if end < 8:
             return 0
-        self._greeted = True
-        self._greet()
+        self._header_received = True
+        self._send_header()
         return 8
 
-    def _frame(self, view: memoryview, at: int, end: int) -> int:
+    def _read_frame(self, view: memoryview, at: int, end: int) -> int:
         """Process one frame of any kind; where it ends, or where it begins if it is not all there."""
         size: int
-        size, offset, kind, channel = head.unpack_from(view, at)
+        size, offset, kind, channel = FRAME_HEADER.unpack_from(view, at)
         begins = offset * 4
         if not 8 <= begins <= size <= self.max_frame or kind:
             raise self.fail(FRAMING_ERROR, f"a frame of {size} bytes and type {kind} whose body begins at {begins}")
@@ -252,100 +264,102 @@ class Engine(AmqpEndpoint):
             return at
         if begins < size:  # else it is a heartbeat
             body = view[at + begins : at + size]
-            performative, payload = decoded(body)
-            self._take(channel, performative, body, payload)
+            performative, payload = decode_performative(body)
+            self._dispatch(channel, performative, body, payload)
         return int(at + size)
 
-    def _take(self, channel: int, performative: Performative, body: memoryview, payload: int) -> None:
+    def _dispatch(self, channel: int, performative: Performative, body: memoryview, payload: int) -> None:
         kind = performative.__class__
-        verdict = self.hear(Step.OPENS if kind is Open else Step.CLOSES if kind is Close else Step.WITHIN)
+        verdict = self.advance_remote(FrameRole.OPENS if kind is Open else FrameRole.CLOSES if kind is Close else FrameRole.WITHIN)
         if verdict is Verdict.DISCARD:
             return
-        if verdict is Verdict.WRONG:
-            raise self.fail(NOT_ALLOWED, f"{kind.__name__.lower()} while the connection is {self.theirs.name.lower()} on that side")
+        if verdict is Verdict.ILLEGAL:
+            raise self.fail(
+                NOT_ALLOWED, f"{kind.__name__.lower()} while the connection is {self.remote_state.name.lower()} on that side"
+            )
         if isinstance(performative, Open):
             self.remote = performative
             self._heartbeats.interval = (performative.idle_time_out or 0) / 2000
-            self.tell(What.OPENED, self)
+            self.add_event(EventType.OPENED, self)
         elif isinstance(performative, Close):
             self.condition = performative.error
             self.open()
             self.close()
-            self.tell(What.CLOSED, self)
+            self.add_event(EventType.CLOSED, self)
         elif isinstance(performative, Begin):
-            self._begun(channel, performative)
+            self._on_begin(channel, performative)
         else:
-            session = self._theirs.get(channel)
+            session = self._remote_sessions.get(channel)
             if session is None:
-                if channel in self._ended:
+                if channel in self._ended_channels:
                     return  # some peers have more to say of a session that they have ended
                 raise self.fail(FRAMING_ERROR, f"{kind.__name__.lower()} on channel {channel}, which has no session")
-            session.take(performative, body, payload)
+            session.on_frame(performative, body, payload)
             if isinstance(performative, End):
-                del self._theirs[channel]
-                self._ended.add(channel)
+                del self._remote_sessions[channel]
+                self._ended_channels.add(channel)
 
-    def _begun(self, channel: int, begin: Begin) -> None:
-        if channel in self._theirs or channel > self.hello.channel_max:
+    def _on_begin(self, channel: int, begin: Begin) -> None:
+        if channel in self._remote_sessions or channel > self.local_open.channel_max:
             raise self.fail(FRAMING_ERROR, f"begin on channel {channel}, which is in use or beyond channel-max")
         if begin.remote_channel is not None:
             session = self._sessions.get(begin.remote_channel)
-            if session is None or session.theirs is not FRESH:
+            if session is None or session.remote_state is not FRESH:
                 raise self.fail(NOT_ALLOWED, f"begin refers to channel {begin.remote_channel}, which has no pending begin")
-        elif self.serves:
-            session = Session(self, INCOMING_FRAMES)
+        elif self.is_server:
+            session = Session(self, INCOMING_WINDOW)
         else:
             raise self.fail(NOT_ALLOWED, "unexpected begin: only the client may begin sessions")
-        self._ended.discard(channel)
-        self._theirs[channel] = session
-        session.begun(channel, begin)
+        self._ended_channels.discard(channel)
+        self._remote_sessions[channel] = session
+        session.on_begin(channel, begin)
 
     def fail(self, name: str, description: str) -> EngineError:
         """Tell the peer what it did wrong; the error for whoever drives the engine."""
         why = Condition(name, description)
-        if self.ours is OPEN:
+        if self.local_state is OPEN:
             self.close(why)
         return EngineError(why)
 
     # -- what goes --------------------------------------------------------------------------------------------------
 
-    def _ask(self) -> None:
-        asking, self.asking = self.asking, {}
+    def _flush_flows(self) -> None:
+        asking, self.pending_flows = self.pending_flows, {}
         for link in asking:
-            link.ask()
+            link.send_credit()
 
     def pending(self) -> memoryview | None:
         """Bytes to send; call `sent` with how many were."""
         if self._sending is None:
-            if self.asking:
-                self._ask()
-            chunks = self._first
-            if self.out and self.ours is OPEN and self.theirs is not FRESH:
-                chunks, self.out = [*chunks, *self.out] if chunks else self.out, []
+            if self.pending_flows:
+                self._flush_flows()
+            chunks = self._connection_frames
+            if self.output and self.local_state is OPEN and self.remote_state is not FRESH:
+                chunks, self.output = [*chunks, *self.output] if chunks else self.output, []
             if not chunks:
                 return None
-            self._first = []
+            self._connection_frames = []
             self._sending = memoryview(chunks[0] if len(chunks) == 1 else b"".join(chunks))
         return self._sending
 
     def sent(self, count: int) -> None:
         """The first `count` bytes of `pending` are on their way."""
         assert self._sending is not None
-        self._heartbeats.spoke = True
+        self._heartbeats.data_sent = True
         rest = self._sending[count:]
         self._sending = rest if len(rest) else None
 
     def tick(self, now: float) -> float | None:
         """Heartbeats: have one sent if it is due, and fail where the peer's is overdue. `now` is in seconds of any clock that only
         rises; when to call again. Raises EngineError."""
-        gone, beat, due = self._heartbeats.look(now)
+        gone, beat, due = self._heartbeats.check(now)
         if gone:
             raise self.fail(RESOURCE_LIMIT_EXCEEDED, "local-idle-timeout expired")
-        if beat and not self.out:
-            self.beat()
+        if beat and not self.output:
+            self.send_heartbeat()
         return due
 
-    def beat(self) -> None:
+    def send_heartbeat(self) -> None:
         """Send an empty frame: a sign of life."""
-        if self.ours is OPEN:
-            self.out.append(frame(0, b""))
+        if self.local_state is OPEN:
+            self.output.append(frame(0, b""))

@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from typing import Any, Protocol
 
 from jmsclient_amqp.engine.dispositions import Dispositions
-from jmsclient_amqp.engine.events import What
-from jmsclient_amqp.engine.frames import Stream
+from jmsclient_amqp.engine.events import EventType
+from jmsclient_amqp.engine.frames import FastPath
 from jmsclient_amqp.engine.performatives import Begin, Performative
-from jmsclient_amqp.engine.states import AmqpEndpoint, Side
+from jmsclient_amqp.engine.states import AmqpEndpoint, EndpointState
 
 
 class ConnectionContext(Protocol):
@@ -19,22 +19,22 @@ class ConnectionContext(Protocol):
     handle_max: int
     max_frame: int
     max_message: int
-    serves: bool
-    out: list[bytes]
-    known: dict[bytes, Stream]
-    asking: dict[Any, None]
+    is_server: bool
+    output: list[bytes]
+    fast_paths: dict[bytes, FastPath]
+    pending_flows: dict[Any, None]
 
     @property
-    def most_frame(self) -> int:
+    def remote_max_frame(self) -> int:
         """Bytes of the largest frame that the peer takes."""
 
-    def tell(self, what: What, about: AmqpEndpoint) -> None:
+    def add_event(self, what: EventType, about: AmqpEndpoint) -> None:
         """Have the events say so."""
 
-    def channel_for(self, session: Any) -> int:
+    def allocate_channel(self, session: Any) -> int:
         """A free channel."""
 
-    def free(self, session: Any) -> None:
+    def free_channel(self, session: Any) -> None:
         """Both sides have ended a session."""
 
     def next_epoch(self) -> int:
@@ -44,7 +44,7 @@ class ConnectionContext(Protocol):
 class SessionContext(Protocol):
     """What links know of their session; `Session` is one."""
 
-    ours: Side
+    local_state: EndpointState
     engine: ConnectionContext
     channel: int
     remote: Begin | None
@@ -55,19 +55,19 @@ class SessionContext(Protocol):
     def write(self, performative: Performative) -> None:
         """One frame on this session's channel."""
 
-    def write_behind(self, performative: Performative) -> None:
+    def write_after_transfers(self, performative: Performative) -> None:
         """One frame, once all transfers that wait are sent."""
 
     def flow(self, *, echo: bool = False, **link: Any) -> None:
         """Tell the peer our window, and the state of a link."""
 
-    def handle_for(self, link: Any) -> int:
+    def allocate_handle(self, link: Any) -> int:
         """A free handle."""
 
-    def free(self, link: Any) -> None:
+    def free_handle(self, link: Any) -> None:
         """Both sides have detached a link."""
 
-    def came(self, count: int) -> None:
+    def count_transfers(self, count: int) -> None:
         """`count` transfer frames of the peer's were processed."""
 
     def transfer(self, frames: Sequence[bytes], count: int) -> None:

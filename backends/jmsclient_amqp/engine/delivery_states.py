@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import Any, Final, NamedTuple
 
 from jmsclient_amqp.engine.errors import Condition
-from jmsclient_amqp.engine.fields import condition_of, write_error
-from jmsclient_amqp.primitives import Described, binary, described, listed
+from jmsclient_amqp.engine.fields import parse_condition, write_error
+from jmsclient_amqp.primitives import Described, binary, described, encode_list
 
 RECEIVED: Final = 0x23
 ACCEPTED: Final = 0x24
@@ -19,7 +19,7 @@ RELEASED: Final = 0x26
 MODIFIED: Final = 0x27
 DECLARED: Final = 0x33
 TRANSACTIONAL: Final = 0x34
-_NAMES: Final = {
+_CODES_BY_NAME: Final = {
     "amqp:received:list": RECEIVED,
     "amqp:accepted:list": ACCEPTED,
     "amqp:rejected:list": REJECTED,
@@ -38,7 +38,7 @@ class DeliveryState(NamedTuple):
 
 
 def _state(code: int, *fields: bytes) -> DeliveryState:
-    return DeliveryState(code, described(code, listed(fields)))
+    return DeliveryState(code, described(code, encode_list(fields)))
 
 
 ACCEPT: Final = _state(ACCEPTED)
@@ -73,17 +73,17 @@ ACCEPTED_OUTCOME: Final = PeerOutcome(ACCEPTED)
 UNKNOWN_OUTCOME: Final = PeerOutcome(0)
 
 
-def outcome_of(state: Any) -> PeerOutcome | None:
+def parse_outcome(state: Any) -> PeerOutcome | None:
     """The outcome that a decoded state stands for, or has within it where it is transactional. None: nothing is decided yet."""
     if not isinstance(state, Described):
         return None
-    code = _NAMES.get(state.descriptor) if isinstance(state.descriptor, str) else state.descriptor
+    code = _CODES_BY_NAME.get(state.descriptor) if isinstance(state.descriptor, str) else state.descriptor
     fields = state.value if isinstance(state.value, list) else []
     if code == ACCEPTED:
         return ACCEPTED_OUTCOME
     if code == RECEIVED or not isinstance(code, int):
         return None
     if code == TRANSACTIONAL:
-        return outcome_of(fields[1]) if len(fields) > 1 else None
+        return parse_outcome(fields[1]) if len(fields) > 1 else None
     first = fields[0] if fields else None
-    return PeerOutcome(int(code), condition_of(first) if code == REJECTED else None, None if code < DECLARED else first)
+    return PeerOutcome(int(code), parse_condition(first) if code == REJECTED else None, None if code < DECLARED else first)

@@ -10,33 +10,33 @@ from collections.abc import Callable
 from struct import Struct
 from typing import Final, Protocol
 
-from jmsclient_amqp.engine.delivery_states import ACCEPTED_OUTCOME, UNKNOWN_OUTCOME, PeerOutcome, outcome_of
-from jmsclient_amqp.engine.frames import Stream, head
-from jmsclient_amqp.engine.performatives import Disposition, encoded
-from jmsclient_amqp.engine.serial import MASK, nearest
-from jmsclient_amqp.engine.undecided import Undecided
+from jmsclient_amqp.engine.delivery_states import ACCEPTED_OUTCOME, UNKNOWN_OUTCOME, PeerOutcome, parse_outcome
+from jmsclient_amqp.engine.frames import FRAME_HEADER, FastPath
+from jmsclient_amqp.engine.performatives import Disposition, encode_composite
+from jmsclient_amqp.engine.serial import MASK, unwrap_serial
+from jmsclient_amqp.engine.undecided import UnsettledDeliveries
 
-_FIRST: Final = 8
+_FIRST_ID_OFFSET: Final = 8
 """Where the number of the first delivery is in a disposition whose fields have their usual forms."""
-_LONGEST_STATE: Final = 200
-_one = Struct(">BBBBBBBBIB").pack
-_range = Struct(">BBBBBBBBIBIB").pack
+_MAX_INLINE_STATE_SIZE: Final = 200
+_pack_single = Struct(">BBBBBBBBIB").pack
+_pack_range = Struct(">BBBBBBBBIBIB").pack
 
 
 def disposition(receives: bool, first: int, last: int, state: bytes) -> bytes:
     """Settle these with that state: the performative as bytes. `receives`: this side received them."""
-    if len(state) > _LONGEST_STATE:
-        return encoded(Disposition(receives, first & MASK, last & MASK, settled=True, state=state))
+    if len(state) > _MAX_INLINE_STATE_SIZE:
+        return encode_composite(Disposition(receives, first & MASK, last & MASK, settled=True, state=state))
     role = 0x41 if receives else 0x42
     if first == last:
-        return _one(0, 0x53, 0x15, 0xC0, len(state) + 9, 5, role, 0x70, first & MASK, 0x40) + b"\x41" + state
-    return _range(0, 0x53, 0x15, 0xC0, len(state) + 13, 5, role, 0x70, first & MASK, 0x70, last & MASK, 0x41) + state
+        return _pack_single(0, 0x53, 0x15, 0xC0, len(state) + 9, 5, role, 0x70, first & MASK, 0x40) + b"\x41" + state
+    return _pack_range(0, 0x53, 0x15, 0xC0, len(state) + 13, 5, role, 0x70, first & MASK, 0x70, last & MASK, 0x41) + state
 
 
-class Decides(Protocol):
+class OutcomeListener(Protocol):
     """A link that sends, and hears what becomes of its deliveries."""
 
-    def decide(self, first: int, stop: int, outcome: PeerOutcome) -> None:
+    def on_outcome(self, first: int, stop: int, outcome: PeerOutcome) -> None:
         """The peer has decided the deliveries from `first` up to, and without, `stop`."""
 
 
@@ -45,24 +45,24 @@ class Dispositions:
     the connection's, which takes by it what looks like a frame that came before; deliveries that are sent are counted from
     `first_id`."""
 
-    def __init__(self, write: Callable[[bytes], None], known: dict[bytes, Stream], first_id: int) -> None:
+    def __init__(self, write: Callable[[bytes], None], known: dict[bytes, FastPath], first_id: int) -> None:
         self._write_bytes = write
-        self._known = known
+        self._fast_paths = known
         self._key = b""  # how the frame begins that `_stream` takes, without its size
-        self._begin = b""
-        self._rest = b""
-        self._shape = Struct("")
-        self.sent: Undecided[Decides] = Undecided()
+        self._prefix = b""
+        self._suffix = b""
+        self._layout = Struct("")
+        self.unsettled: UnsettledDeliveries[OutcomeListener] = UnsettledDeliveries()
         """What we sent and the peer has not decided."""
         self.next_number = first_id
         """The number of the next delivery that we send."""
 
-    def number(self, count: int, link: Decides | None) -> int:
+    def allocate_numbers(self, count: int, link: OutcomeListener | None) -> int:
         """The number of the first of so many deliveries that are sent now; on `link`, where the peer is to decide them."""
         first = self.next_number
         self.next_number += count
         if link is not None:
-            self.sent.add(first, count, link)
+            self.unsettled.add(first, count, link)
         return first
 
     def settle(self, receives: bool, numbers: list[int], state: bytes) -> None:
@@ -81,55 +81,55 @@ class Dispositions:
     def _write(self, receives: bool, first: int, last: int, state: bytes) -> None:
         self._write_bytes(disposition(receives, first, last, state))
 
-    def came(self, said: Disposition, body: memoryview, channel: int) -> None:
+    def on_disposition(self, said: Disposition, body: memoryview, channel: int) -> None:
         """The peer's word, on that channel of its own. What it says as a sender, of deliveries that came, changes nothing: whoever
         holds one settles it."""
         if not said.role:
             return
-        outcome = outcome_of(said.state)
+        outcome = parse_outcome(said.state)
         if outcome is None and not said.settled:
             return
-        first = nearest(said.first, self.next_number)
-        last = first if said.last is None else nearest(said.last, self.next_number)
-        self._decide(first, last + 1, outcome or UNKNOWN_OUTCOME, settled=said.settled)
+        first = unwrap_serial(said.first, self.next_number)
+        last = first if said.last is None else unwrap_serial(said.last, self.next_number)
+        self._report_outcome(first, last + 1, outcome or UNKNOWN_OUTCOME, settled=said.settled)
         if outcome is ACCEPTED_OUTCOME and said.settled and first == last:
-            self._learn(body, channel)
+            self._install_fast_path(body, channel)
 
-    def _decide(self, first: int, stop: int, outcome: PeerOutcome, *, settled: bool) -> None:
-        for run in self.sent.decide(first, stop):
-            run.link.decide(run.first, run.stop, outcome)
+    def _report_outcome(self, first: int, stop: int, outcome: PeerOutcome, *, settled: bool) -> None:
+        for run in self.unsettled.remove_range(first, stop):
+            run.link.on_outcome(run.first, run.stop, outcome)
             if not settled:  # the peer waits for us to settle
                 self._write(False, run.first, run.stop - 1, b"\x40")
 
     # -- one frame a delivery ---------------------------------------------------------------------------------------
 
-    def _learn(self, body: memoryview, channel: int) -> None:
+    def _install_fast_path(self, body: memoryview, channel: int) -> None:
         """How a frame looks that accepts one delivery, so that the next are compared with it."""
         data = bytes(body)
-        if data[:4] != b"\x00\x53\x15\xc0" or data[_FIRST - 1] != 0x70 or data[_FIRST + 4] not in (0x40, 0x70):
+        if data[:4] != b"\x00\x53\x15\xc0" or data[_FIRST_ID_OFFSET - 1] != 0x70 or data[_FIRST_ID_OFFSET + 4] not in (0x40, 0x70):
             return
-        self.forget()
+        self.remove_fast_path()
         size = len(data) + 8
-        self._begin = head.pack(size, 2, 0, channel) + data[:_FIRST]
-        twice = data[_FIRST + 4] == 0x70
-        self._rest = data[_FIRST + (9 if twice else 4) :]
-        self._shape = Struct(f">{len(self._begin)}sI{'BI' if twice else '0s0s'}{len(self._rest)}s")
-        self._key = self._begin[4:]
-        self._known[self._key] = self._stream
+        self._prefix = FRAME_HEADER.pack(size, 2, 0, channel) + data[:_FIRST_ID_OFFSET]
+        twice = data[_FIRST_ID_OFFSET + 4] == 0x70
+        self._suffix = data[_FIRST_ID_OFFSET + (9 if twice else 4) :]
+        self._layout = Struct(f">{len(self._prefix)}sI{'BI' if twice else '0s0s'}{len(self._suffix)}s")
+        self._key = self._prefix[4:]
+        self._fast_paths[self._key] = self._read_run
 
-    def _stream(self, view: memoryview, at: int, end: int) -> int:
+    def _read_run(self, view: memoryview, at: int, end: int) -> int:
         """Take frames from `at` on that accept the deliveries after one another; where they end."""
-        size = self._shape.size
-        first = identity = nearest(int.from_bytes(view[at + 16 : at + 20], "big"), self.next_number)
-        begin, rest = self._begin, self._rest
-        for before, one, between, other, after in self._shape.iter_unpack(view[at : end - (end - at) % size]):
+        size = self._layout.size
+        first = identity = unwrap_serial(int.from_bytes(view[at + 16 : at + 20], "big"), self.next_number)
+        begin, rest = self._prefix, self._suffix
+        for before, one, between, other, after in self._layout.iter_unpack(view[at : end - (end - at) % size]):
             if one != identity & MASK or before != begin or after != rest or (between == 0x70 and other != one):
                 break
             identity += 1
         if identity != first:
-            self._decide(first, identity, ACCEPTED_OUTCOME, settled=True)
+            self._report_outcome(first, identity, ACCEPTED_OUTCOME, settled=True)
         return at + (identity - first) * size
 
-    def forget(self) -> None:
+    def remove_fast_path(self) -> None:
         """The session's channel may soon be another's."""
-        self._known.pop(self._key, None)
+        self._fast_paths.pop(self._key, None)

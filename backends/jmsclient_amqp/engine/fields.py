@@ -18,9 +18,9 @@ from jmsclient_amqp.primitives import (
     Unsigned,
     binary,
     described,
-    listed,
-    mapped,
-    simple,
+    encode_list,
+    encode_map,
+    encode_simple,
     symbol,
     symbols,
     text,
@@ -53,13 +53,13 @@ def encode(value: Any) -> bytes:
     if isinstance(value, list | tuple):
         if value and all(isinstance(one, Symbol) for one in value):
             return symbols(value)
-        return listed([encode(one) for one in value])
+        return encode_list([encode(one) for one in value])
     if isinstance(value, dict):
-        return mapped([encode(part) for pair in value.items() for part in pair])
-    return simple(value)
+        return encode_map([encode(part) for pair in value.items() for part in pair])
+    return encode_simple(value)
 
 
-def _whole(bits: int) -> Callable[[Any], int]:
+def _unsigned_reader(bits: int) -> Callable[[Any], int]:
     def read(value: Any) -> int:
         if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value < 1 << bits:
             raise TypeError(f"{value!r} is not a {bits}-bit number")
@@ -68,7 +68,7 @@ def _whole(bits: int) -> Callable[[Any], int]:
     return read
 
 
-def _exactly(kind: type) -> Callable[[Any], Any]:
+def _type_checker(kind: type) -> Callable[[Any], Any]:
     def read(value: Any) -> Any:
         if not isinstance(value, kind):
             raise TypeError(f"{value!r} is not of type {kind.__name__}")
@@ -98,10 +98,10 @@ def write_error(condition: Condition | None) -> bytes:
     if condition is None:
         return NULL
     info = [encode({Symbol(key): value for key, value in condition.info.items()})] if condition.info else []
-    return described(ERROR_CODE, listed([symbol(condition.name), text(condition.description), *info]))
+    return described(ERROR_CODE, encode_list([symbol(condition.name), text(condition.description), *info]))
 
 
-def condition_of(value: Any) -> Condition | None:
+def parse_condition(value: Any) -> Condition | None:
     """The condition that a decoded error holds, where it is one."""
     try:
         return None if value is None else _read_error(value)
@@ -109,23 +109,23 @@ def condition_of(value: Any) -> Condition | None:
         return None
 
 
-def _or_encoded(write: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
+def _unless_encoded(write: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
     return lambda value: value if isinstance(value, bytes) else write(value)
 
 
-def _flag(value: bool) -> bytes:
+def _write_boolean(value: bool) -> bytes:
     return b"\x41" if value else b"\x42"
 
 
-BOOLEAN: Final = FieldType("boolean", _exactly(bool), _flag)
-UBYTE: Final = FieldType("ubyte", _whole(8), lambda value: bytes((0x50, value)))
-USHORT: Final = FieldType("ushort", _whole(16), lambda value: b"\x60" + value.to_bytes(2, "big"))
-UINT: Final = FieldType("uint", _whole(32), uint)
-ULONG: Final = FieldType("ulong", _whole(64), ulong)
-STRING: Final = FieldType("string", _exactly(str), text)
-SYMBOL: Final = FieldType("symbol", _exactly(str), symbol)
-SYMBOLS: Final = FieldType("symbols", _read_symbols, _or_encoded(symbols))
-BINARY: Final = FieldType("binary", _exactly(bytes), binary)
-MAP: Final = FieldType("map", _exactly(dict), _or_encoded(encode))
+BOOLEAN: Final = FieldType("boolean", _type_checker(bool), _write_boolean)
+UBYTE: Final = FieldType("ubyte", _unsigned_reader(8), lambda value: bytes((0x50, value)))
+USHORT: Final = FieldType("ushort", _unsigned_reader(16), lambda value: b"\x60" + value.to_bytes(2, "big"))
+UINT: Final = FieldType("uint", _unsigned_reader(32), uint)
+ULONG: Final = FieldType("ulong", _unsigned_reader(64), ulong)
+STRING: Final = FieldType("string", _type_checker(str), text)
+SYMBOL: Final = FieldType("symbol", _type_checker(str), symbol)
+SYMBOLS: Final = FieldType("symbols", _read_symbols, _unless_encoded(symbols))
+BINARY: Final = FieldType("binary", _type_checker(bytes), binary)
+MAP: Final = FieldType("map", _type_checker(dict), _unless_encoded(encode))
 ERROR: Final = FieldType("error", _read_error, write_error)
-ANY: Final = FieldType("any", lambda value: value, _or_encoded(encode))
+ANY: Final = FieldType("any", lambda value: value, _unless_encoded(encode))

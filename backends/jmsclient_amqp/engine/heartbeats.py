@@ -11,26 +11,28 @@ class Heartbeats:
     peer's after which it counts as gone; 0: it never does."""
 
     def __init__(self, patience: float) -> None:
-        self.heard = False
+        self.data_received = False
         """Something came since the last look."""
-        self.spoke = False
+        self.data_sent = False
         """Something was sent since the last look."""
         self.interval = 0.0
         """Seconds after which the peer must hear from us, or 0."""
-        self._patience = patience
-        self._heard_at = self._spoke_at = float("-inf")
+        self._idle_timeout = patience
+        self._received_at = self._sent_at = float("-inf")
 
-    def look(self, now: float) -> tuple[bool, bool, float | None]:
+    def check(self, now: float) -> tuple[bool, bool, float | None]:
         """Whether the peer is gone, whether a heartbeat is to be sent now, and when to look again (None: no need to)."""
-        if self.heard or self._heard_at == float("-inf"):
-            self.heard, self._heard_at = False, now
-        if self.spoke or self._spoke_at == float("-inf"):
-            self.spoke, self._spoke_at = False, now
-        gone = self._patience > 0 and now >= self._heard_at + self._patience
-        beat = self.interval > 0 and now >= self._spoke_at + self.interval
+        if self.data_received or self._received_at == float("-inf"):
+            self.data_received, self._received_at = False, now
+        if self.data_sent or self._sent_at == float("-inf"):
+            self.data_sent, self._sent_at = False, now
+        gone = self._idle_timeout > 0 and now >= self._received_at + self._idle_timeout
+        beat = self.interval > 0 and now >= self._sent_at + self.interval
         if beat:
-            self._spoke_at = now
+            self._sent_at = now
         due = [
-            since + seconds for since, seconds in ((self._heard_at, self._patience), (self._spoke_at, self.interval)) if seconds > 0
+            since + seconds
+            for since, seconds in ((self._received_at, self._idle_timeout), (self._sent_at, self.interval))
+            if seconds > 0
         ]
         return gone, beat, min(due, default=None)

@@ -10,10 +10,10 @@ from typing import Any
 
 from jmsclient_amqp.engine.context import SessionContext
 from jmsclient_amqp.engine.errors import Condition
-from jmsclient_amqp.engine.events import What
+from jmsclient_amqp.engine.events import EventType
 from jmsclient_amqp.engine.performatives import Attach, Detach, Flow, Source, Symbols, Target, Terminus, Value
 from jmsclient_amqp.engine.serial import MASK
-from jmsclient_amqp.engine.states import CLOSED, OPEN, AmqpEndpoint, Step
+from jmsclient_amqp.engine.states import CLOSED, OPEN, AmqpEndpoint, FrameRole
 
 UNSETTLED, SETTLED, MIXED = range(3)
 """How a sender settles: never when it sends, always, or as it pleases."""
@@ -22,7 +22,7 @@ UNSETTLED, SETTLED, MIXED = range(3)
 class Link(AmqpEndpoint):
     """See the module; one is a ReceivingLink or a SendingLink."""
 
-    receives: bool
+    is_receiver: bool
 
     def __init__(self, session: SessionContext, name: str) -> None:
         self.session = session
@@ -36,7 +36,7 @@ class Link(AmqpEndpoint):
         """The peer's detach was for good."""
         self.durable = False
         """The link stands for a durable subscription, which a closing detach would delete."""
-        self.count = session.engine.first_id if not self.receives else 0
+        self.count = session.engine.first_id if not self.is_receiver else 0
         """Deliveries so far, as the sender counts."""
 
     # -- what we say ------------------------------------------------------------------------------------------------
@@ -53,24 +53,24 @@ class Link(AmqpEndpoint):
         max_message: int = 0,
     ) -> None:
         """Attach it, or answer the peer's attach. `pre_settled`: the sender settles each delivery when it sends it."""
-        if self.say(Step.OPENS):
-            self.handle = self.session.handle_for(self)
+        if self.advance_local(FrameRole.OPENS):
+            self.handle = self.session.allocate_handle(self)
             self.session.write(
                 Attach(
                     self.name,
                     self.handle,
-                    self.receives,
+                    self.is_receiver,
                     SETTLED if pre_settled else UNSETTLED,
                     source=source,
                     target=target,
-                    initial_delivery_count=None if self.receives else self.count & MASK,
+                    initial_delivery_count=None if self.is_receiver else self.count & MASK,
                     max_message_size=max_message,
                     offered_capabilities=offered,
                     desired_capabilities=desired,
                     properties=properties,
                 )
             )
-            self._opened()
+            self._on_either_attach()
 
     def refuse(self, why: Condition) -> None:
         """Answer the peer's attach with a no: attached to nothing, and detached for good (2.6.3)."""
@@ -85,23 +85,23 @@ class Link(AmqpEndpoint):
         """Detach it so that the peer keeps what it stands for (a durable subscription)."""
         self._detach(closed=False, why=why)
 
-    def leave(self, why: Condition | None = None) -> None:
+    def close_or_detach(self, why: Condition | None = None) -> None:
         """Close the link, or only detach it if closing would delete a durable subscription."""
         self._detach(closed=not self.durable, why=why)
 
     def _detach(self, *, closed: bool, why: Condition | None) -> None:
-        if self.say(Step.CLOSES):
-            self.forget()
-            if self.session.ours is OPEN:
-                self.session.write_behind(Detach(self.handle, closed, why))
-            self._free()
+        if self.advance_local(FrameRole.CLOSES):
+            self.discard_in_flight()
+            if self.session.local_state is OPEN:
+                self.session.write_after_transfers(Detach(self.handle, closed, why))
+            self._free_if_closed()
 
     def fail(self, why: Condition) -> None:
         """The peer broke the rules: the link is detached, without waiting for the peer to agree."""
         if not self.failed:
             self.failed, self.condition = True, why
-            self.leave(why)
-            self.session.engine.tell(What.CLOSED, self)
+            self.close_or_detach(why)
+            self.session.engine.add_event(EventType.CLOSED, self)
 
     def flow(self, **state: Any) -> None:
         """Tell the peer the state of this link."""
@@ -109,42 +109,42 @@ class Link(AmqpEndpoint):
 
     # -- what comes -------------------------------------------------------------------------------------------------
 
-    def attached(self, attach: Attach) -> None:
+    def on_attach(self, attach: Attach) -> None:
         """The peer has attached the link, or answered our attach."""
-        self.hear(Step.OPENS)
+        self.advance_remote(FrameRole.OPENS)
         self.remote = attach
-        self._opened()
-        self.session.engine.tell(What.OPENED, self)
+        self._on_either_attach()
+        self.session.engine.add_event(EventType.OPENED, self)
 
-    def _opened(self) -> None:
+    def _on_either_attach(self) -> None:
         """One side has attached the link, maybe the second."""
 
-    def flowed(self, flow: Flow) -> None:
+    def on_flow(self, flow: Flow) -> None:
         """The peer has told its state of this link, such as credit."""
         raise NotImplementedError
 
-    def detached(self, detach: Detach) -> None:
+    def on_detach(self, detach: Detach) -> None:
         """The peer has detached the link, or answered our detach."""
-        self.hear(Step.CLOSES)
+        self.advance_remote(FrameRole.CLOSES)
         self.closed = detach.closed
         if not self.failed:
             self.condition = detach.error
-            self.session.engine.tell(What.CLOSED, self)
+            self.session.engine.add_event(EventType.CLOSED, self)
         self.attach(None, None)  # where the peer gave it up before we answered, it still waits for both answers
         self._detach(closed=detach.closed, why=None)
-        self._free()
+        self._free_if_closed()
 
-    def ended(self) -> None:
+    def on_session_end(self) -> None:
         """The link's session has ended, and the link with it."""
-        self.ours = self.theirs = CLOSED
-        self.forget()
+        self.local_state = self.remote_state = CLOSED
+        self.discard_in_flight()
 
-    def forget(self) -> None:
+    def discard_in_flight(self) -> None:
         """The link is over: drop what is under way on it, for the peer will say nothing more about that."""
 
-    def _free(self) -> None:
-        if self.over:
-            self.session.free(self)
+    def _free_if_closed(self) -> None:
+        if self.fully_closed:
+            self.session.free_handle(self)
 
     # -- states to look at ------------------------------------------------------------------------------------------
 
@@ -153,7 +153,7 @@ class Link(AmqpEndpoint):
         """The peer's end of it: the source of what is received, the target of what is sent."""
         if self.remote is None:
             return None
-        return self.remote.source if self.receives else self.remote.target
+        return self.remote.source if self.is_receiver else self.remote.target
 
     @property
     def refused(self) -> bool:

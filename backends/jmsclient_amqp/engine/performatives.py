@@ -25,7 +25,7 @@ from jmsclient_amqp.engine.fields import (
     USHORT,
     FieldType,
 )
-from jmsclient_amqp.primitives import NULL, Described, described, listed, read, skip, truncated
+from jmsclient_amqp.primitives import NULL, Described, described, encode_list, read, skip, truncation_error
 
 Symbols = tuple[str, ...] | bytes
 """Symbols that were read, or such that are encoded already."""
@@ -71,19 +71,19 @@ class Coordinator(NamedTuple):
 
 
 Terminus = Source | Target | Coordinator
-NONE: Final = 0
-DELIVERIES: Final = 2
+DURABLE_NONE: Final = 0
+DURABLE_UNSETTLED_STATE: Final = 2
 """How durable a terminus is: it keeps nothing, or its unsettled deliveries too."""
 
 
 def _read_terminus(value: Any) -> Terminus:
-    found = _filled(value)
+    found = _build_composite(value)
     if not isinstance(found, Source | Target | Coordinator):
         raise TypeError(f"{value!r} is not a terminus")
     return found
 
 
-TERMINUS: Final = FieldType("terminus", _read_terminus, lambda value: encoded(value))  # noqa: PLW0108  it is defined below
+TERMINUS: Final = FieldType("terminus", _read_terminus, lambda value: encode_composite(value))  # noqa: PLW0108  it is defined below
 
 # -- performatives ------------------------------------------------------------------------------------------------------
 
@@ -238,8 +238,8 @@ Performative = (
 
 # -- the table ----------------------------------------------------------------------------------------------------------
 
-_NODE: Final = (STRING, UINT, SYMBOL, UINT, BOOLEAN, MAP)
-TABLE: Final[dict[type[Any], tuple[int, str, tuple[FieldType, ...]]]] = {
+_TERMINUS_FIELDS: Final = (STRING, UINT, SYMBOL, UINT, BOOLEAN, MAP)
+COMPOSITE_TYPES: Final[dict[type[Any], tuple[int, str, tuple[FieldType, ...]]]] = {
     Open: (0x10, "open", (STRING, STRING, UINT, USHORT, UINT, SYMBOLS, SYMBOLS, SYMBOLS, SYMBOLS, MAP)),
     Begin: (0x11, "begin", (USHORT, UINT, UINT, UINT, UINT, SYMBOLS, SYMBOLS, MAP)),
     Attach: (
@@ -252,8 +252,8 @@ TABLE: Final[dict[type[Any], tuple[int, str, tuple[FieldType, ...]]]] = {
     Detach: (0x16, "detach", (UINT, BOOLEAN, ERROR)),
     End: (0x17, "end", (ERROR,)),
     Close: (0x18, "close", (ERROR,)),
-    Source: (0x28, "source", (*_NODE, SYMBOL, MAP, ANY, SYMBOLS, SYMBOLS)),
-    Target: (0x29, "target", (*_NODE, SYMBOLS)),
+    Source: (0x28, "source", (*_TERMINUS_FIELDS, SYMBOL, MAP, ANY, SYMBOLS, SYMBOLS)),
+    Target: (0x29, "target", (*_TERMINUS_FIELDS, SYMBOLS)),
     Coordinator: (0x30, "coordinator", (SYMBOLS,)),
     SaslMechanisms: (0x40, "sasl-mechanisms", (SYMBOLS,)),
     SaslInit: (0x41, "sasl-init", (SYMBOL, BINARY, STRING)),
@@ -262,13 +262,13 @@ TABLE: Final[dict[type[Any], tuple[int, str, tuple[FieldType, ...]]]] = {
     SaslOutcome: (0x44, "sasl-outcome", (UBYTE, BINARY)),
 }  # fmt: skip
 _BY_DESCRIPTOR: Final[dict[Any, type[Any]]] = {
-    key: kind for kind, (code, name, _) in TABLE.items() for key in (code, f"amqp:{name}:list")
+    key: kind for kind, (code, name, _) in COMPOSITE_TYPES.items() for key in (code, f"amqp:{name}:list")
 }
 
 
-def encoded(value: Any) -> bytes:
+def encode_composite(value: Any) -> bytes:
     """A performative or terminus as bytes. What has its default, and all that follows the last field that has not, is left out."""
-    code, _, types = TABLE[type(value)]
+    code, _, types = COMPOSITE_TYPES[type(value)]
     defaults = value._field_defaults
     parts = [
         NULL if field is None or field == defaults.get(name, None) else kind.write(field)
@@ -276,20 +276,20 @@ def encoded(value: Any) -> bytes:
     ]
     while parts and parts[-1] is NULL:
         parts.pop()
-    return described(code, listed(parts))
+    return described(code, encode_list(parts))
 
 
-def decoded(body: memoryview) -> tuple[Performative, int]:
+def decode_performative(body: memoryview) -> tuple[Performative, int]:
     """The performative that a frame's body begins with, and where its payload does. Raises MessageFormatError."""
     try:
         end = skip(body, 0)
     except IndexError as error:
-        raise truncated(0) from error
+        raise truncation_error(0) from error
     if end > len(body):
-        raise truncated(0)
+        raise truncation_error(0)
     value, _ = read(bytes(body[:end]))
     try:
-        found = _filled(value)
+        found = _build_composite(value)
     except TypeError as error:
         raise MessageFormatError(str(error)) from None
     if isinstance(found, Source | Target | Coordinator):
@@ -297,12 +297,12 @@ def decoded(body: memoryview) -> tuple[Performative, int]:
     return found, end
 
 
-def _filled(value: Any) -> Any:
+def _build_composite(value: Any) -> Any:
     """Raises TypeError where it is not in the table, or a field has another type than it must have."""
     kind = _BY_DESCRIPTOR.get(value.descriptor) if isinstance(value, Described) else None
     if kind is None or not isinstance(value.value, list):
         raise TypeError(f"{value!r} is neither a performative nor a terminus")
-    _, name, types = TABLE[kind]
+    _, name, types = COMPOSITE_TYPES[kind]
     defaults = kind._field_defaults
     fields: list[Any] = []
     given = value.value
@@ -315,12 +315,12 @@ def _filled(value: Any) -> Any:
                 raise TypeError(f"{label} of {name}: {error}") from None
         elif label in defaults:
             fields.append(defaults[label])
-        elif label in _MAY_BE_NULL:
+        elif label in _NULLABLE_FIELDS:
             fields.append(None)
         else:
             raise TypeError(f"{name} without {label}")
     return kind(*fields)
 
 
-_MAY_BE_NULL: Final = ("remote_channel", "next_incoming_id")
+_NULLABLE_FIELDS: Final = ("remote_channel", "next_incoming_id")
 """Fields that may be null and have no default all the same, so that whoever writes a frame has to think of them."""

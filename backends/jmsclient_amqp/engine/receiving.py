@@ -15,19 +15,19 @@ from typing import Any, Final, NamedTuple
 from jmsclient_amqp.engine.context import SessionContext
 from jmsclient_amqp.engine.delivery_states import DeliveryState
 from jmsclient_amqp.engine.errors import INVALID_FIELD, MESSAGE_SIZE_EXCEEDED, TRANSFER_LIMIT_EXCEEDED, Condition
-from jmsclient_amqp.engine.events import What
-from jmsclient_amqp.engine.frames import head
+from jmsclient_amqp.engine.events import EventType
+from jmsclient_amqp.engine.frames import FRAME_HEADER
 from jmsclient_amqp.engine.link import Link
 from jmsclient_amqp.engine.performatives import Flow, Transfer
-from jmsclient_amqp.engine.serial import MASK, left, nearest
+from jmsclient_amqp.engine.serial import MASK, remaining_credit, unwrap_serial
 from jmsclient_amqp.engine.states import CLOSED, FRESH, OPEN
 
-OVERDRAFT: Final = 2048
+MAX_EXCESS_FRAMES: Final = 2048
 """Frames of messages that nobody asked for, after which the link is detached: some brokers count badly, and a flood is another
 thing."""
-_MOST_SHAPES: Final = 256
-_START_BYTES: Final = 8192
-Shape = Callable[[memoryview], Iterator[tuple[Any, ...]]]
+_MAX_UNPACKERS: Final = 256
+_OVERSIZED_PREFIX_SIZE: Final = 8192
+RunUnpacker = Callable[[memoryview], Iterator[tuple[Any, ...]]]
 
 
 class ReceivedRun(NamedTuple):
@@ -39,7 +39,7 @@ class ReceivedRun(NamedTuple):
     """The peer settled the messages when it sent them, so that nobody here need."""
 
 
-class Oversized(NamedTuple):
+class OversizedDelivery(NamedTuple):
     """A delivery over the engine's `max_message`. Only `start`, its first bytes, was kept; `size` is its full length."""
 
     number: int
@@ -48,7 +48,7 @@ class Oversized(NamedTuple):
     settled: bool
 
 
-class Taken(NamedTuple):
+class ReceivedDeliveries(NamedTuple):
     """What `ReceivingLink.take` found; `aborted`: how many deliveries the peer gave up, each of which used a credit."""
 
     runs: list[ReceivedRun]
@@ -58,102 +58,102 @@ class Taken(NamedTuple):
 class ReceivingLink(Link):
     """See the module."""
 
-    receives = True
+    is_receiver = True
     skips_oversized = False
     """Report a message over the size limit through `take_oversized` instead of failing the link."""
 
     def __init__(self, session: SessionContext, name: str) -> None:
         super().__init__(session, name)
         self._limit = 0  # up to which count the peer may send,
-        self._promised = 0  # and the furthest that it was ever told, for it may not know yet that it was taken back
-        self._overdraft = 0
-        self._drains = False
+        self._highest_limit = 0  # and the furthest that it was ever told, for it may not know yet that it was taken back
+        self._excess_frames = 0
+        self._draining = False
         self._runs: list[ReceivedRun] = []
         self._aborted = 0
-        self._oversized: list[Oversized] = []
+        self._oversized: list[OversizedDelivery] = []
         self._parts: list[bytes] = []  # of the delivery that is coming; these three too
         self._size = 0
         self._number = -1
         self._settled = False
-        self._usual = (
+        self._template = (
             b"",
             b"",
             b"",
         )  # the frame that `_stream` takes: up to the delivery's number, how its tag begins, after the tag
-        self._usual_settled = False
-        self._payload_at = 0
-        self._form = ""
-        self._head = Struct("").unpack_from
-        self._shapes: dict[int, Shape] = {}  # by the size of the frame
+        self._template_settled = False
+        self._payload_offset = 0
+        self._format = ""
+        self._unpack_prefix = Struct("").unpack_from
+        self._unpackers: dict[int, RunUnpacker] = {}  # by the size of the frame
 
     # -- credit -----------------------------------------------------------------------------------------------------
 
     @property
     def credit(self) -> int:
         """How many messages more the peer may send."""
-        return left(self._limit, self.count)
+        return remaining_credit(self._limit, self.count)
 
     def grant(self, credit: int) -> None:
         """Ask for so many messages more. Where the peer has not attached yet, it is asked when it has."""
-        self._drains = False
-        self._ask(self.credit + credit)
+        self._draining = False
+        self._set_credit(self.credit + credit)
 
     def withdraw(self) -> int:
         """Take back the credit that is out; how much. What the peer has sent before it hears of that comes all the same."""
         begun = 1 if self._parts else 0  # a message that has begun to arrive has its own
         credit = max(0, self.credit - begun)
         if credit:
-            self._ask(begun)
+            self._set_credit(begun)
         return credit
 
     def drain(self) -> None:
         """Ask for what is there under the credit that is out, and for the credit back. Adds none (IF-18)."""
-        self._drains = True
-        self._ask(self.credit)
+        self._draining = True
+        self._set_credit(self.credit)
 
     @property
     def drained(self) -> bool:
         """No credit is out and no message is half here."""
         return self._limit <= self.count and not self._parts
 
-    def _ask(self, credit: int) -> None:
+    def _set_credit(self, credit: int) -> None:
         self._limit = self.count + credit
-        self._promised = max(self._promised, self._limit)
-        self._overdraft = 0
-        self.session.engine.asking[self] = None
+        self._highest_limit = max(self._highest_limit, self._limit)
+        self._excess_frames = 0
+        self.session.engine.pending_flows[self] = None
 
-    def ask(self) -> None:
+    def send_credit(self) -> None:
         """Tell the peer how much credit it has now, if it is there to hear it."""
-        if self.theirs is OPEN and self.ours is OPEN:
-            self.flow(link_credit=self.credit, drain=self._drains)
+        if self.remote_state is OPEN and self.local_state is OPEN:
+            self.flow(link_credit=self.credit, drain=self._draining)
 
-    def _opened(self) -> None:
-        if self.theirs is not FRESH and self.ours is OPEN:
+    def _on_either_attach(self) -> None:
+        if self.remote_state is not FRESH and self.local_state is OPEN:
             credit, self.count = self.credit, 0 if self.remote is None else self.remote.initial_delivery_count or 0
-            self._promised = self._limit = self.count
+            self._highest_limit = self._limit = self.count
             if credit:
-                self._ask(credit)
+                self._set_credit(credit)
 
-    def flowed(self, flow: Flow) -> None:
+    def on_flow(self, flow: Flow) -> None:
         credit = self.credit
         if flow.delivery_count is not None:
-            self.count = nearest(flow.delivery_count, self.count)
-        if self._drains and self._parts and credit and not self.credit:
+            self.count = unwrap_serial(flow.delivery_count, self.count)
+        if self._draining and self._parts and credit and not self.credit:
             # Artemis can answer a drain in the middle of a message, and then needs credit to send the rest. The drain is repeated.
             self.grant(credit)
-        if flow.echo and self.ours is OPEN:
-            self.flow(link_credit=self.credit, drain=self._drains)
-        self.session.engine.tell(What.CREDITED, self)
+        if flow.echo and self.local_state is OPEN:
+            self.flow(link_credit=self.credit, drain=self._draining)
+        self.session.engine.add_event(EventType.LINK_FLOW, self)
 
     # -- what comes -------------------------------------------------------------------------------------------------
 
-    def take(self) -> Taken:
+    def take(self) -> ReceivedDeliveries:
         """Every message that is complete and was not taken."""
         runs, self._runs = self._runs, []
         aborted, self._aborted = self._aborted, 0
-        return Taken(runs, aborted)
+        return ReceivedDeliveries(runs, aborted)
 
-    def take_oversized(self) -> list[Oversized]:
+    def take_oversized(self) -> list[OversizedDelivery]:
         """Return the oversized deliveries that have ended since the last call."""
         oversized, self._oversized = self._oversized, []
         return oversized
@@ -164,13 +164,13 @@ class ReceivingLink(Link):
         return bool(self._parts)
 
     @property
-    def came(self) -> tuple[int, int]:
+    def progress(self) -> tuple[int, int]:
         """Changes whenever something comes: how many messages there were, and how many bytes of the next."""
         return self.count, self._size
 
-    def transferred(self, transfer: Transfer, body: memoryview, payload: int) -> None:
+    def on_transfer(self, transfer: Transfer, body: memoryview, payload: int) -> None:
         """One frame of any form."""
-        if self.ours is CLOSED:
+        if self.local_state is CLOSED:
             return None  # it was on its way when the link was detached
         if not self._parts:
             if transfer.delivery_id is None:
@@ -188,16 +188,16 @@ class ReceivingLink(Link):
             if not self.skips_oversized:
                 what = f"a message of more than {self.session.engine.max_message} bytes"
                 return self.fail(Condition(MESSAGE_SIZE_EXCEEDED, what))
-            self._drop_all_but_start()
+            self._truncate_to_prefix()
         if transfer.aborted or not transfer.more:
             self._complete(transfer, body, payload)
-        self.session.engine.tell(What.DELIVERED, self)
-        return self._count_overdraft(1)
+        self.session.engine.add_event(EventType.DELIVERED, self)
+        return self._count_excess_frames(1)
 
-    def _drop_all_but_start(self) -> None:
+    def _truncate_to_prefix(self) -> None:
         start = b""
         for part in self._parts:
-            start += part[: _START_BYTES - len(start)]
+            start += part[: _OVERSIZED_PREFIX_SIZE - len(start)]
         self._parts = [start]
 
     def _complete(self, transfer: Transfer, body: memoryview, payload: int) -> None:
@@ -208,11 +208,11 @@ class ReceivingLink(Link):
             self._aborted += 1
             return
         if size > self.session.engine.max_message:
-            self._oversized.append(Oversized(self._number, parts[0], size, self._settled))
+            self._oversized.append(OversizedDelivery(self._number, parts[0], size, self._settled))
             return
         self._add(self._number, parts if len(parts) == 1 else [b"".join(parts)], self._settled)
         if len(parts) == 1 and transfer.state is None and transfer.delivery_tag is not None:
-            self._learn(bytes(body[:payload]), len(transfer.delivery_tag))
+            self._install_fast_path(bytes(body[:payload]), len(transfer.delivery_tag))
 
     def _add(self, first: int, messages: list[bytes], settled: bool) -> None:
         runs = self._runs
@@ -221,21 +221,21 @@ class ReceivingLink(Link):
         else:
             runs.append(ReceivedRun(first, messages, settled))
 
-    def _count_overdraft(self, frames: int) -> None:
+    def _count_excess_frames(self, frames: int) -> None:
         """Take some messages that nobody asked for, because not every broker counts credit well; detach the link after too many."""
-        if self.count > self._promised or (self.count == self._promised and self._parts):
-            self._overdraft += frames
-            if self._overdraft > OVERDRAFT:
-                self.fail(Condition(TRANSFER_LIMIT_EXCEEDED, f"{self._overdraft} transfers beyond the credit of this link"))
+        if self.count > self._highest_limit or (self.count == self._highest_limit and self._parts):
+            self._excess_frames += frames
+            if self._excess_frames > MAX_EXCESS_FRAMES:
+                self.fail(Condition(TRANSFER_LIMIT_EXCEEDED, f"{self._excess_frames} transfers beyond the credit of this link"))
 
     def settle(self, numbers: list[int], state: DeliveryState) -> None:
         """Settle these, neighbours by one frame."""
-        if numbers and self.ours is OPEN:
+        if numbers and self.local_state is OPEN:
             self.session.dispositions.settle(True, numbers, state.encoded)
 
     # -- runs of frames alike ---------------------------------------------------------------------------------------
 
-    def _learn(self, opening: bytes, tag: int) -> None:
+    def _install_fast_path(self, opening: bytes, tag: int) -> None:
         """How the usual frame of this link looks before its payload."""
         if self.session.engine.max_frame > self.session.engine.max_message:
             return  # a single frame may be oversized, and `_stream` does not check sizes
@@ -243,23 +243,23 @@ class ReceivingLink(Link):
         if opening[:4] != b"\x00\x53\x14\xc0" or place > 11 or opening[place] != 0x70 or opening[place + 5] != 0xA0:
             return
         after = place + 7 + tag
-        begin = head.pack(0, 2, 0, self.session.remote_channel)[4:] + opening[: place + 1]
+        begin = FRAME_HEADER.pack(0, 2, 0, self.session.remote_channel)[4:] + opening[: place + 1]
         usual = (begin, opening[place + 5 : place + 7], opening[after:])
-        if usual != self._usual:
-            self.forget()
-            self._usual, self._usual_settled = usual, self._settled
-            self._payload_at = len(opening) + 8
-            self._form = f">I{len(begin)}sI2s{tag}x{len(opening) - after}s"
-            self._head = Struct(self._form).unpack_from
-            self._shapes.clear()
-        self.session.engine.known[begin[:12]] = self._stream
+        if usual != self._template:
+            self.discard_in_flight()
+            self._template, self._template_settled = usual, self._settled
+            self._payload_offset = len(opening) + 8
+            self._format = f">I{len(begin)}sI2s{tag}x{len(opening) - after}s"
+            self._unpack_prefix = Struct(self._format).unpack_from
+            self._unpackers.clear()
+        self.session.engine.fast_paths[begin[:12]] = self._read_run
 
-    def _stream(self, view: memoryview, at: int, end: int) -> int:
+    def _read_run(self, view: memoryview, at: int, end: int) -> int:
         """Take whole messages of the usual form from `at` on; where they end. The hot path, once a message: plain, and measured."""
-        if self._parts or self.ours is CLOSED:
+        if self._parts or self.local_state is CLOSED:
             return at
-        session, unpack, payload, shapes = self.session, self._head, self._payload_at, self._shapes
-        usual, tag, rest = self._usual
+        session, unpack, payload, shapes = self.session, self._unpack_prefix, self._payload_offset, self._unpackers
+        usual, tag, rest = self._template
         messages: list[bytes] = []
         add = messages.append
         first = number = session.next_number
@@ -275,7 +275,7 @@ class ReceivingLink(Link):
                 before = size
                 continue
             begins = number  # probably there are more of that size: they are unpacked by one call
-            shape = shapes.get(size) or self._shape(size)
+            shape = shapes.get(size) or self._create_unpacker(size)
             for length, begin, found, tagged, after, message in shape(view[at : end - (end - at) % size]):
                 if found != number & MASK or length != size or begin != usual or tagged != tag or after != rest:
                     break
@@ -284,21 +284,21 @@ class ReceivingLink(Link):
             at += (number - begins) * size
         count = number - first
         if count:
-            self._add(first, messages, self._usual_settled)
+            self._add(first, messages, self._template_settled)
             session.next_number = number
             self.count += count
-            session.came(count)
-            session.engine.tell(What.DELIVERED, self)
-            self._count_overdraft(count)
+            session.count_transfers(count)
+            session.engine.add_event(EventType.DELIVERED, self)
+            self._count_excess_frames(count)
         return at
 
-    def _shape(self, size: int) -> Shape:
+    def _create_unpacker(self, size: int) -> RunUnpacker:
         """What unpacks a run of frames of that size, payload and all."""
-        if len(self._shapes) >= _MOST_SHAPES:
-            self._shapes.clear()
-        shape = self._shapes[size] = Struct(f"{self._form}{size - self._payload_at}s").iter_unpack
+        if len(self._unpackers) >= _MAX_UNPACKERS:
+            self._unpackers.clear()
+        shape = self._unpackers[size] = Struct(f"{self._format}{size - self._payload_offset}s").iter_unpack
         return shape
 
-    def forget(self) -> None:
+    def discard_in_flight(self) -> None:
         self._parts, self._size = [], 0
-        self.session.engine.known.pop(self._usual[0][:12], None)
+        self.session.engine.fast_paths.pop(self._template[0][:12], None)

@@ -12,11 +12,11 @@ from typing import Final, NamedTuple
 
 from jmsclient_amqp.engine.context import SessionContext
 from jmsclient_amqp.engine.delivery_states import RELEASE, DeliveryState, PeerOutcome
-from jmsclient_amqp.engine.events import What
-from jmsclient_amqp.engine.frames import head
+from jmsclient_amqp.engine.events import EventType
+from jmsclient_amqp.engine.frames import FRAME_HEADER
 from jmsclient_amqp.engine.link import Link
-from jmsclient_amqp.engine.performatives import Flow, Transfer, encoded
-from jmsclient_amqp.engine.serial import MASK, left, nearest
+from jmsclient_amqp.engine.performatives import Flow, Transfer, encode_composite
+from jmsclient_amqp.engine.serial import MASK, remaining_credit, unwrap_serial
 from jmsclient_amqp.engine.states import OPEN
 from jmsclient_amqp.primitives import uint
 
@@ -25,7 +25,7 @@ Message = bytes | tuple[bytes, bytes]
 _TAG: Final = b"\xa0\x04"
 
 
-class Decided(NamedTuple):
+class OutcomeRun(NamedTuple):
     """Deliveries of which the peer made the same, from the number `first` on."""
 
     first: int
@@ -36,37 +36,37 @@ class Decided(NamedTuple):
 class SendingLink(Link):
     """See the module."""
 
-    receives = False
+    is_receiver = False
 
     def __init__(self, session: SessionContext, name: str) -> None:
         super().__init__(session, name)
         self._limit = self.count
-        self.drains = False
+        self.drain_requested = False
         """The peer wants its credit back: send what there is, then say `drained`."""
-        self._decided: list[Decided] = []
+        self._outcomes: list[OutcomeRun] = []
 
     # -- credit -----------------------------------------------------------------------------------------------------
 
     @property
     def credit(self) -> int:
         """How many messages more the peer takes."""
-        return left(self._limit, self.count)
+        return remaining_credit(self._limit, self.count)
 
-    def flowed(self, flow: Flow) -> None:
+    def on_flow(self, flow: Flow) -> None:
         if flow.link_credit is not None:
             begun = self.session.engine.first_id if flow.delivery_count is None else flow.delivery_count
-            self._limit = nearest(begun, self.count) + flow.link_credit
-            self.drains = flow.drain
-        if flow.echo and self.ours is OPEN:
-            self.flow(link_credit=self.credit, available=0, drain=self.drains)
-        self.session.engine.tell(What.CREDITED, self)
+            self._limit = unwrap_serial(begun, self.count) + flow.link_credit
+            self.drain_requested = flow.drain
+        if flow.echo and self.local_state is OPEN:
+            self.flow(link_credit=self.credit, available=0, drain=self.drain_requested)
+        self.session.engine.add_event(EventType.LINK_FLOW, self)
 
     def drained(self) -> None:
         """There is nothing more to send under the credit of a peer that drains."""
-        if self.drains:
-            self.drains = False
+        if self.drain_requested:
+            self.drain_requested = False
             self.count = max(self.count, self._limit)
-            if self.ours is OPEN:
+            if self.local_state is OPEN:
                 self.flow(link_credit=0, available=0, drain=True)
 
     # -- messages ---------------------------------------------------------------------------------------------------
@@ -75,9 +75,9 @@ class SendingLink(Link):
         """Send these; the number of the first, those of the others follow it. `state` is transactional; `settled`: nobody will hear
         what became of them. Only while there is credit for all."""
         session, count = self.session, len(messages)
-        first = session.dispositions.number(count, None if settled else self)
-        start, end = self._around(state, settled)
-        most = session.engine.most_frame
+        first = session.dispositions.allocate_numbers(count, None if settled else self)
+        start, end = self._transfer_template(state, settled)
+        most = session.engine.remote_max_frame
         around = 4 + len(start) + 10 + len(end)
         pack = Struct(f">I{len(start)}sI2sI{len(end)}s").pack
         made: list[bytes] = []
@@ -94,7 +94,7 @@ class SendingLink(Link):
                     session.transfer(made, len(made) >> 1)
                     made = []
                     add = made.append
-                self._cut(number, opening + body, state, settled, most)
+                self._send_fragmented(number, opening + body, state, settled, most)
                 continue
             identity = number & MASK
             before = pack(size, start, identity, _TAG, identity, end)
@@ -105,7 +105,7 @@ class SendingLink(Link):
         self.count += count
         return first
 
-    def _around(self, state: DeliveryState | None, settled: bool) -> tuple[bytes, bytes]:
+    def _transfer_template(self, state: DeliveryState | None, settled: bool) -> tuple[bytes, bytes]:
         """What a transfer has before the number of its delivery, and after its tag."""
         end = b"\x43\x41" if settled else b"\x43\x42"
         if state is not None:
@@ -114,10 +114,10 @@ class SendingLink(Link):
         fields = len(handle) + 10 + len(end)
         assert fields < 255, "a transaction id must have at most 32 bytes"
         count = 5 if state is None else 8
-        start = head.pack(0, 2, 0, self.session.channel)[4:] + b"\x00\x53\x14\xc0" + bytes((fields + 1, count)) + handle
+        start = FRAME_HEADER.pack(0, 2, 0, self.session.channel)[4:] + b"\x00\x53\x14\xc0" + bytes((fields + 1, count)) + handle
         return start, end
 
-    def _cut(self, number: int, message: bytes, state: DeliveryState | None, settled: bool, most: int) -> None:
+    def _send_fragmented(self, number: int, message: bytes, state: DeliveryState | None, settled: bool, most: int) -> None:
         """One message in as many frames as it needs."""
         identity = number & MASK
         transfer = Transfer(
@@ -131,37 +131,37 @@ class SendingLink(Link):
         )
         view, at, channel = memoryview(message), 0, self.session.channel
         made: list[bytes] = []
-        start = encoded(transfer)
+        start = encode_composite(transfer)
         while at < len(message):
             size = min(len(message) - at, most - len(start) - 8)
             if at + size == len(message):
-                start = encoded(transfer._replace(more=False))
-            made += (head.pack(len(start) + 8 + size, 2, 0, channel) + start, view[at : at + size])  # type: ignore[arg-type]
+                start = encode_composite(transfer._replace(more=False))
+            made += (FRAME_HEADER.pack(len(start) + 8 + size, 2, 0, channel) + start, view[at : at + size])  # type: ignore[arg-type]
             at += size
         self.session.transfer(made, len(made) >> 1)
 
     # -- what became of them ----------------------------------------------------------------------------------------
 
-    def decide(self, first: int, stop: int, outcome: PeerOutcome) -> None:
+    def on_outcome(self, first: int, stop: int, outcome: PeerOutcome) -> None:
         """The peer has told the outcome of the deliveries from `first` up to, and without, `stop`."""
-        decided = self._decided
+        decided = self._outcomes
         if decided and decided[-1].outcome is outcome and decided[-1].first + decided[-1].deliveries == first:
-            decided[-1] = Decided(decided[-1].first, decided[-1].deliveries + stop - first, outcome)
+            decided[-1] = OutcomeRun(decided[-1].first, decided[-1].deliveries + stop - first, outcome)
         else:
-            decided.append(Decided(first, stop - first, outcome))
-        self.session.engine.tell(What.DECIDED, self)
+            decided.append(OutcomeRun(first, stop - first, outcome))
+        self.session.engine.add_event(EventType.OUTCOME, self)
 
-    def decided(self) -> list[Decided]:
+    def take_outcomes(self) -> list[OutcomeRun]:
         """What the peer has decided since the last call, in the order in which it did."""
-        decided, self._decided = self._decided, []
+        decided, self._outcomes = self._outcomes, []
         return decided
 
     def abandon(self, first: int, count: int, *, notify: bool = True) -> None:
         """Stop waiting for the outcomes of these deliveries. With `notify`, tell the peer that they are settled."""
         dispositions = self.session.dispositions
-        for run in dispositions.sent.decide(first, first + count):
+        for run in dispositions.unsettled.remove_range(first, first + count):
             if notify:
                 dispositions.settle(False, list(range(run.first, run.stop)), RELEASE.encoded)
 
-    def forget(self) -> None:
-        self.session.dispositions.sent.forget(self)
+    def discard_in_flight(self) -> None:
+        self.session.dispositions.unsettled.remove_link(self)

@@ -13,17 +13,17 @@ MASK: Final = 0xFFFFFFFF
 HALF: Final = 1 << 31
 
 
-def nearest(serial: int, to: int) -> int:
+def unwrap_serial(serial: int, to: int) -> int:
     """The number whose last 32 bits are `serial` and that is nearest to `to`."""
     return to + ((serial - to + HALF) & MASK) - HALF
 
 
-def left(limit: int, count: int) -> int:
+def remaining_credit(limit: int, count: int) -> int:
     """The credit of a link that may send up to `limit` and is at `count`, as it travels."""
     return min(max(0, limit - count), MASK)
 
 
-def free_after(last: int, taken: Container[int], most: int) -> int:
+def next_free_number(last: int, taken: Container[int], most: int) -> int:
     """A channel or handle below `most` that is not taken, after the one that was given last: what was freed a moment ago, some
     peers still think of as what it was."""
     number = (last + 1) % most

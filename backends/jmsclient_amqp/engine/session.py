@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from jmsclient_amqp.engine.context import ConnectionContext
-from jmsclient_amqp.engine.delivery_states import RELEASED, outcome_of
+from jmsclient_amqp.engine.delivery_states import RELEASED, parse_outcome
 from jmsclient_amqp.engine.dispositions import Dispositions
 from jmsclient_amqp.engine.errors import (
     HANDLE_IN_USE,
@@ -22,7 +22,7 @@ from jmsclient_amqp.engine.errors import (
     EngineError,
     SessionError,
 )
-from jmsclient_amqp.engine.events import What
+from jmsclient_amqp.engine.events import EventType
 from jmsclient_amqp.engine.frames import frame
 from jmsclient_amqp.engine.link import Link
 from jmsclient_amqp.engine.performatives import (
@@ -35,14 +35,14 @@ from jmsclient_amqp.engine.performatives import (
     Performative,
     Terminus,
     Transfer,
-    encoded,
+    encode_composite,
 )
 from jmsclient_amqp.engine.receiving import ReceivingLink
 from jmsclient_amqp.engine.sending import SendingLink
-from jmsclient_amqp.engine.serial import MASK, free_after, nearest
-from jmsclient_amqp.engine.states import FRESH, OPEN, TAKE, AmqpEndpoint, Step
+from jmsclient_amqp.engine.serial import MASK, next_free_number, unwrap_serial
+from jmsclient_amqp.engine.states import FRESH, OPEN, PROCESS, AmqpEndpoint, FrameRole
 
-FOREVER: Final = (1 << 31) - 1
+UNLIMITED_WINDOW: Final = (1 << 31) - 1
 """A window that is never used up."""
 
 
@@ -62,34 +62,34 @@ class Session(AmqpEndpoint):
         """The number of the peer's next delivery, as a rule; 0: there was none."""
         self.next_outgoing = engine.first_id
         """The number of our next transfer."""
-        self.dispositions = Dispositions(self.write_bytes, engine.known, engine.first_id)
+        self.dispositions = Dispositions(self.write_bytes, engine.fast_paths, engine.first_id)
         self.window_closed = False
         """The peer has announced an incoming window of zero: it takes no transfers for now."""
         self.on_released: Callable[[range], None] | None = None
         """Called with the numbers of received deliveries that their sender has taken back."""
-        self._most = self._window = window  # how many frames more the peer may send
+        self._max_window = self._window = window  # how many frames more the peer may send
         self._peer_window = 0
         self._blocked: deque[tuple[bytes, int]] = deque()  # what waits for the peer's window, and how many transfers it is
         self._links: dict[int, Link] = {}  # by our handle
-        self._theirs: dict[int, Link] = {}  # by the peer's
-        self._unanswered: dict[tuple[str, bool], list[Link]] = {}  # attached by us, by name and whether we receive
+        self._remote_links: dict[int, Link] = {}  # by the peer's
+        self._pending_attaches: dict[tuple[str, bool], list[Link]] = {}  # attached by us, by name and whether we receive
         self._last_handle = -1
 
     # -- what we say ------------------------------------------------------------------------------------------------
 
     def begin(self) -> None:
         """Begin it, or answer the peer's begin."""
-        if self.say(Step.OPENS):
-            self.channel = self.engine.channel_for(self)
+        if self.advance_local(FrameRole.OPENS):
+            self.channel = self.engine.allocate_channel(self)
             answered = self.remote_channel if self.remote is not None else None
-            self.write(Begin(answered, self.next_outgoing & MASK, self._window, FOREVER, self.engine.handle_max))
+            self.write(Begin(answered, self.next_outgoing & MASK, self._window, UNLIMITED_WINDOW, self.engine.handle_max))
 
     def end(self, why: Condition | None = None) -> None:
         """End it, and with it all its links. What waits for the peer's window is never sent."""
-        if self.say(Step.CLOSES):
+        if self.advance_local(FrameRole.CLOSES):
             self._blocked.clear()
             self.write(End(why))
-            self._free()
+            self._free_if_closed()
 
     def receiver(self, name: str, source: Terminus | None, target: Terminus | None, **wishes: Any) -> ReceivingLink:
         """Attach a link to receive on; as `Link.attach`."""
@@ -105,41 +105,41 @@ class Session(AmqpEndpoint):
 
     def write(self, performative: Performative) -> None:
         """One frame on this session's channel."""
-        self.write_bytes(encoded(performative))
+        self.write_bytes(encode_composite(performative))
 
     def write_bytes(self, body: bytes) -> None:
         """One frame whose body is encoded already."""
-        self.engine.out.append(frame(self.channel, body))
+        self.engine.output.append(frame(self.channel, body))
 
     def flow(self, *, echo: bool = False, **link: Any) -> None:
         """Tell the peer our window, and the state of a link. `echo`: the peer is to tell its state, which makes an event."""
-        self._window = self._most
-        came = self.next_incoming & MASK if self.theirs is not FRESH else None
-        self.write(Flow(came, self._window, self.next_outgoing & MASK, FOREVER, echo=echo, **link))
+        self._window = self._max_window
+        came = self.next_incoming & MASK if self.remote_state is not FRESH else None
+        self.write(Flow(came, self._window, self.next_outgoing & MASK, UNLIMITED_WINDOW, echo=echo, **link))
 
     # -- for links --------------------------------------------------------------------------------------------------
 
-    def handle_for(self, link: Link) -> int:
+    def allocate_handle(self, link: Link) -> int:
         """A free handle. Raises EngineError where the peer allows no more links."""
         most = 1 + min(self.engine.handle_max, self.engine.handle_max if self.remote is None else self.remote.handle_max)
         if len(self._links) >= most:
             raise EngineError(Condition(HANDLE_IN_USE, f"the peer allows {most} links per session"))
-        handle = self._last_handle = free_after(self._last_handle, self._links, most)
+        handle = self._last_handle = next_free_number(self._last_handle, self._links, most)
         self._links[handle] = link
-        if link.theirs is FRESH:
-            self._unanswered.setdefault((link.name, link.receives), []).append(link)
+        if link.remote_state is FRESH:
+            self._pending_attaches.setdefault((link.name, link.is_receiver), []).append(link)
         return handle
 
-    def free(self, link: Link) -> None:
+    def free_handle(self, link: Link) -> None:
         """Both sides have detached a link: its handle is free."""
         if self._links.get(link.handle) is link:
             del self._links[link.handle]
 
-    def came(self, count: int) -> None:
+    def count_transfers(self, count: int) -> None:
         """`count` transfer frames of the peer's were processed: widen its window before it runs dry."""
         self.next_incoming += count
         self._window -= count
-        if self._window < self._most >> 1 and self.ours is OPEN:
+        if self._window < self._max_window >> 1 and self.local_state is OPEN:
             self.flow()
 
     def transfer(self, frames: Sequence[bytes], count: int) -> None:
@@ -147,21 +147,21 @@ class Session(AmqpEndpoint):
         if count <= self._peer_window and not self._blocked:
             self._peer_window -= count
             self.next_outgoing += count
-            self.engine.out += frames
+            self.engine.output += frames
             return
         pieces = len(frames) // count
         self._blocked += ((b"".join(frames[at : at + pieces]), 1) for at in range(0, len(frames), pieces))
         self._unblock()
 
-    def write_behind(self, performative: Performative) -> None:
+    def write_after_transfers(self, performative: Performative) -> None:
         """One frame, once all transfers that wait are sent."""
         if self._blocked:
-            self._blocked.append((frame(self.channel, encoded(performative)), 0))
+            self._blocked.append((frame(self.channel, encode_composite(performative)), 0))
         else:
             self.write(performative)
 
     def _unblock(self) -> None:
-        blocked, out = self._blocked, self.engine.out
+        blocked, out = self._blocked, self.engine.output
         while blocked and blocked[0][1] <= self._peer_window:
             piece, count = blocked.popleft()
             out.append(piece)
@@ -170,43 +170,43 @@ class Session(AmqpEndpoint):
 
     # -- what comes -------------------------------------------------------------------------------------------------
 
-    def begun(self, channel: int, begin: Begin) -> None:
+    def on_begin(self, channel: int, begin: Begin) -> None:
         """The peer has begun it, or answered."""
-        self.hear(Step.OPENS)
+        self.advance_remote(FrameRole.OPENS)
         self.remote, self.remote_channel = begin, channel
         self.next_incoming = begin.next_outgoing_id
         self._peer_window = begin.incoming_window
         self.window_closed = not begin.incoming_window
-        self.engine.tell(What.OPENED, self)
+        self.engine.add_event(EventType.OPENED, self)
 
-    def take(self, performative: Performative, body: memoryview, payload: int) -> None:
+    def on_frame(self, performative: Performative, body: memoryview, payload: int) -> None:
         """Any other frame on its channel. A peer that breaks the session's rules hears so by its end."""
-        verdict = self.hear(Step.CLOSES if isinstance(performative, End) else Step.WITHIN)
+        verdict = self.advance_remote(FrameRole.CLOSES if isinstance(performative, End) else FrameRole.WITHIN)
         if isinstance(performative, Transfer):
-            self.came(1)  # also of a link that is gone, or a session that is
-        if verdict is not TAKE:
+            self.count_transfers(1)  # also of a link that is gone, or a session that is
+        if verdict is not PROCESS:
             return
         try:
             if isinstance(performative, End):
-                self._ended(performative.error)
+                self._on_end(performative.error)
             elif isinstance(performative, Transfer):
                 link = self._link(performative.handle)
                 if not isinstance(link, ReceivingLink):
                     raise SessionError(
                         Condition(NOT_ALLOWED, f"a transfer on handle {performative.handle}, which is a sending link")
                     )
-                link.transferred(performative, body, payload)
+                link.on_transfer(performative, body, payload)
             elif isinstance(performative, Disposition):
-                self.dispositions.came(performative, body, self.remote_channel)
+                self.dispositions.on_disposition(performative, body, self.remote_channel)
                 self._report_release(performative)
             elif isinstance(performative, Flow):
-                self._flowed(performative)
+                self._on_flow(performative)
             elif isinstance(performative, Attach):
-                self._attached(performative)
+                self._on_attach(performative)
             elif isinstance(performative, Detach):
                 link = self._link(performative.handle)
-                del self._theirs[performative.handle]
-                link.detached(performative)
+                del self._remote_links[performative.handle]
+                link.on_detach(performative)
             else:
                 raise SessionError(Condition(NOT_ALLOWED, f"{type(performative).__name__} in a session"))
         except SessionError as error:
@@ -215,13 +215,13 @@ class Session(AmqpEndpoint):
     def _report_release(self, disposition: Disposition) -> None:
         if self.on_released is None or disposition.role:
             return
-        outcome = outcome_of(disposition.state)
+        outcome = parse_outcome(disposition.state)
         if outcome is not None and outcome.code == RELEASED:
             last = disposition.first if disposition.last is None else disposition.last
-            self.on_released(range(nearest(disposition.first, self.next_number), nearest(last, self.next_number) + 1))
+            self.on_released(range(unwrap_serial(disposition.first, self.next_number), unwrap_serial(last, self.next_number) + 1))
 
     def _link(self, handle: int) -> Link:
-        link = self._theirs.get(handle)
+        link = self._remote_links.get(handle)
         if link is None:
             raise SessionError(Condition(UNATTACHED_HANDLE, f"handle {handle} is not attached"))
         return link
@@ -230,50 +230,50 @@ class Session(AmqpEndpoint):
         """The number of a delivery that begins: its id, and so much more that no two deliveries of a connection have one number."""
         if not self.next_number:
             self.next_number = self.engine.next_epoch() + identity
-        number = nearest(identity, self.next_number)
+        number = unwrap_serial(identity, self.next_number)
         if number < self.next_number:
             raise SessionError(Condition(INVALID_FIELD, f"delivery {identity} after {self.next_number - 1 & MASK}"))
         self.next_number = number + 1
         return number
 
-    def _flowed(self, flow: Flow) -> None:
-        seen = self.engine.first_id if flow.next_incoming_id is None else nearest(flow.next_incoming_id, self.next_outgoing)
+    def _on_flow(self, flow: Flow) -> None:
+        seen = self.engine.first_id if flow.next_incoming_id is None else unwrap_serial(flow.next_incoming_id, self.next_outgoing)
         self._peer_window = max(0, seen + flow.incoming_window - self.next_outgoing)
         self.window_closed = not flow.incoming_window
         self._unblock()
         if flow.handle is not None:
-            self._link(flow.handle).flowed(flow)
+            self._link(flow.handle).on_flow(flow)
             return
-        self.engine.tell(What.FLOWED, self)
-        if flow.echo and self.ours is OPEN:
+        self.engine.add_event(EventType.SESSION_FLOW, self)
+        if flow.echo and self.local_state is OPEN:
             self.flow()
 
-    def _attached(self, attach: Attach) -> None:
-        if attach.handle in self._theirs or attach.handle > self.engine.handle_max:
+    def _on_attach(self, attach: Attach) -> None:
+        if attach.handle in self._remote_links or attach.handle > self.engine.handle_max:
             raise SessionError(Condition(HANDLE_IN_USE, f"handle {attach.handle} is in use or beyond handle-max"))
         key = (attach.name, not attach.role)
-        waiting = self._unanswered.get(key)
+        waiting = self._pending_attaches.get(key)
         if waiting:
             link = waiting.pop(0)
             if not waiting:
-                del self._unanswered[key]
-        elif self.engine.serves:
+                del self._pending_attaches[key]
+        elif self.engine.is_server:
             link = (SendingLink if attach.role else ReceivingLink)(self, attach.name)
         else:
             raise SessionError(
                 Condition(NOT_ALLOWED, f"unexpected attach of link {attach.name!r}: only the client may attach links")
             )
-        self._theirs[attach.handle] = link
-        link.attached(attach)
+        self._remote_links[attach.handle] = link
+        link.on_attach(attach)
 
-    def _ended(self, why: Condition | None) -> None:
+    def _on_end(self, why: Condition | None) -> None:
         self.begin()
         self.end()
-        self._free()
+        self._free_if_closed()
         if not self.failed:
             self.condition = why
             self._close_links()
-            self.engine.tell(What.CLOSED, self)
+            self.engine.add_event(EventType.CLOSED, self)
 
     def fail(self, why: Condition) -> None:
         """The peer broke the rules: the session ends, without waiting for the peer to agree."""
@@ -281,18 +281,18 @@ class Session(AmqpEndpoint):
             self.failed, self.condition = True, why
             self.end(why)
             self._close_links()
-            self.engine.tell(What.CLOSED, self)
+            self.engine.add_event(EventType.CLOSED, self)
 
     def _close_links(self) -> None:
-        self.dispositions.forget()
-        for link in (*self._links.values(), *self._theirs.values()):
-            link.ended()
+        self.dispositions.remove_fast_path()
+        for link in (*self._links.values(), *self._remote_links.values()):
+            link.on_session_end()
         self._links.clear()
-        self._theirs.clear()
+        self._remote_links.clear()
 
-    def _free(self) -> None:
-        if self.over:
-            self.engine.free(self)
+    def _free_if_closed(self) -> None:
+        if self.fully_closed:
+            self.engine.free_channel(self)
 
     @property
     def links(self) -> tuple[Link, ...]:
@@ -300,6 +300,6 @@ class Session(AmqpEndpoint):
         return tuple(self._links.values())
 
     @property
-    def quiet(self) -> bool:
+    def is_flushed(self) -> bool:
         """Nothing waits for the peer's window."""
         return not self._blocked

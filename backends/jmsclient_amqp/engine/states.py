@@ -12,7 +12,7 @@ from enum import Enum, IntEnum
 from typing import Any, Final
 
 
-class Side(IntEnum):
+class EndpointState(IntEnum):
     """How far one side is."""
 
     FRESH = 0
@@ -20,7 +20,7 @@ class Side(IntEnum):
     CLOSED = 2
 
 
-class Step(IntEnum):
+class FrameRole(IntEnum):
     """What a frame does to the side that sends it."""
 
     OPENS = 0
@@ -31,67 +31,67 @@ class Step(IntEnum):
 class Verdict(Enum):
     """What to do with a frame of the peer's."""
 
-    TAKE = "take"
+    PROCESS = "process"
     DISCARD = "discard"
     """The peer sent it before it knew that we have closed our side."""
-    WRONG = "wrong"
+    ILLEGAL = "illegal"
 
 
-FRESH, OPEN, CLOSED = Side
-TAKE, DISCARD, WRONG = Verdict
+FRESH, OPEN, CLOSED = EndpointState
+PROCESS, DISCARD, ILLEGAL = Verdict
 
-HEARD: Final[dict[tuple[Side, Side], tuple[Verdict, Verdict, Verdict]]] = {
+VERDICTS: Final[dict[tuple[EndpointState, EndpointState], tuple[Verdict, Verdict, Verdict]]] = {
     # ours, the peer's:  opens, within, closes
-    (FRESH, FRESH): (TAKE, WRONG, TAKE),
-    (FRESH, OPEN): (WRONG, TAKE, TAKE),
-    (FRESH, CLOSED): (WRONG, DISCARD, DISCARD),
-    (OPEN, FRESH): (TAKE, WRONG, TAKE),
-    (OPEN, OPEN): (WRONG, TAKE, TAKE),
-    (OPEN, CLOSED): (WRONG, DISCARD, DISCARD),
-    (CLOSED, FRESH): (TAKE, WRONG, TAKE),
-    (CLOSED, OPEN): (WRONG, DISCARD, TAKE),
-    (CLOSED, CLOSED): (WRONG, DISCARD, DISCARD),
+    (FRESH, FRESH): (PROCESS, ILLEGAL, PROCESS),
+    (FRESH, OPEN): (ILLEGAL, PROCESS, PROCESS),
+    (FRESH, CLOSED): (ILLEGAL, DISCARD, DISCARD),
+    (OPEN, FRESH): (PROCESS, ILLEGAL, PROCESS),
+    (OPEN, OPEN): (ILLEGAL, PROCESS, PROCESS),
+    (OPEN, CLOSED): (ILLEGAL, DISCARD, DISCARD),
+    (CLOSED, FRESH): (PROCESS, ILLEGAL, PROCESS),
+    (CLOSED, OPEN): (ILLEGAL, DISCARD, PROCESS),
+    (CLOSED, CLOSED): (ILLEGAL, DISCARD, DISCARD),
 }
 """A close is heard even from a peer that never opened: its reason is worth more than a complaint about its manners."""
-AFTER: Final = {Step.OPENS: OPEN, Step.CLOSES: CLOSED}
+NEXT_STATE: Final = {FrameRole.OPENS: OPEN, FrameRole.CLOSES: CLOSED}
 
 
 class AmqpEndpoint:
     """What a connection, a session and a link have in common: their two sides."""
 
-    ours = FRESH
-    theirs = FRESH
+    local_state = FRESH
+    remote_state = FRESH
     failed = False
     """The engine closed it because the peer broke its rules, and does not wait for the peer to agree."""
     owner: Any = None
     """Whoever is to hear of its events; for the use of whoever drives the engine."""
 
-    def hear(self, step: Step) -> Verdict:
+    def advance_remote(self, step: FrameRole) -> Verdict:
         """The verdict on a frame of the peer's. One that is taken moves the peer's side."""
-        verdict = HEARD[self.ours, self.theirs][step]
-        if verdict is TAKE and step is not Step.WITHIN:
-            self.theirs = AFTER[step]
+        verdict = VERDICTS[self.local_state, self.remote_state][step]
+        if verdict is PROCESS and step is not FrameRole.WITHIN:
+            self.remote_state = NEXT_STATE[step]
         return verdict
 
-    def say(self, step: Step) -> bool:
+    def advance_local(self, step: FrameRole) -> bool:
         """Move our side; False where it is there already, so that nothing is to be sent."""
-        after = AFTER[step]
-        if self.ours >= after or (step is Step.CLOSES and self.ours is FRESH):
+        after = NEXT_STATE[step]
+        if self.local_state >= after or (step is FrameRole.CLOSES and self.local_state is FRESH):
             return False
-        self.ours = after
+        self.local_state = after
         return True
 
     @property
     def remote_open(self) -> bool:
         """The peer has opened the connection, session or link, or answered our opening."""
-        return self.theirs is not FRESH
+        return self.remote_state is not FRESH
 
     @property
     def remote_closed(self) -> bool:
         """The peer has closed the connection, session or link, or broke the rules: it is over."""
-        return self.theirs is CLOSED or self.failed
+        return self.remote_state is CLOSED or self.failed
 
     @property
-    def over(self) -> bool:
+    def fully_closed(self) -> bool:
         """Both sides are closed."""
-        return self.ours is CLOSED and self.theirs is CLOSED
+        return self.local_state is CLOSED and self.remote_state is CLOSED

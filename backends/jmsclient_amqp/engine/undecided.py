@@ -12,7 +12,7 @@ from typing import Generic, NamedTuple, TypeVar
 L = TypeVar("L")
 
 
-class UndecidedRun(NamedTuple, Generic[L]):
+class UnsettledRun(NamedTuple, Generic[L]):
     """Deliveries from `first` up to, and without, `stop`."""
 
     first: int
@@ -20,11 +20,11 @@ class UndecidedRun(NamedTuple, Generic[L]):
     link: L
 
 
-class Undecided(Generic[L]):
+class UnsettledDeliveries(Generic[L]):
     """The undecided deliveries of one session."""
 
     def __init__(self) -> None:
-        self._runs: list[UndecidedRun[L]] = []
+        self._runs: list[UnsettledRun[L]] = []
 
     def __len__(self) -> int:
         return sum(run.stop - run.first for run in self._runs)
@@ -33,32 +33,32 @@ class Undecided(Generic[L]):
         """Deliveries were sent on a link; their numbers are higher than all that were added before."""
         runs = self._runs
         if runs and runs[-1].stop == first and runs[-1].link is link:
-            runs[-1] = UndecidedRun(runs[-1].first, first + count, link)
+            runs[-1] = UnsettledRun(runs[-1].first, first + count, link)
         else:
-            runs.append(UndecidedRun(first, first + count, link))
+            runs.append(UnsettledRun(first, first + count, link))
 
-    def decide(self, first: int, stop: int) -> list[UndecidedRun[L]]:
+    def remove_range(self, first: int, stop: int) -> list[UnsettledRun[L]]:
         """The peer has decided about a range of numbers: take out, and return, what is undecided in it."""
         runs = self._runs
         begin = end = bisect_right(runs, first, key=_stop)
-        found: list[UndecidedRun[L]] = []
-        left: list[UndecidedRun[L]] = []
+        found: list[UnsettledRun[L]] = []
+        left: list[UnsettledRun[L]] = []
         while end < len(runs) and runs[end].first < stop:
             run = runs[end]
             low, high = max(run.first, first), min(run.stop, stop)
-            found.append(UndecidedRun(low, high, run.link))
+            found.append(UnsettledRun(low, high, run.link))
             if run.first < low:
-                left.append(UndecidedRun(run.first, low, run.link))
+                left.append(UnsettledRun(run.first, low, run.link))
             if high < run.stop:
-                left.append(UndecidedRun(high, run.stop, run.link))
+                left.append(UnsettledRun(high, run.stop, run.link))
             end += 1
         runs[begin:end] = left
         return found
 
-    def forget(self, link: L) -> None:
+    def remove_link(self, link: L) -> None:
         """Nobody will hear what becomes of what was sent on this link."""
         self._runs = [run for run in self._runs if run.link is not link]
 
 
-def _stop(run: UndecidedRun[L]) -> int:
+def _stop(run: UnsettledRun[L]) -> int:
     return run.stop

@@ -8,8 +8,8 @@ from __future__ import annotations
 from jmsclient.clock import Clock
 from jmsclient.errors import JmsClientError, ResourceAllocationError, SendError
 from jmsclient.transport.contract import NotAQueueError, Receipt
-from jmsclient_amqp.codec.encoding import Encoded
-from jmsclient_amqp.connection.errors import never_accepted, not_accepted
+from jmsclient_amqp.codec.encoding import EncodedMessage
+from jmsclient_amqp.connection.errors import describe_rejection, permanent_rejection
 from jmsclient_amqp.engine.delivery_states import ACCEPTED, MODIFIED, REJECTED, RELEASED, PeerOutcome
 from jmsclient_amqp.links.rabbitmq.link_pair import BLOCKS_PUBLISHERS
 
@@ -35,7 +35,7 @@ class SendBatch:
         "written_at",
     )
 
-    def __init__(self, ids: list[str], messages: list[Encoded], clock: Clock, *, size: int = 0) -> None:
+    def __init__(self, ids: list[str], messages: list[EncodedMessage], clock: Clock, *, size: int = 0) -> None:
         self.ids = ids
         self.messages = messages
         self.receipts: list[Receipt] | None = None
@@ -127,7 +127,7 @@ def send_error(batch: SendBatch, name: str, confirm_timeout: float | None, *, ex
     unsent = [message_id for message_id in ids if message_id not in known]
     shortage = "did not read enough data" if batch.backpressured else "gave no credit"
     refused = next((outcome for outcome in batch.outcomes if outcome is not None and outcome.code != ACCEPTED), None)
-    cause = None if refused is None else never_accepted(name, refused.condition)
+    cause = None if refused is None else permanent_rejection(name, refused.condition)
     if batch.error is not None:
         if not confirmed and not in_doubt and refused is None:
             return batch.error
@@ -157,7 +157,7 @@ def send_error(batch: SendBatch, name: str, confirm_timeout: float | None, *, ex
 
 def _describe_outcome(outcome: PeerOutcome) -> str:
     if outcome.code == REJECTED:
-        return not_accepted(outcome.condition)
+        return describe_rejection(outcome.condition)
     if outcome.code == RELEASED:
         return "released it without accepting it"
     if outcome.code == MODIFIED:

@@ -26,7 +26,7 @@ class LinkCredit:
         elif self.needs_barrier:
             self.needs_barrier, self.awaits_barrier = False, True
             self.pending += count
-            self._context.sessions.after_all(self._on_barrier)
+            self._context.sessions.after_round_trip(self._on_barrier)
         elif self._context.product.forgets_what_it_sent and self._link.endpoint.credit:
             self.pending += count  # until the earlier credit is used up
         else:

@@ -7,7 +7,7 @@ from typing import Final
 
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.errors import ConnectionLostError, JmsClientError
-from jmsclient_amqp.connection.context import AmqpContext, InTransaction
+from jmsclient_amqp.connection.context import AmqpContext, LinkTransaction
 from jmsclient_amqp.engine.errors import Condition
 from jmsclient_amqp.links.receiver_link import Phase, ReceiverLink
 
@@ -58,7 +58,7 @@ class LinkDrain:
         self,
         context: AmqpContext,
         link: ReceiverLink,
-        transaction: InTransaction | None,
+        transaction: LinkTransaction | None,
         *,
         is_browser: bool,
         on_timeout: Callable[[], None],
@@ -80,15 +80,15 @@ class LinkDrain:
         """Drain the link for a caller. A drain that is already running keeps its timeout."""
         endpoint = self._link.endpoint
         if not self.waiters:
-            self.timeout.restart(self._context.clock.monotonic(), endpoint.came)
-        self.waiters.append(self._context.awaited(future))
+            self.timeout.restart(self._context.clock.monotonic(), endpoint.progress)
+        self.waiters.append(self._context.track(future))
         self._retries_left = self._max_retries
         self._credit = endpoint.credit
         self.send()
 
     def start(self) -> None:
         """Drain the link with a new timeout."""
-        self.timeout.restart(self._context.clock.monotonic(), self._link.endpoint.came)
+        self.timeout.restart(self._context.clock.monotonic(), self._link.endpoint.progress)
         self.send()
 
     def send(self) -> None:
@@ -99,7 +99,7 @@ class LinkDrain:
         self._link.endpoint.drain()
         if not self._is_timer_set:
             self._is_timer_set = True
-            self._context.loop.after(REPEAT_INTERVAL, self._on_timer)
+            self._context.loop.call_later(REPEAT_INTERVAL, self._on_timer)
 
     def on_drained(self) -> None:
         """Handle the broker's response: complete the waiters, or try again if a browser got no message."""
@@ -115,7 +115,7 @@ class LinkDrain:
         """Complete the waiters."""
         waiters, self.waiters = self.waiters, []
         for future in waiters:
-            self._context.answered(future)
+            self._context.untrack(future)
             future.set_result(None)
 
     def take_waiters(self) -> list[SignalSafeFuture[None]]:
@@ -126,7 +126,7 @@ class LinkDrain:
     def fail(self, waiters: list[SignalSafeFuture[None]], error: JmsClientError) -> None:
         """Fail the waiters that `take_waiters` returned."""
         for future in waiters:
-            self._context.answered(future)
+            self._context.untrack(future)
             future.fail(error)
 
     def _on_timer(self) -> None:
@@ -137,7 +137,7 @@ class LinkDrain:
             return
         # An open transaction needs the link, because a detach might undo the accepts that were sent over it.
         is_needed = phase is Phase.OPEN and self._transaction is not None and self._transaction.open
-        if self.timeout.has_expired(self._context.clock.monotonic(), endpoint.came) and not is_needed:
+        if self.timeout.has_expired(self._context.clock.monotonic(), endpoint.progress) and not is_needed:
             self._on_timeout()
         else:
             self.send()

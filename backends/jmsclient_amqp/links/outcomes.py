@@ -13,7 +13,7 @@ from jmsclient.transport.contract import Outcome, Verb
 from jmsclient.transport.default_outcome import ELSEWHERE, FAILED, DefaultOutcome
 from jmsclient_amqp.engine.delivery_states import ACCEPT, RELEASE, DeliveryState, modified, rejected
 from jmsclient_amqp.engine.errors import Condition
-from jmsclient_amqp.products.profiles import Product
+from jmsclient_amqp.products.profiles import ProductProfile
 
 _DELIVERY_FAILED: Final = modified(failed=True, undeliverable=False)
 _UNDELIVERABLE_HERE: Final = modified(failed=True, undeliverable=True)
@@ -22,7 +22,7 @@ _ACCEPT_EXPIRED: Final = DeliveryState(*ACCEPT)
 _REJECT_CONDITION: Final = "jmsclient:rejected"
 
 
-def state_of(outcome: Outcome, product: Product) -> DeliveryState:
+def state_of(outcome: Outcome, product: ProductProfile) -> DeliveryState:
     """How to settle so with a broker of this row."""
     match outcome.verb:
         case Verb.ACCEPT:
@@ -32,18 +32,20 @@ def state_of(outcome: Outcome, product: Product) -> DeliveryState:
         case Verb.RETRY:
             return _DELIVERY_FAILED if product.modified else RELEASE
         case Verb.RETRY_ELSEWHERE:
-            return _UNDELIVERABLE_HERE if product.elsewhere else _DELIVERY_FAILED if product.modified else RELEASE
+            return _UNDELIVERABLE_HERE if product.supports_undeliverable_here else _DELIVERY_FAILED if product.modified else RELEASE
         case Verb.DEAD_LETTER:
             return _service_bus_rejected(outcome) if product.peek_lock else _rejected(outcome.reason or "")
         case Verb.EXPIRE:
-            return _UNDELIVERABLE_HERE if product.elsewhere else _ACCEPT_EXPIRED
+            return _UNDELIVERABLE_HERE if product.supports_undeliverable_here else _ACCEPT_EXPIRED
 
 
-def state_of_default(outcome: DefaultOutcome, product: Product) -> DeliveryState:
+def state_of_default(outcome: DefaultOutcome, product: ProductProfile) -> DeliveryState:
     """How to settle what a consumer with this default outcome has had, and gives back (DO-1)."""
     if outcome.flags is None or not product.modified:
         return RELEASE
-    return modified(failed=FAILED in outcome.flags, undeliverable=ELSEWHERE in outcome.flags and product.elsewhere)
+    return modified(
+        failed=FAILED in outcome.flags, undeliverable=ELSEWHERE in outcome.flags and product.supports_undeliverable_here
+    )
 
 
 def _service_bus_rejected(outcome: Outcome) -> DeliveryState:

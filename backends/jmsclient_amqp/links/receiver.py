@@ -28,9 +28,9 @@ from jmsclient.transport.contract import EXPIRE, RETRY, Arrival, Outcome, Receiv
 from jmsclient.transport.contract import RELEASE as RELEASE_OUTCOME
 from jmsclient_amqp.codec.content import AmqpContent
 from jmsclient_amqp.codec.header import derived_count, exact_count, no_count
-from jmsclient_amqp.codec.layout_cache import MessageFacts
-from jmsclient_amqp.connection.context import AmqpContext, Home, SourceQueue
-from jmsclient_amqp.connection.errors import link_lost, no_room
+from jmsclient_amqp.codec.layout_cache import MessageLayout
+from jmsclient_amqp.connection.context import AmqpContext, LinkSession, SourceQueue
+from jmsclient_amqp.connection.errors import limit_reached, link_lost
 from jmsclient_amqp.engine.delivery_states import ACCEPT, MODIFIED, RELEASE, RELEASED, TRANSACTIONAL, DeliveryState
 from jmsclient_amqp.engine.errors import Condition, EngineError
 from jmsclient_amqp.engine.receiving import ReceivedRun
@@ -65,13 +65,13 @@ class AmqpReceiver(Receiver):
     and destinations override `_request`, `_deliver`, `_settle`, `_apply`, `_recycle`, `_detach` and `_return_held`.
     """
 
-    def __init__(self, context: AmqpContext, session: Home, spec: ReceiverSpec, sink: Sink) -> None:
+    def __init__(self, context: AmqpContext, session: LinkSession, spec: ReceiverSpec, sink: Sink) -> None:
         self.spec = spec
         self._context = context
         self._session = session
         self._sink = sink
         self._loop = context.loop
-        self._post = context.loop.tell
+        self._post = context.loop.post
         self._transaction = session.transaction
         self._product = product = context.product
         self._counts = product.counts
@@ -79,7 +79,7 @@ class AmqpReceiver(Receiver):
         self._keeps_returned = product.keeps_returned
         self._is_topic = isinstance(spec.destination, Topic)
         self._drainable = context.capabilities.drain != "no"
-        self._takes_all = spec.takes_all and product.settles_what_arrives  # otherwise a close would lose messages in transit
+        self._takes_all = spec.takes_all and product.drain_flushes_presettled  # otherwise a close would lose messages in transit
         self._closed = False
         """Nothing is delivered any more. Any thread may set this."""
         self._accepted: deque[Arrival] = deque()
@@ -121,7 +121,7 @@ class AmqpReceiver(Receiver):
             self.release_counts = source.type != "stream"  # as the redelivered flag, or towards the delivery limit
             self.resume_state = self.resume_state or ResumeState(source)
         try:
-            self._loop.ask(self._attach, deadline, f"the attach of {self._description}")
+            self._loop.call(self._attach, deadline, f"the attach of {self._description}")
         except RequestTimeoutError:
             self._post(self._cancel_attach)
             raise
@@ -130,11 +130,11 @@ class AmqpReceiver(Receiver):
         try:
             self.link.attach(future)
         except EngineError as error:
-            self._end(no_room(self._description, error))
+            self._end(limit_reached(self._description, error))
 
     def _cancel_attach(self, *_: Any) -> None:
         if self.link.phase is Phase.ATTACHING:
-            self.link.endpoint.leave()
+            self.link.endpoint.close_or_detach()
             self._end(RequestTimeoutError(f"the attach of {self._description} was cancelled"))
 
     # -- demand -----------------------------------------------------------------------------------------------------
@@ -152,10 +152,10 @@ class AmqpReceiver(Receiver):
             self._credit.pending += count
 
     def withdraw(self) -> int:
-        if self._loop.here:
+        if self._loop.in_io_thread:
             return self._withdraw()
         try:
-            return self._loop.ask(self._withdraw_and_reply, None, f"a credit reduction for {self._description}")
+            return self._loop.call(self._withdraw_and_reply, None, f"a credit reduction for {self._description}")
         except ConnectionLostError:
             return 0
 
@@ -173,17 +173,17 @@ class AmqpReceiver(Receiver):
         if not self._drainable:
             raise UnsupportedFeatureError(f"{self._context.peer.product} cannot drain a receiver")
         self._session.check_open()
-        yield from as_steps(self._loop.ask, self._request_drain, deadline, f"a drain of {self._description}")
+        yield from as_steps(self._loop.call, self._request_drain, deadline, f"a drain of {self._description}")
 
     def _request_drain(self, future: SignalSafeFuture[None], _: Any) -> None:
         if self._error is not None:
             future.fail(ConnectionLostError(str(self._error)))
         elif self._credit.awaits_barrier:  # the pending credit must go out before the drain
-            self._context.awaited(future)
-            self._context.sessions.after_all(lambda: self._request_drain(future, None))
+            self._context.track(future)
+            self._context.sessions.after_round_trip(lambda: self._request_drain(future, None))
         elif self.link.phase is not Phase.OPEN or self.link.endpoint.drained:
             self._credit.pending = 0
-            self._context.answered(future)
+            self._context.untrack(future)
             future.set_result(None)
         else:
             self._drain.request(future)
@@ -209,7 +209,7 @@ class AmqpReceiver(Receiver):
 
     # -- deliveries -------------------------------------------------------------------------------------------------
 
-    def look(self) -> None:
+    def on_event(self) -> None:
         """Handle an event of the link or of its own session."""
         link = self.link
         if link.attaching is not None:
@@ -242,10 +242,10 @@ class AmqpReceiver(Receiver):
 
     def _push(self, runs: list[ReceivedRun]) -> None:
         batch: list[Arrival] = []
-        add, held, find, now = batch.append, self._held, self._context.finder.find, self._context.clock.wall()
+        add, held, find, now = batch.append, self._held, self._context.layout_cache.find, self._context.clock.wall()
         product, topic, is_derived, new = self._product, self._is_topic, self._derives_count, Arrival.__new__
         count_of = derived_count if is_derived else exact_count if self._counts else no_count
-        last: MessageFacts | None = None
+        last: MessageLayout | None = None
         for first, messages, settled in runs:
             self._drain.received += len(messages)
             for number, raw in enumerate(messages, first):
@@ -260,7 +260,7 @@ class AmqpReceiver(Receiver):
                     if product.peek_lock:
                         header = header._replace(durable=True)
                     count, persistent, expires_at = count_of(header), header.durable, facts.expires_at(now)
-                    if is_derived and count > 1 and product.declares:  # classic queues count too since RabbitMQ 4.3
+                    if is_derived and count > 1 and product.needs_queue_declaration:  # classic queues count too since RabbitMQ 4.3
                         count = max(count, exact_count(header))
                 arrival = new(Arrival)  # plain stores: half the time of the call with its keywords
                 arrival.receiver = self
@@ -369,10 +369,10 @@ class AmqpReceiver(Receiver):
             self._count_stale(len(arrivals) - len(numbers))
             if state.code == TRANSACTIONAL and self._transaction is not None:
                 text = f"a message of {self._description} returned to the broker before it was accepted in the transaction"
-                self._transaction.doomed = TransactionRolledBackError(text)
+                self._transaction.rollback_error = TransactionRolledBackError(text)
         if state.code in (RELEASED, MODIFIED):
             self._needs_recycle = self._keeps_returned
-            self._credit.needs_barrier = self._product.sorts_late
+            self._credit.needs_barrier = self._product.requeues_asynchronously
         if held:
             return
         if self.link.phase is Phase.LINGERING:
@@ -429,7 +429,7 @@ class AmqpReceiver(Receiver):
             self.link.recycle()
         elif not self._recycle_is_deferred:
             self._recycle_is_deferred = True
-            transaction.at_end(self._recycle_after_discharge)
+            transaction.before_discharge(self._recycle_after_discharge)
 
     def _recycle_after_discharge(self, _: DeliveryState | None) -> None:
         """Post the recycle, so that it follows the discharge that is about to be sent."""
@@ -456,13 +456,13 @@ class AmqpReceiver(Receiver):
 
     def close(self, deadline: float | None) -> None:
         self._closed = True
-        if self._loop.here:
+        if self._loop.in_io_thread:
             self._post(self._close, SignalSafeFuture(self._context.clock))
             return
         if self._context.dead:
             return
         try:
-            self._loop.ask(self._close, deadline, f"the close of {self._description}")
+            self._loop.call(self._close, deadline, f"the close of {self._description}")
         except RequestTimeoutError:
             self._post(self._detach_if_stopping)
             raise
@@ -474,7 +474,7 @@ class AmqpReceiver(Receiver):
         if self.link.phase in (Phase.CLOSED, Phase.LINGERING):
             future.set_result(None)
             return
-        self._close_waiters.append(self._context.awaited(future))
+        self._close_waiters.append(self._context.track(future))
         if self.link.phase is Phase.OPEN:
             self._stop()
 
@@ -526,7 +526,7 @@ class AmqpReceiver(Receiver):
     def _complete_closes(self) -> None:
         waiters, self._close_waiters = self._close_waiters, []
         for future in waiters:
-            self._context.answered(future)
+            self._context.untrack(future)
             future.set_result(None)
 
     # -- called by the session --------------------------------------------------------------------------------------

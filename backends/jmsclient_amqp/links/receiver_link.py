@@ -9,8 +9,8 @@ from enum import Enum
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.errors import IllegalStateError, InvalidSelectorError, JmsClientError, UnsupportedFeatureError
 from jmsclient.transport.contract import ReceiverSpec
-from jmsclient_amqp.connection.context import AmqpContext, Home, Part
-from jmsclient_amqp.connection.errors import link_lost, link_refused, of_another_kind
+from jmsclient_amqp.connection.context import AmqpContext, LinkSession, SessionMember
+from jmsclient_amqp.connection.errors import is_type_mismatch, link_lost, link_refused
 from jmsclient_amqp.engine.errors import Condition
 from jmsclient_amqp.engine.performatives import Source, Target
 from jmsclient_amqp.engine.receiving import ReceivingLink
@@ -53,15 +53,15 @@ class ReceiverLink:
     def __init__(
         self,
         context: AmqpContext,
-        session: Home,
+        session: LinkSession,
         spec: ReceiverSpec,
-        owner: Part,
+        owner: SessionMember,
         *,
         takes_all: bool,
         on_released: Callable[[range], None],
     ) -> None:
         self.description = f"a consumer of {spec.destination.address}"
-        self.address = context.product.naming.address(spec.destination)
+        self.address = context.product.address_format.address(spec.destination)
         self.offset: bytes | None = None
         """The encoded start position in a stream."""
         self.phase = Phase.ATTACHING
@@ -76,7 +76,7 @@ class ReceiverLink:
         self._owner = owner
         self._takes_all = takes_all
         self._on_released = on_released
-        self._durable = spec.kind in ("durable", "shared_durable") and not context.product.declares
+        self._durable = spec.kind in ("durable", "shared_durable") and not context.product.needs_queue_declaration
         self._name: str | None = None
         self._unreceivable: UnreceivableDeliveries | None = None  # of the current endpoint, created on first use
 
@@ -86,13 +86,13 @@ class ReceiverLink:
         """Send the first attach. Raises EngineError if the broker allows no more links or sessions."""
         context, spec = self._context, self._spec
         try:
-            name = self._name = context.link_name("receiver") if spec.name is None else context.link_names.take(spec)
+            name = self._name = context.link_name("receiver") if spec.name is None else context.link_names.acquire(spec)
         except IllegalStateError as error:
             future.fail(error)
             self.phase = Phase.CLOSED
             return
-        self.attaching = context.attaching(future, self._session, self.description)
-        self._session.joined(self._owner)
+        self.attaching = context.track_attach(future, self._session, self.description)
+        self._session.add_member(self._owner)
         self._create_endpoint(name)
 
     def check_attach(self) -> JmsClientError | None:
@@ -101,7 +101,9 @@ class ReceiverLink:
         assert future is not None
         if self.own_session is not None and self.own_session.remote_closed:  # one broker refuses a link by ending its session
             condition, self.own_session = self.own_session.condition, None
-            other_address = self._product.naming.existing(spec.destination) if of_another_kind(condition) else None
+            other_address = (
+                self._product.address_format.existing_queue_address(spec.destination) if is_type_mismatch(condition) else None
+            )
             if other_address is None or other_address == self.address or self._name is None:
                 return link_refused(self.description, condition)
             self.address = other_address
@@ -111,18 +113,18 @@ class ReceiverLink:
         elif endpoint.remote_open and not endpoint.refused:
             missing = requested_filters(spec) - _applied_filters(endpoint)
             if missing:
-                endpoint.leave()
+                endpoint.close_or_detach()
                 return _not_applied(missing, self.description)
             self.attaching = None
             self.phase = Phase.OPEN
-            self._context.answered(future)
+            self._context.untrack(future)
             future.set_result(None)
         return None
 
     def recycle(self) -> None:
         """Detach briefly. Call `reattach` when the broker has confirmed it."""
         self.phase = Phase.RECYCLING
-        self.endpoint.leave()
+        self.endpoint.close_or_detach()
 
     def reattach(self) -> None:
         """Attach again after `recycle`. A named subscription keeps its link name."""
@@ -131,7 +133,9 @@ class ReceiverLink:
         self.phase = Phase.REATTACHING
 
     def _create_endpoint(self, name: str) -> None:
-        spec = replace(self._spec, kind="queue") if self._product.declares else self._spec  # a subscription is a queue there
+        spec = (
+            replace(self._spec, kind="queue") if self._product.needs_queue_declaration else self._spec
+        )  # a subscription is a queue there
         source = source_of(
             spec,
             self.address,
@@ -157,7 +161,7 @@ class ReceiverLink:
         """Return the oversized and undecodable deliveries of the current endpoint."""
         if self._unreceivable is None:
             context = self._context
-            self._unreceivable = UnreceivableDeliveries(context, self.endpoint, self._spec, self.address, context.loop.tell)
+            self._unreceivable = UnreceivableDeliveries(context, self.endpoint, self._spec, self.address, context.loop.post)
         return self._unreceivable
 
     def release_unreceivable(self) -> None:
@@ -188,13 +192,13 @@ class ReceiverLink:
         self.release_unreceivable()
         session = self.own_session
         if session is None or self._durable:
-            self.endpoint.leave(condition)
+            self.endpoint.close_or_detach(condition)
             return
-        if self._product.answers_close:  # a close requeues unsettled messages uncounted; the end of a session may count them
+        if self._product.confirms_link_close:  # a close requeues unsettled messages uncounted; the end of a session may count them
             self.endpoint.close(condition)
         session.end(condition)
-        if self._product.end_patience is not None:
-            self._context.loop.after(self._product.end_patience, lambda: on_timeout() if self.own_session is session else None)
+        if self._product.end_timeout is not None:
+            self._context.loop.call_later(self._product.end_timeout, lambda: on_timeout() if self.own_session is session else None)
 
     def lost_error(self) -> JmsClientError:
         """Return the error that says why the link or its own session was closed."""
@@ -205,7 +209,7 @@ class ReceiverLink:
         """Fail a pending attach with `error`, and free the link's name and session."""
         future, self.attaching = self.attaching, None
         if future is not None:
-            self._context.answered(future)
+            self._context.untrack(future)
             future.fail(error)
         self.phase = Phase.CLOSED
         self._forget_unreceivable()
@@ -213,8 +217,8 @@ class ReceiverLink:
             self.own_session.end()
             self.own_session = None
         if self._name is not None:
-            self._context.link_names.give(self._name)
-        self._session.left(self._owner)
+            self._context.link_names.release(self._name)
+        self._session.remove_member(self._owner)
 
 
 def _applied_filters(link: ReceivingLink) -> frozenset[str]:

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from jmsclient.transport.contract import Arrival, ReceiverSpec, Sink
-from jmsclient_amqp.connection.context import AmqpContext, Home
+from jmsclient_amqp.connection.context import AmqpContext, LinkSession
 from jmsclient_amqp.engine.delivery_states import ACCEPT, RELEASE, DeliveryState, modified
 from jmsclient_amqp.links.receiver import AmqpReceiver
 from jmsclient_amqp.links.receiver_link import Phase
@@ -24,7 +24,7 @@ _REQUEUE_STATES: Final = (RELEASE, _RETRY)
 class RedeliveringReceiver(AmqpReceiver):
     """Made by `AmqpSession.open_receiver`."""
 
-    def __init__(self, context: AmqpContext, session: Home, spec: ReceiverSpec, sink: Sink) -> None:
+    def __init__(self, context: AmqpContext, session: LinkSession, spec: ReceiverSpec, sink: Sink) -> None:
         super().__init__(context, session, spec, sink)
         self._keeps_returned = False  # this link is never closed for others
         self._released_locally: dict[int, Arrival] = {}  # by number; this and the next belong to the I/O thread
@@ -45,7 +45,7 @@ class RedeliveringReceiver(AmqpReceiver):
             super()._settle(arrivals, state)
             return
         if not self._to_commit:
-            self._transaction.at_end(self._before_discharge)
+            self._transaction.before_discharge(self._before_discharge)
         self._to_commit += arrivals
 
     def _before_discharge(self, accept: DeliveryState | None) -> None:

@@ -11,7 +11,7 @@ from typing import Any
 
 from jmsclient.transport.contract import Arrival, ReceiverSpec, Sink
 from jmsclient.transport.default_outcome import DefaultOutcome
-from jmsclient_amqp.connection.context import AmqpContext, Home
+from jmsclient_amqp.connection.context import AmqpContext, LinkSession
 from jmsclient_amqp.engine.delivery_states import ACCEPT, RELEASED, DeliveryState
 from jmsclient_amqp.engine.errors import Condition
 from jmsclient_amqp.links.outcomes import state_of_default
@@ -23,7 +23,7 @@ class ReleasingReceiver(AmqpReceiver):
     """Made by `AmqpSession.open_receiver`. `outcome` may be one that no broker has: then the consumer is closed when it asks for a
     message, and hears why, as on the embedded broker."""
 
-    def __init__(self, context: AmqpContext, session: Home, spec: ReceiverSpec, sink: Sink, outcome: DefaultOutcome) -> None:
+    def __init__(self, context: AmqpContext, session: LinkSession, spec: ReceiverSpec, sink: Sink, outcome: DefaultOutcome) -> None:
         super().__init__(context, session, replace(spec, pre_settled=False, takes_all=False), sink)
         self._outcome_error = outcome.error
         self._state = state_of_default(outcome, context.product)

@@ -12,7 +12,7 @@ from typing import Generic, NamedTuple, TypeVar
 
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient_amqp.connection.context import AmqpContext
-from jmsclient_amqp.connection.errors import no_room
+from jmsclient_amqp.connection.errors import limit_reached
 from jmsclient_amqp.engine.delivery_states import ACCEPT, ACCEPTED
 from jmsclient_amqp.engine.errors import Condition, EngineError
 from jmsclient_amqp.engine.receiving import ReceivingLink
@@ -87,17 +87,17 @@ class RequestChannel(ABC, Generic[RequestT, ResponseT]):
 
     def submit(self, future: SignalSafeFuture[ResponseT], request: RequestT) -> None:
         """Queue a request. The future gets its response or error."""
-        self._queued.append((self.context.awaited(future), request))
+        self._queued.append((self.context.track(future), request))
         self._send_queued()
 
     def pop_future(self, request_id: str) -> SignalSafeFuture[ResponseT] | None:
         """Remove an open request and return its future, or None if the id is unknown."""
         future = self._open.pop(request_id, None)
         if future is not None:
-            self.context.answered(future)
+            self.context.untrack(future)
         return future
 
-    def look(self) -> None:
+    def on_event(self) -> None:
         """Handle an event of the links or their session."""
         links = self._links
         if links is None:
@@ -107,7 +107,7 @@ class RequestChannel(ABC, Generic[RequestT, ResponseT]):
                 links.responses.settle([*range(run.first, run.first + len(run.messages))], ACCEPT)
             for message in run.messages:
                 self.on_response(message)
-        for first, count, outcome in links.requests.decided():
+        for first, count, outcome in links.requests.take_outcomes():
             for number in range(first, first + count):
                 request_id = self._unsettled.pop(number, "")
                 if outcome.code != ACCEPTED and (future := self.pop_future(request_id)) is not None:
@@ -146,7 +146,7 @@ class RequestChannel(ABC, Generic[RequestT, ResponseT]):
         try:
             self._links = links = self.attach(self.context.sessions.begin(self), self.context.link_name("management"))
         except EngineError as error:
-            self._fail_oldest(no_room(self._purpose, error))
+            self._fail_oldest(limit_reached(self._purpose, error))
         else:
             links.requests.owner = links.responses.owner = self
 
@@ -157,5 +157,5 @@ class RequestChannel(ABC, Generic[RequestT, ResponseT]):
         while self._queued and len(futures) != count:
             futures.append(self._queued.popleft()[0])
         for future in futures:
-            self.context.answered(future)
+            self.context.untrack(future)
             future.fail(error)

@@ -29,11 +29,11 @@ from jmsclient.events import emit
 from jmsclient.message import PlainContent
 from jmsclient.transport.contract import Begun, Receipt, Sender
 from jmsclient_amqp.codec.encoding import encode_all
-from jmsclient_amqp.connection.context import AmqpContext, Home
-from jmsclient_amqp.connection.errors import link_lost, link_refused, no_room, of_another_kind
+from jmsclient_amqp.connection.context import AmqpContext, LinkSession
+from jmsclient_amqp.connection.errors import is_type_mismatch, limit_reached, link_lost, link_refused
 from jmsclient_amqp.engine.delivery_states import ACCEPTED_OUTCOME, RELEASED
 from jmsclient_amqp.engine.errors import Condition, EngineError
-from jmsclient_amqp.engine.sending import Decided, SendingLink
+from jmsclient_amqp.engine.sending import OutcomeRun, SendingLink
 from jmsclient_amqp.links.batch import SendBatch, SentRun, send_error
 from jmsclient_amqp.links.rabbitmq.link_pair import BLOCKS_PUBLISHERS, BlockedError
 from jmsclient_amqp.links.termini import sender_source, target_of
@@ -56,13 +56,13 @@ class AmqpSender(Sender):
 
     link: SendingLink
 
-    def __init__(self, context: AmqpContext, session: Home, destination: Destination) -> None:
+    def __init__(self, context: AmqpContext, session: LinkSession, destination: Destination) -> None:
         self._context = context
         self._session = session
         self._loop = context.loop
         self._clock = context.clock
         self._destination = destination
-        self._naming = context.product.naming
+        self._naming = context.product.address_format
         self._address = self._target = self._naming.address(destination)
         self._description = f"a sender to {destination.address}"
         self._released_means_unrouted = isinstance(destination, Topic) and context.product.releases_unheard
@@ -85,29 +85,29 @@ class AmqpSender(Sender):
         blocked = None
         if self._context.queues is not None:
             try:
-                self._context.queues.for_sender(self._destination, deadline)
+                self._context.queues.declare_for_sender(self._destination, deadline)
             except BlockedError as error:
                 blocked = error  # an existing queue can still be attached to
         try:
-            self._loop.ask(self._attach, deadline, f"the attach of {self._description}")
+            self._loop.call(self._attach, deadline, f"the attach of {self._description}")
         except InvalidDestinationError:
             if blocked is not None:
                 raise blocked from None
             raise
         except RequestTimeoutError:
-            self._loop.tell(self._cancel_attach)
+            self._loop.post(self._cancel_attach)
             raise
 
     def _attach(self, future: SignalSafeFuture[None], _: Any) -> None:
         if self._attached:
             future.set_result(None)
             return
-        self._attaching = self._context.attaching(future, self._session, self._description)
-        self._session.joined(self)
+        self._attaching = self._context.track_attach(future, self._session, self._description)
+        self._session.add_member(self)
         try:
             self._create_link()
         except EngineError as error:
-            self._end(no_room(self._description, error))
+            self._end(limit_reached(self._description, error))
 
     def _evict_idle_sender(self) -> None:
         senders = [link.owner for link in self._session.handle.links if isinstance(link.owner, AmqpSender)]
@@ -120,11 +120,11 @@ class AmqpSender(Sender):
         self._evicted = True
         self.link.owner = None
         self.link.close()
-        self._session.left(self)
+        self._session.remove_member(self)
         return True
 
     def _create_link(self) -> None:
-        if self._context.product.declares:
+        if self._context.product.needs_queue_declaration:
             self._evict_idle_sender()
         name = self._context.link_name("sender")
         target = target_of(self._destination, self._target, durable_queue=self._context.product.durable_queues)
@@ -138,7 +138,7 @@ class AmqpSender(Sender):
 
     def on_session_refused(self, condition: Condition | None) -> None:
         """The broker ended the session rather than attach it, and there is another session: try another name, or give up."""
-        other_address = self._naming.existing(self._destination) if of_another_kind(condition) else None
+        other_address = self._naming.existing_queue_address(self._destination) if is_type_mismatch(condition) else None
         if other_address is not None and other_address != self._target:
             self._target = other_address
             self._create_link()
@@ -191,7 +191,7 @@ class AmqpSender(Sender):
         ids = [message.message_id or self._assign_id(message) for message in messages]
         size = sum([message.size for message in messages]) + len(messages) * MESSAGE_OVERHEAD_BYTES
         try:
-            encoded = encode_all(messages, self._address, self._naming, rabbitmq="rabbitmq" in self._context.product.products)
+            encoded = encode_all(messages, self._address, self._naming, rabbitmq="rabbitmq" in self._context.product.name_prefixes)
         except (AttributeError, OverflowError, TypeError, ValueError, struct.error) as error:
             text = f"{self._destination.address}: a header has a value that AMQP cannot carry ({error}); nothing was sent"
             raise MessageFormatError(text) from error
@@ -210,7 +210,7 @@ class AmqpSender(Sender):
                     f"{self._destination.address}: the message has {largest} bytes, but "
                     f"{self._context.peer.product} accepts at most {max_bytes}; send it in parts, or raise the broker's limit"
                 )
-        self._loop.tell(self._enqueue, batch)
+        self._loop.post(self._enqueue, batch)
         if self._loop.error is not None:
             batch.fail(self._context.lost_error())
 
@@ -220,7 +220,7 @@ class AmqpSender(Sender):
         try:
             yield from self._wait_for_outcomes(batch, room_deadline, confirm_timeout)
         except BaseException:  # struck by a signal handler: nobody waits any more, so what is not on its way is not to go later
-            self._loop.tell(self._cancel, SignalSafeFuture(self._clock), batch)
+            self._loop.post(self._cancel, SignalSafeFuture(self._clock), batch)
             raise
         if batch.error is None and batch.remaining == 0 and not batch.failures:
             return batch.receipts or [Receipt(message_id) for message_id in batch.ids]
@@ -230,7 +230,7 @@ class AmqpSender(Sender):
 
     @property
     def _in_alarm(self) -> bool:
-        return self._session.handle.window_closed and self._context.product.declares
+        return self._session.handle.window_closed and self._context.product.needs_queue_declaration
 
     def _assign_id(self, message: PlainContent) -> str:
         if message.message_id is None:
@@ -253,7 +253,7 @@ class AmqpSender(Sender):
                 timeout_start = max(batch.written_at, wait_started)  # of one that was begun earlier, those before it had their time
                 remaining = None if confirm_timeout is None else timeout_start + confirm_timeout - clock.monotonic()
                 if remaining is not None and remaining <= 0:
-                    self._loop.tell(self._abandon, batch)
+                    self._loop.post(self._abandon, batch)
                     return
                 yield WaitForWakeup(batch, remaining)
 
@@ -261,7 +261,7 @@ class AmqpSender(Sender):
     def cancel_unsent(self, batch: SendBatch) -> WaitSteps[None]:
         """Keep what the engine does not have yet from being sent; then its figures stand."""
         try:
-            yield from as_steps(self._loop.ask, self._cancel, None, "completing a send", batch)
+            yield from as_steps(self._loop.call, self._cancel, None, "completing a send", batch)
         except JmsClientError as error:
             batch.error = batch.error or error
 
@@ -274,11 +274,11 @@ class AmqpSender(Sender):
         self._queued.append(batch)
         if self._evicted:
             self._evicted = False
-            self._session.joined(self)
+            self._session.add_member(self)
             try:
                 self._create_link()
             except EngineError as error:
-                self._end(no_room(self._description, error))
+                self._end(limit_reached(self._description, error))
         self._send_queued()
 
     def _send_queued(self) -> None:
@@ -292,7 +292,7 @@ class AmqpSender(Sender):
         link, waiting, budget = self.link, self._queued, MAX_WRITE_BYTES
         state = None
         if self._transaction is not None and waiting:
-            state = self._transaction.sending
+            state = self._transaction.transfer_state
             if state is None:
                 self._transaction.when_declared(self._send_if_attached)
                 return
@@ -320,12 +320,12 @@ class AmqpSender(Sender):
             address = self._destination.address
             emit("amqp", "blocked", f"a send to {address} waits: {BLOCKS_PUBLISHERS}", level=logging.WARNING, destination=address)
         self._blocked = self._paused = True
-        self._loop.after(ALARM_INTERVAL, self._resume)
+        self._loop.call_later(ALARM_INTERVAL, self._resume)
 
     def _pause(self) -> None:
         """Go on when the socket has taken what the engine has, and what has come since is read."""
         self._paused = True
-        self._loop.after_writing(lambda: self._loop.tell(self._resume))
+        self._loop.after_writing(lambda: self._loop.post(self._resume))
 
     def _resume(self, *_: Any) -> None:
         self._paused = False
@@ -335,13 +335,13 @@ class AmqpSender(Sender):
         if self._attached:
             self._send_queued()
 
-    def look(self) -> None:
+    def on_event(self) -> None:
         """Something has happened to its link."""
         link = self.link
         if self._attaching is not None:
             self._check_attach(self._attaching)
             return
-        for decided in link.decided():
+        for decided in link.take_outcomes():
             self._on_disposition(decided)
         if self._queued:
             self._send_queued()
@@ -350,7 +350,7 @@ class AmqpSender(Sender):
         if link.remote_closed:
             self._end(link_lost(self._description, link.condition, ours=link.failed))
 
-    def _on_disposition(self, decided: Decided) -> None:
+    def _on_disposition(self, decided: OutcomeRun) -> None:
         """The broker has said so of these; nearly always the oldest."""
         first, count, outcome = decided
         if self._released_means_unrouted and outcome.code == RELEASED:
@@ -373,7 +373,7 @@ class AmqpSender(Sender):
             self._attaching = None
             self._max_bytes = (link.remote.max_message_size or 0) if link.remote is not None else 0
             self._attached = True
-            self._context.answered(attaching)
+            self._context.untrack(attaching)
             attaching.set_result(None)
 
     def _cancel(self, future: SignalSafeFuture[None], batch: SendBatch) -> None:
@@ -394,11 +394,11 @@ class AmqpSender(Sender):
         """Nobody waits for its confirmations any more."""
         runs = [run for run in self._sent if run.batch is batch]
         self._sent = deque(run for run in self._sent if run.batch is not batch)
-        notify = "rabbitmq" not in self._context.product.products  # RabbitMQ ends the session on a sender's disposition
+        notify = "rabbitmq" not in self._context.product.name_prefixes  # RabbitMQ ends the session on a sender's disposition
         for run in runs:
             self.link.abandon(run.number, run.count, notify=notify)
         if runs and self._transaction is not None:
-            self._transaction.doomed = TransactionRolledBackError(
+            self._transaction.rollback_error = TransactionRolledBackError(
                 f"{self._description}: a message of this transaction was not confirmed in time, so the transaction was rolled back"
             )
 
@@ -411,17 +411,17 @@ class AmqpSender(Sender):
         attaching, self._attaching = self._attaching, None
         detaching, self._detaching = self._detaching, None
         self._attached = False
-        self._session.left(self)
+        self._session.remove_member(self)
         batches = {id(batch): batch for batch in (*(run.batch for run in self._sent), *self._queued)}
         self._sent.clear()
         self._queued.clear()
         for batch in batches.values():
             batch.fail(error)
         if attaching is not None:
-            self._context.answered(attaching)
+            self._context.untrack(attaching)
             attaching.fail(error)
         if detaching is not None:
-            self._context.answered(detaching)
+            self._context.untrack(detaching)
             detaching.set_result(None)
 
     # -- closing ----------------------------------------------------------------------------------------------------
@@ -430,11 +430,11 @@ class AmqpSender(Sender):
         if self._closed or self._context.dead:
             return
         self._closed = True
-        if self._loop.here:
-            self._loop.tell(self._detach, SignalSafeFuture(self._clock))
+        if self._loop.in_io_thread:
+            self._loop.post(self._detach, SignalSafeFuture(self._clock))
             return
         try:
-            self._loop.ask(self._detach, deadline, f"the detach of {self._description}")
+            self._loop.call(self._detach, deadline, f"the detach of {self._description}")
         except ConnectionLostError:
             pass  # it has ended while we asked
 
@@ -442,7 +442,7 @@ class AmqpSender(Sender):
         if not self._attached or self._evicted:
             future.set_result(None)
             return
-        self._detaching = self._context.awaited(future)
+        self._detaching = self._context.track(future)
         self.link.close()
 
 

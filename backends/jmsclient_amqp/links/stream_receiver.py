@@ -8,7 +8,7 @@ from typing import Any, Final, cast
 from jmsclient.events import emit
 from jmsclient.transport.contract import Arrival, ReceiverSpec, Sink
 from jmsclient_amqp.codec.content import AmqpContent
-from jmsclient_amqp.connection.context import AmqpContext, Home, SourceQueue
+from jmsclient_amqp.connection.context import AmqpContext, LinkSession, SourceQueue
 from jmsclient_amqp.engine.delivery_states import ACCEPT, MODIFIED, RELEASED, DeliveryState
 from jmsclient_amqp.links.receiver import ResumeState, integer_annotation
 from jmsclient_amqp.links.receiver_link import Phase
@@ -22,7 +22,7 @@ _RECREATED: Final = "if the stream was deleted and created again, its first mess
 class StreamReceiver(RedeliveringReceiver):
     """Starts at the destination's offset, or where its predecessor stopped, and warns if messages may be skipped."""
 
-    def __init__(self, context: AmqpContext, session: Home, spec: ReceiverSpec, sink: Sink, source: SourceQueue) -> None:
+    def __init__(self, context: AmqpContext, session: LinkSession, spec: ReceiverSpec, sink: Sink, source: SourceQueue) -> None:
         super().__init__(context, session, spec, sink)
         previous = spec.resume.position if isinstance(spec.resume, ResumeState) else None
         start = spec.destination.offset
@@ -42,7 +42,7 @@ class StreamReceiver(RedeliveringReceiver):
     def _request(self, count: int, _: Any) -> None:
         if self._must_verify_resume:
             self._must_verify_resume, offset = False, self._expected
-            self._loop.after(_RESUME_TIMEOUT, lambda: self._check_resumed(offset))
+            self._loop.call_later(_RESUME_TIMEOUT, lambda: self._check_resumed(offset))
         super()._request(count, _)
 
     def _check_resumed(self, offset: int | None) -> None:

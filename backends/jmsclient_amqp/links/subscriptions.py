@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.errors import IllegalStateError, InvalidDestinationError, JmsClientError
-from jmsclient_amqp.connection.context import AmqpContext, Home
+from jmsclient_amqp.connection.context import AmqpContext, LinkSession
 from jmsclient_amqp.connection.errors import link_refused
-from jmsclient_amqp.connection.link_names import global_link
+from jmsclient_amqp.connection.link_names import global_link_name
 from jmsclient_amqp.engine.errors import Condition
 from jmsclient_amqp.engine.performatives import Target
 from jmsclient_amqp.engine.receiving import ReceivingLink
@@ -18,7 +18,7 @@ class SubscriptionRemoval:
     One of no client id belongs to no container, so the broker is told what to look for by what the link desires. If somebody else
     consumes from it the broker keeps it and does not say so: so it is looked for once more."""
 
-    def __init__(self, context: AmqpContext, session: Home, name: str, future: SignalSafeFuture[None]) -> None:
+    def __init__(self, context: AmqpContext, session: LinkSession, name: str, future: SignalSafeFuture[None]) -> None:
         self._context = context
         self._session = session
         self._name = name
@@ -30,12 +30,12 @@ class SubscriptionRemoval:
 
     def begin(self) -> None:
         """Look for the subscription on the broker; what is found is deleted."""
-        name = global_link(self._name) if self._is_global else self._name
+        name = global_link_name(self._name) if self._is_global else self._name
         desired = ("shared", "global") if self._is_global else ()
         self._link = self._session.handle.receiver(name, None, Target(name), desired=desired)
         self._link.owner = self
 
-    def look(self) -> None:
+    def on_event(self) -> None:
         """Something has happened to its link."""
         link = self._link
         if link is None:
@@ -72,8 +72,8 @@ class SubscriptionRemoval:
         self._end(error)
 
     def _end(self, error: JmsClientError | None) -> None:
-        self._session.left(self)
-        self._context.answered(self._future)
+        self._session.remove_member(self)
+        self._context.untrack(self._future)
         if error is None:
             self._future.set_result(None)
         else:

@@ -11,21 +11,21 @@ from typing import Final, Literal
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.destination import Destination, parse_destination
 from jmsclient.errors import JmsClientError
-from jmsclient_amqp.connection.context import AmqpContext, Home
+from jmsclient_amqp.connection.context import AmqpContext, LinkSession
 from jmsclient_amqp.connection.errors import link_refused
 from jmsclient_amqp.engine.performatives import Target
 from jmsclient_amqp.links.termini import sender_source
-from jmsclient_amqp.primitives import described, listed, mapped, symbol
+from jmsclient_amqp.primitives import described, encode_list, encode_map, symbol
 from jmsclient_amqp.products.addresses import TEMPORARY_QUEUE, TEMPORARY_TOPIC
 
-_DELETE_ON_CLOSE: Final = mapped([symbol("lifetime-policy"), described(0x2B, listed([]))])
+_DELETE_ON_CLOSE: Final = encode_map([symbol("lifetime-policy"), described(0x2B, encode_list([]))])
 
 
 class TemporaryNode:
     """One temporary destination."""
 
     def __init__(
-        self, context: AmqpContext, session: Home, kind: Literal["queue", "topic"], future: SignalSafeFuture[Destination]
+        self, context: AmqpContext, session: LinkSession, kind: Literal["queue", "topic"], future: SignalSafeFuture[Destination]
     ) -> None:
         self._context = context
         self._session = session
@@ -40,7 +40,7 @@ class TemporaryNode:
         self._link = session.handle.sender(name, sender_source(name), target)
         self._link.owner = self
 
-    def look(self) -> None:
+    def on_event(self) -> None:
         """New bytes have been processed."""
         link = self._link
         if link.remote_closed:
@@ -48,14 +48,14 @@ class TemporaryNode:
         elif self._create_future is not None and link.remote_open and not link.refused:
             create_future, self._create_future = self._create_future, None
             kind = TEMPORARY_TOPIC if self._kind == "topic" else TEMPORARY_QUEUE
-            destination = parse_destination(self._context.product.naming.uri(link.remote_address, kind))
+            destination = parse_destination(self._context.product.address_format.uri(link.remote_address, kind))
             self.address = destination.address
-            self._context.answered(create_future)
+            self._context.untrack(create_future)
             create_future.set_result(destination)
 
     def delete(self, future: SignalSafeFuture[None]) -> None:
         """Close the link, and with it the destination."""
-        self._delete_futures.append(self._context.awaited(future))
+        self._delete_futures.append(self._context.track(future))
         self._link.close()
 
     def lost(self, error: JmsClientError) -> None:
@@ -63,12 +63,12 @@ class TemporaryNode:
         self._end(error)
 
     def _end(self, error: JmsClientError) -> None:
-        self._session.left(self)
+        self._session.remove_member(self)
         self.deleted = True
         create_future, self._create_future = self._create_future, None
         if create_future is not None:
-            self._context.answered(create_future)
+            self._context.untrack(create_future)
             create_future.fail(error)
         for future in self._delete_futures:
-            self._context.answered(future)
+            self._context.untrack(future)
             future.set_result(None)

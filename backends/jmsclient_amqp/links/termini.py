@@ -9,9 +9,9 @@ from typing import Final
 
 from jmsclient.destination import Destination
 from jmsclient.transport.contract import ReceiverSpec
-from jmsclient_amqp.engine.performatives import DELIVERIES, NONE, Source, Target
-from jmsclient_amqp.primitives import mapped, symbol, symbols, text
-from jmsclient_amqp.products.addresses import capability
+from jmsclient_amqp.engine.performatives import DURABLE_NONE, DURABLE_UNSETTLED_STATE, Source, Target
+from jmsclient_amqp.primitives import encode_map, symbol, symbols, text
+from jmsclient_amqp.products.addresses import terminus_capability
 
 SELECTOR: Final = "jms-selector"
 NO_LOCAL: Final = "no-local"
@@ -34,14 +34,14 @@ def source_of(
     no client id. `durable_queue`: the queue is to outlive the broker's restart, which this broker wants said. `offset`: the
     encoded start position in a stream."""
     durable = spec.kind in ("durable", "shared_durable")
-    capabilities: list[str] = [capability(spec.destination)]
+    capabilities: list[str] = [terminus_capability(spec.destination)]
     if spec.kind in ("shared", "shared_durable"):
         capabilities.append("shared")
         if global_share:
             capabilities.append("global")
     return Source(
         address,
-        durable=DELIVERIES if durable or (durable_queue and spec.kind == "queue") else NONE,
+        durable=DURABLE_UNSETTLED_STATE if durable or (durable_queue and spec.kind == "queue") else DURABLE_NONE,
         expiry_policy="never" if durable else "session-end",
         distribution_mode="copy" if spec.kind == "browse" else None,
         filter=_filters(spec, offset),
@@ -58,7 +58,7 @@ def _filters(spec: ReceiverSpec, offset: bytes | None) -> bytes | None:
         filters += (_OFFSET, b"\x00" + _OFFSET + offset)
     if spec.no_local:
         filters += (symbol(NO_LOCAL), _NO_LOCAL_FILTER)
-    return mapped(filters) if filters else None
+    return encode_map(filters) if filters else None
 
 
 def requested_filters(spec: ReceiverSpec) -> frozenset[str]:
@@ -68,8 +68,12 @@ def requested_filters(spec: ReceiverSpec) -> frozenset[str]:
 
 def target_of(destination: Destination, address: str, *, durable_queue: bool = False) -> Target:
     """The target that a sender attaches to; the arguments are those of `source_of`."""
-    kind = capability(destination)
-    return Target(address, durable=DELIVERIES if durable_queue and kind == "queue" else NONE, capabilities=symbols([kind]))
+    kind = terminus_capability(destination)
+    return Target(
+        address,
+        durable=DURABLE_UNSETTLED_STATE if durable_queue and kind == "queue" else DURABLE_NONE,
+        capabilities=symbols([kind]),
+    )
 
 
 def sender_source(name: str) -> Source:

@@ -11,16 +11,16 @@ from typing import Final
 
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.errors import JmsClientError, TransactionInDoubtError, TransactionRolledBackError, UnsupportedFeatureError
-from jmsclient_amqp.connection.context import AmqpContext, Home
+from jmsclient_amqp.connection.context import AmqpContext, LinkSession
 from jmsclient_amqp.engine.delivery_states import ACCEPT, ACCEPTED, DECLARED, REJECTED, DeliveryState, PeerOutcome, transactional
 from jmsclient_amqp.engine.errors import Condition
 from jmsclient_amqp.engine.performatives import Coordinator
 from jmsclient_amqp.engine.sending import SendingLink
 from jmsclient_amqp.links.termini import sender_source
-from jmsclient_amqp.primitives import binary, described, listed
+from jmsclient_amqp.primitives import binary, described, encode_list
 
 COORDINATOR: Final = Coordinator(("amqp:local-transactions",))
-_DECLARE: Final = b"\x00\x53\x77" + described(0x31, listed([]))
+_DECLARE: Final = b"\x00\x53\x77" + described(0x31, encode_list([]))
 
 
 class AmqpTransaction:
@@ -28,7 +28,7 @@ class AmqpTransaction:
 
     link: SendingLink | None = None
 
-    def __init__(self, context: AmqpContext, session: Home) -> None:
+    def __init__(self, context: AmqpContext, session: LinkSession) -> None:
         self._context = context
         self._session = session
         self._id: bytes | None = None
@@ -40,7 +40,7 @@ class AmqpTransaction:
         self._pending_discharge: tuple[SignalSafeFuture[None] | None, bool] | None = None  # a discharge that waits for credit
         self.abort_error: JmsClientError | None = None
         """Why what was done so far is undone already."""
-        self.doomed: JmsClientError | None = None
+        self.rollback_error: JmsClientError | None = None
         """Why what was done so far must not be committed: a send whose fate is not known belongs to it, or a message that the
         broker has back."""
         self.used = False
@@ -69,14 +69,14 @@ class AmqpTransaction:
         return transactional(self._id, ACCEPT)
 
     @property
-    def sending(self) -> DeliveryState | None:
+    def transfer_state(self) -> DeliveryState | None:
         """The state that a message carries which is sent within the transaction; None while that has no id."""
         if self._id is None:
             return None
         self.used = True
         return transactional(self._id)
 
-    def at_end(self, callback: Callable[[DeliveryState | None], None]) -> None:
+    def before_discharge(self, callback: Callable[[DeliveryState | None], None]) -> None:
         """Call this once, right before the discharge is sent: with the state that accepts within the transaction where it is a
         commit, with None where all is undone."""
         self._end_callbacks.append(callback)
@@ -100,12 +100,12 @@ class AmqpTransaction:
             self.link.owner = self
             self._declaring = None
 
-    def look(self) -> None:
+    def on_event(self) -> None:
         """New bytes have been processed."""
         link = self.link
         if link is None:
             return
-        for first, count, outcome in link.decided():
+        for first, count, outcome in link.take_outcomes():
             for number in range(first, first + count):
                 if number == self._declaring:
                     self._on_declared(outcome)
@@ -138,7 +138,7 @@ class AmqpTransaction:
     def _complete_begin(self, error: JmsClientError | None) -> None:
         ready, self._begin_future = self._begin_future, None
         if ready is not None:
-            self._context.answered(ready)
+            self._context.untrack(ready)
             if error is None:
                 ready.set_result(None)
             else:
@@ -154,7 +154,7 @@ class AmqpTransaction:
             self._run_end_callbacks(rolled_back=True)
             self._attach()  # what was done is undone already; the next begins
             if future is not None:
-                self._context.answered(future)
+                self._context.untrack(future)
                 if fail:
                     future.set_result(None)
                 else:
@@ -169,12 +169,12 @@ class AmqpTransaction:
         if link.credit < 1:
             self._pending_discharge = (future, fail)
             return
-        self._run_end_callbacks(rolled_back=fail or self.doomed is not None)
-        rollback_error, self.doomed = self.doomed, None
-        body = described(0x32, listed([binary(transaction_id), b"\x41" if fail or rollback_error is not None else b"\x42"]))
+        self._run_end_callbacks(rolled_back=fail or self.rollback_error is not None)
+        rollback_error, self.rollback_error = self.rollback_error, None
+        body = described(0x32, encode_list([binary(transaction_id), b"\x41" if fail or rollback_error is not None else b"\x42"]))
         number = link.send([b"\x00\x53\x77" + body])
         if rollback_error is not None and not fail and future is not None:
-            self._context.answered(future)
+            self._context.untrack(future)
             future.fail(rollback_error)
             future = None
         self._discharging[number] = future
@@ -189,7 +189,7 @@ class AmqpTransaction:
     def _on_discharged(self, future: SignalSafeFuture[None] | None, outcome: PeerOutcome) -> None:
         if future is None:
             return
-        self._context.answered(future)
+        self._context.untrack(future)
         if outcome.code == ACCEPTED:
             future.set_result(None)
         elif outcome.code == REJECTED:
@@ -202,7 +202,7 @@ class AmqpTransaction:
         """Nobody waits for this commit any more. The next transaction is to have nothing to do with it: a link of its own."""
         for number, pending in self._discharging.items():
             if pending is future:
-                self._context.answered(future)
+                self._context.untrack(future)
                 self._discharging[number] = None
         if self.link is not None and self._id is None:
             self.link.close()
@@ -223,6 +223,6 @@ class AmqpTransaction:
         discharging, self._discharging = self._discharging, {}
         for future in discharging.values():
             if future is not None:
-                self._context.answered(future)
+                self._context.untrack(future)
                 future.fail(TransactionInDoubtError(f"the outcome of the commit is unknown: {error}"))
         self._complete_begin(error)

@@ -19,7 +19,7 @@ from jmsclient_amqp.codec.content import as_message_id
 from jmsclient_amqp.codec.sections import HEADER, PROPERTIES
 from jmsclient_amqp.connection.context import AmqpContext
 from jmsclient_amqp.engine.delivery_states import RELEASE
-from jmsclient_amqp.engine.receiving import Oversized, ReceivingLink
+from jmsclient_amqp.engine.receiving import OversizedDelivery, ReceivingLink
 from jmsclient_amqp.engine.states import OPEN
 from jmsclient_amqp.links.outcomes import state_of
 from jmsclient_amqp.primitives import read, skip
@@ -45,7 +45,7 @@ class UnreceivableDeliveries:
         self._pending: dict[int, _Delivery] = {}  # by delivery number, while the dead letter queue is looked up
         self._left_on_queue: list[int] = []
 
-    def add_oversized(self, delivery: Oversized) -> None:
+    def add_oversized(self, delivery: OversizedDelivery) -> None:
         """Report a message over the size limit, and set it aside if that is safe."""
         limit = self._context.engine.max_message
         problem = f"has {delivery.size} bytes, over the limit of {limit}; raise max_message_bytes in the broker URL to receive it"
@@ -99,7 +99,7 @@ class UnreceivableDeliveries:
 
     def _reject_or_keep(self, queue: str | None, _: object) -> None:
         pending, self._pending = self._pending, {}
-        if self._link.ours is not OPEN:
+        if self._link.local_state is not OPEN:
             return
         product, address = self._context.product, self._spec.destination.address
         for number, (reason, message_id, persistent) in pending.items():

@@ -74,7 +74,7 @@ def probe_connection_loss(harness: ProbeHarness, earlier: EarlierResults) -> Obs
             (message,) = ProbeReceiver(harness, other, harness.spec()).take(1)
             before = _redelivery_state(header_of(message), earlier)
         finally:
-            other.context.loop.cut()
+            other.context.loop.break_socket()
         with harness.open_receiver() as receiver:
             (message,) = receiver.take(1)
             raised.append(_redelivery_state(header_of(message), earlier) != before)

@@ -21,9 +21,9 @@ from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import ACCEPT, RELEASE, Arrival, Endpoint, Outcome, ReceiverSpec, Transport
 from jmsclient.transport.probe import Value
 from jmsclient_amqp.administration.factory import administration_of
-from jmsclient_amqp.codec.header import Header, Headers
+from jmsclient_amqp.codec.header import Header, HeaderCache
 from jmsclient_amqp.codec.sections import scan
-from jmsclient_amqp.products.profiles import Product
+from jmsclient_amqp.products.profiles import ProductProfile
 
 REQUEST_TIMEOUT: Final = 10.0
 """Seconds in which whatever is asked must be answered."""
@@ -49,7 +49,7 @@ ALL_CAPABILITIES: Final = Capabilities(
 Connect = Callable[..., Any]
 
 
-def without_quirks(product: Product) -> Product:
+def without_quirks(product: ProductProfile) -> ProductProfile:
     """The row as if nothing were known of how the broker treats messages."""
     return replace(
         product,
@@ -59,14 +59,14 @@ def without_quirks(product: Product) -> Product:
         keeps_returned=False,
         forgets_what_it_sent=False,
         releases_unheard=False,
-        settles_what_arrives=False,
+        drain_flushes_presettled=False,
     )
 
 
 def header_of(arrival: Arrival) -> Header:
     """The header of a message as the broker wrote it."""
     raw = arrival.content.encoded() or b""
-    return Headers().of(raw, scan(raw).header)
+    return HeaderCache().header_at(raw, scan(raw).header)
 
 
 class ForeignMessageError(Exception):
@@ -176,7 +176,7 @@ class ProbeHarness:
         self.administration: Administration | None = None
         """The administration that made our queue, and can delete it; None where there is none."""
         self.leftovers: list[str] = []
-        self.product: Product
+        self.product: ProductProfile
         """What the library goes by with this broker: this, and the capabilities."""
         self.capabilities: Capabilities
         self._connect = connect

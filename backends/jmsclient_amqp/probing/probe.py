@@ -15,7 +15,7 @@ from jmsclient.transport.probe import Finding, ProbeReport, ProbeRequest, Value
 from jmsclient_amqp.probing.harness import MARKER_PROPERTY, SHORT_WAIT, Connect, ForeignMessageError, ProbeHarness
 from jmsclient_amqp.probing.observation import Observation, Observations
 from jmsclient_amqp.probing.scenarios import SCENARIOS, Scenario
-from jmsclient_amqp.products.measured import document_of
+from jmsclient_amqp.products.measured import build_document
 
 _DRAIN_TIMEOUT: Final = "2"
 """Seconds: here nobody needs to be patient with a broker that does not answer a drain."""
@@ -134,4 +134,4 @@ def _run_scenario(harness: ProbeHarness, scenario: Scenario, earlier: dict[str, 
 def _document(harness: ProbeHarness, findings: list[Finding]) -> dict[str, Any]:
     measured = {finding.name: finding.measured for finding in findings}
     relied_on = {finding.name: finding.measured for finding in findings if finding.measured is not None and not finding.careful}
-    return document_of(harness.transport.peer, measured, relied_on)
+    return build_document(harness.transport.peer, measured, relied_on)

@@ -1,6 +1,6 @@
 """Lists the probe's scenarios in the order in which they run.
 
-Results are mostly named after the fields of `Capabilities` and `Product`. A scenario may use earlier results. If it fails, its
+Results are mostly named after the fields of `Capabilities` and `ProductProfile`. A scenario may use earlier results. If it fails, its
 own results remain unknown.
 """
 

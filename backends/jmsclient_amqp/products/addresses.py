@@ -21,14 +21,14 @@ DEAD_LETTER_EXCHANGE: Final = "/dlx/"
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class Naming:
+class AddressFormat:
     """How one product writes addresses."""
 
     queue_prefix: str = ""
     topic_prefix: str = ""
     existing_prefix: str = ""
     """The prefix of a queue that is there already and is of a kind that `queue_prefix` does not make."""
-    encoded: bool = False
+    percent_encoded: bool = False
     """Names are percent-encoded behind their prefix."""
     exchange_prefix: str = ""
     """The prefix of an exchange and a routing key, if the product has such addresses."""
@@ -43,14 +43,14 @@ class Naming:
             raise InvalidDestinationError(
                 f"destination {destination.name!r}: expected /exchanges/NAME or /exchanges/NAME/KEY, each part up to 255 bytes"
             )
-        if not self.encoded and ("/" in exchange + key or not (exchange + key).isascii()):
+        if not self.percent_encoded and ("/" in exchange + key or not (exchange + key).isascii()):
             raise InvalidDestinationError(f"destination {destination.name!r}: on RabbitMQ 3, use ASCII names and keys without '/'")
         return exchange, key if slash else None
 
     def exchange_address(self, exchange: str, key: str | None) -> str:
         """Return the address that publishes to `exchange` with a routing key."""
         parts = [exchange] if key is None else [exchange, key]
-        return self.exchange_prefix + "/".join(quote(one, safe="") if self.encoded else one for one in parts)
+        return self.exchange_prefix + "/".join(quote(one, safe="") if self.percent_encoded else one for one in parts)
 
     def address(self, destination: Destination) -> str:
         """What goes into source, target, `to` and `reply-to`."""
@@ -59,14 +59,14 @@ class Naming:
         prefix = self.topic_prefix if isinstance(destination, Topic) else self.queue_prefix
         if destination.name.startswith(prefix):
             return destination.name
-        return prefix + (quote(destination.name, safe="") if self.encoded else destination.name)
+        return prefix + (quote(destination.name, safe="") if self.percent_encoded else destination.name)
 
     def queue_name(self, destination: Destination) -> str:
         """Return the broker's name of a queue, which may be given as its address."""
         name = self.address(destination).removeprefix(self.queue_prefix)
-        return unquote(name) if self.encoded else name
+        return unquote(name) if self.percent_encoded else name
 
-    def existing(self, destination: Destination) -> str | None:
+    def existing_queue_address(self, destination: Destination) -> str | None:
         """How to name it where naming it as usual is refused because it is of another kind; None: there is no other way."""
         if not self.existing_prefix or isinstance(destination, Topic):
             return None
@@ -77,15 +77,15 @@ class Naming:
         for prefix, made in ((self.topic_prefix, Topic), (self.queue_prefix, Queue), (self.existing_prefix, Queue)):
             if prefix and address.startswith(prefix):
                 name = address[len(prefix) :] or address
-                return made(unquote(name) if self.encoded else name).address
+                return made(unquote(name) if self.percent_encoded else name).address
         return (Topic if kind in (TOPIC, TEMPORARY_TOPIC) else Queue)(address).address
 
 
-def kind_of_uri(uri: str) -> int:
+def destination_kind(uri: str) -> int:
     """The byte of the annotations for a destination's URI as contents carry it."""
     return TOPIC if uri.startswith("topic:") else QUEUE
 
 
-def capability(destination: Destination) -> Literal["queue", "topic"]:
+def terminus_capability(destination: Destination) -> Literal["queue", "topic"]:
     """What source and target say they are: without it a broker may make a queue where a topic was meant (IF-26)."""
     return "topic" if isinstance(destination, Topic) else "queue"

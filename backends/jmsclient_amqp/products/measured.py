@@ -14,10 +14,10 @@ from typing import Any, Final, Literal, get_args, get_origin, get_type_hints
 from jmsclient.errors import ConfigurationError
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Peer
-from jmsclient_amqp.products.profiles import Product
+from jmsclient_amqp.products.profiles import ProductProfile
 
 FORMAT: Final = 1
-HABITS: Final = (
+QUIRKS: Final = (
     "modified",
     "counts",
     "first_acquirer",
@@ -30,23 +30,23 @@ HABITS: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Measured:
+class Measurements:
     """What a file says; of no file, nothing."""
 
     path: str = ""
     broker: Peer | None = None
     capabilities: Mapping[str, Any] = field(default_factory=dict)
-    habits: Mapping[str, Any] = field(default_factory=dict)
+    quirks: Mapping[str, Any] = field(default_factory=dict)
 
-    def of_product(self, product: Product) -> Product:
+    def apply_to_product(self, product: ProductProfile) -> ProductProfile:
         """The row as it was measured."""
-        return replace(product, **self.habits) if self.habits else product
+        return replace(product, **self.quirks) if self.quirks else product
 
-    def of_capabilities(self, capabilities: Capabilities) -> Capabilities:
+    def apply_to_capabilities(self, capabilities: Capabilities) -> Capabilities:
         """The capabilities as they were measured."""
         return replace(capabilities, **self.capabilities) if self.capabilities else capabilities
 
-    def doubt(self, peer: Peer) -> str | None:
+    def mismatch_warning(self, peer: Peer) -> str | None:
         """Why what was measured may not hold for this broker."""
         if self.broker is None or self.broker == peer:
             return None
@@ -54,21 +54,21 @@ class Measured:
         return f"{self.path} was measured on {was}, but the broker is {now}: run `jmsclient probe` again"
 
 
-def document_of(peer: Peer, found: Mapping[str, Any], relied_on: Mapping[str, Any]) -> dict[str, Any]:
+def build_document(peer: Peer, found: Mapping[str, Any], relied_on: Mapping[str, Any]) -> dict[str, Any]:
     """What the file says, for JSON: `relied_on` is the part of what was `found` that a connection is to go by."""
     return {
         "format": FORMAT,
         "broker": {"product": peer.product, "version": peer.version},
-        "capabilities": {name: value for name, value in relied_on.items() if name in _kinds()},
-        "habits": {name: value for name, value in relied_on.items() if name in HABITS},
+        "capabilities": {name: value for name, value in relied_on.items() if name in _capability_types()},
+        "habits": {name: value for name, value in relied_on.items() if name in QUIRKS},
         "found": dict(found),
     }
 
 
-def read_measured(path: str | None) -> Measured:
+def read_measurements(path: str | None) -> Measurements:
     """Read a file of measurements. Raises ConfigurationError naming the file and what is wrong with it."""
     if path is None:
-        return Measured()
+        return Measurements()
     try:
         with open(path, encoding="utf-8") as file:
             document = json.load(file)
@@ -79,14 +79,14 @@ def read_measured(path: str | None) -> Measured:
     if not isinstance(document, dict) or document.get("format") != FORMAT:
         raise ConfigurationError(f"capabilities={path}: expected a file written by `jmsclient probe`, format {FORMAT}")
     capabilities, habits = document.get("capabilities", {}), document.get("habits", {})
-    for part, known in ((capabilities, _kinds()), (habits, dict.fromkeys(HABITS, bool))):
+    for part, known in ((capabilities, _capability_types()), (habits, dict.fromkeys(QUIRKS, bool))):
         _check(path, part, known)
     broker = document.get("broker")
     peer = Peer(product=str(broker.get("product")), version=str(broker.get("version"))) if isinstance(broker, dict) else None
-    return Measured(path, peer, capabilities, habits)
+    return Measurements(path, peer, capabilities, habits)
 
 
-def _kinds() -> dict[str, Any]:
+def _capability_types() -> dict[str, Any]:
     return get_type_hints(Capabilities)
 
 
@@ -96,11 +96,11 @@ def _check(path: str, given: Any, known: Mapping[str, Any]) -> None:
     for name, value in given.items():
         if name not in known:
             raise ConfigurationError(f"capabilities={path}: {name!r} is unknown; valid names: {', '.join(sorted(known))}")
-        if not _fits(value, known[name]):
-            raise ConfigurationError(f"capabilities={path}: {name}={value!r}: expected {_expected(known[name])}")
+        if not _matches_type(value, known[name]):
+            raise ConfigurationError(f"capabilities={path}: {name}={value!r}: expected {_describe_type(known[name])}")
 
 
-def _fits(value: Any, kind: Any) -> bool:
+def _matches_type(value: Any, kind: Any) -> bool:
     if get_origin(kind) is Literal:
         return value in get_args(kind)
     if isinstance(kind, types.UnionType):  # seconds, or none
@@ -108,7 +108,7 @@ def _fits(value: Any, kind: Any) -> bool:
     return isinstance(value, bool)
 
 
-def _expected(kind: Any) -> str:
+def _describe_type(kind: Any) -> str:
     if get_origin(kind) is Literal:
         return ", ".join(map(repr, get_args(kind)))
     return "seconds or null" if isinstance(kind, types.UnionType) else "true or false"

@@ -13,9 +13,9 @@ from typing import Final, Literal
 from jmsclient.errors import ConfigurationError
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Peer
-from jmsclient_amqp.products.addresses import Naming
+from jmsclient_amqp.products.addresses import AddressFormat
 
-_COMMON: Final = Capabilities(
+_COMMON_CAPABILITIES: Final = Capabilities(
     take_on_arrival=True,
     release_without_count=True,
     delivery_count="exact",
@@ -28,40 +28,40 @@ _COMMON: Final = Capabilities(
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class Product:
+class ProductProfile:
     """One row. `products` are how the names in the open frame begin, in lower case; `offers` is a capability that tells it from the
     next row of that name."""
 
     provider: str
-    products: tuple[str, ...] = ()
-    offers: str | None = None
+    name_prefixes: tuple[str, ...] = ()
+    required_capability: str | None = None
     capabilities: Capabilities
     dead_letters: str | None = "DLQ"
     """The queue for what failed, unless somebody says otherwise. None: it keeps that apart, and has the reason with it."""
-    naming: Naming = field(default_factory=Naming)
+    address_format: AddressFormat = field(default_factory=AddressFormat)
     modified: bool = True
     """The broker takes the outcome modified; where it does not, what failed is released."""
-    elsewhere: bool = True
+    supports_undeliverable_here: bool = True
     """What is modified as undeliverable here, it gives to others. Otherwise it takes no modified, or puts such a message aside."""
     first_acquirer: bool = False
     """The broker tells by the flag first-acquirer, not by a count, whether a message was delivered before."""
     counts: bool = True
     """The count in the header is to be believed."""
-    answers_close: bool = True
+    confirms_link_close: bool = True
     """A closed link is closed by it too; otherwise it only detaches."""
-    end_patience: float | None = None
+    end_timeout: float | None = None
     """Seconds after which the end of a session or connection counts as answered; None: it is always answered."""
-    declares: bool = False
+    needs_queue_declaration: bool = False
     """The broker makes no queue by itself, and answers questions about queues on a pair of links (`declared_queues.py`)."""
-    one_session: bool = False
+    single_session: bool = False
     """The broker ends a connection that begins a second session, and need not say so when it opens."""
     session_per_receiver: bool = False
     """What was on its way when a link was closed comes back only when the session ends: so each receiver has its own."""
-    refuses_by_end: bool = False
+    refuses_by_ending_session: bool = False
     """A link that it does not want, or a message, it refuses by ending the session."""
     durable_queues: bool = False
     """A queue lives on where the terminus says so, and is otherwise gone with a restart."""
-    temporary: bool = True
+    temporary_destinations: bool = True
     """The broker makes temporary destinations."""
     no_local: bool = True
     """The broker leaves out what the same connection published where it says so; otherwise it says so and does not."""
@@ -73,15 +73,15 @@ class Product:
     """A rejected non-persistent message goes to the dead letter queue too; otherwise the broker deletes it."""
     counts_down: bool = False
     """The time to live in the header of what it delivers is what is left of it; otherwise it is as it was sent."""
-    delayed_by_offer: bool = False
+    delays_if_offered: bool = False
     """The broker delivers later if it offers DELAYED_DELIVERY."""
-    settles_what_arrives: bool = False
+    drain_flushes_presettled: bool = False
     """After a drain, all that it has settled on a pre-settled link has arrived: so closing one loses nothing on its way."""
     keeps_returned: bool = False
     """What is given back waits for demand of the same link, and goes to others only when that is closed."""
     peek_lock: bool = False
     """Service Bus conventions: every message is stored, shows its lock's expiry, and takes a dead letter reason in an info map."""
-    sorts_late: bool = False
+    requeues_asynchronously: bool = False
     """Asked for more right after messages came back, it may send one that was behind them: so it is asked when it has processed
     that."""
     forgets_what_it_sent: bool = False
@@ -89,11 +89,11 @@ class Product:
     only when all that it was asked for has come."""
 
 
-ARTEMIS: Final = Product(
+ARTEMIS: Final = ProductProfile(
     provider="artemis",
-    products=("apache-activemq-artemis",),
+    name_prefixes=("apache-activemq-artemis",),
     capabilities=replace(
-        _COMMON,
+        _COMMON_CAPABILITIES,
         reject="dead_letter",
         hidden_moves=False,
         transactions=True,
@@ -105,16 +105,16 @@ ARTEMIS: Final = Product(
         shared_subscriptions=True,
         administration=True,
     ),
-    delayed_by_offer=True,
-    settles_what_arrives=True,
-    sorts_late=True,
+    delays_if_offered=True,
+    drain_flushes_presettled=True,
+    requeues_asynchronously=True,
     queue_check="browse",
 )
-BROKER_J: Final = Product(
+BROKER_J: Final = ProductProfile(
     provider="broker-j",
-    products=("apache qpid broker-j",),
+    name_prefixes=("apache qpid broker-j",),
     capabilities=replace(
-        _COMMON,
+        _COMMON_CAPABILITIES,
         count_after_loss="raised",
         reject="until_limit",
         order_of_mixed_persistence=False,  # what needs no store overtakes what does
@@ -128,13 +128,13 @@ BROKER_J: Final = Product(
     ),
     counts_down=True,
     queue_check="attach",
-    settles_what_arrives=True,
+    drain_flushes_presettled=True,
 )
-CLASSIC: Final = Product(
+CLASSIC: Final = ProductProfile(
     provider="activemq",
-    products=("activemq",),
+    name_prefixes=("activemq",),
     capabilities=replace(
-        _COMMON,
+        _COMMON_CAPABILITIES,
         release_without_count=False,
         delivery_count="none",  # it counts what was released, and forgets what failed when its link is closed
         reject="dead_letter",
@@ -149,16 +149,16 @@ CLASSIC: Final = Product(
     ),
     dead_letters="ActiveMQ.DLQ",
     dead_letters_non_persistent=False,
-    naming=Naming(topic_prefix="topic://"),
+    address_format=AddressFormat(topic_prefix="topic://"),
     counts=False,
-    delayed_by_offer=True,
+    delays_if_offered=True,
     keeps_returned=True,
 )
-RABBITMQ_3: Final = Product(
+RABBITMQ_3: Final = ProductProfile(
     provider="rabbitmq",
-    products=("rabbitmq",),
+    name_prefixes=("rabbitmq",),
     capabilities=replace(
-        _COMMON,
+        _COMMON_CAPABILITIES,
         release_without_count=False,
         delivery_count="derived",
         count_after_loss="raised",
@@ -166,26 +166,28 @@ RABBITMQ_3: Final = Product(
         drain="no",
         topics=True,
     ),
-    naming=Naming(queue_prefix="/queue/", topic_prefix="/topic/", existing_prefix="/amq/queue/", exchange_prefix="/exchange/"),
+    address_format=AddressFormat(
+        queue_prefix="/queue/", topic_prefix="/topic/", existing_prefix="/amq/queue/", exchange_prefix="/exchange/"
+    ),
     modified=False,
-    elsewhere=False,
+    supports_undeliverable_here=False,
     first_acquirer=True,
-    answers_close=False,
-    end_patience=1.0,  # one end in a hundred is swallowed
+    confirms_link_close=False,
+    end_timeout=1.0,  # one end in a hundred is swallowed
     session_per_receiver=True,
-    refuses_by_end=True,
+    refuses_by_ending_session=True,
     forgets_what_it_sent=True,
     durable_queues=True,
     queue_check="attach",  # declares the queue again if it was deleted
-    temporary=False,
+    temporary_destinations=False,
     no_local=False,
 )
-RABBITMQ_4: Final = Product(
+RABBITMQ_4: Final = ProductProfile(
     provider="rabbitmq-4",
-    products=("rabbitmq",),
-    offers="LINK_PAIR_V1_0",
+    name_prefixes=("rabbitmq",),
+    required_capability="LINK_PAIR_V1_0",
     capabilities=replace(
-        _COMMON,
+        _COMMON_CAPABILITIES,
         count_after_loss="raised",
         reject="dead_letter",
         hidden_moves=False,
@@ -194,17 +196,19 @@ RABBITMQ_4: Final = Product(
         shared_subscriptions=True,
         administration=True,
     ),
-    naming=Naming(queue_prefix="/queues/", topic_prefix="/exchanges/amq.topic/", encoded=True, exchange_prefix="/exchanges/"),
-    elsewhere=False,
+    address_format=AddressFormat(
+        queue_prefix="/queues/", topic_prefix="/exchanges/amq.topic/", percent_encoded=True, exchange_prefix="/exchanges/"
+    ),
+    supports_undeliverable_here=False,
     session_per_receiver=True,  # so that a refusal ends nothing else
-    refuses_by_end=True,
-    declares=True,
+    refuses_by_ending_session=True,
+    needs_queue_declaration=True,
     releases_unheard=True,
     no_local=False,
 )
-GENERIC: Final = Product(
+GENERIC: Final = ProductProfile(
     provider="generic",
-    capabilities=replace(_COMMON, reject="discard", order_of_mixed_persistence=False),
+    capabilities=replace(_COMMON_CAPABILITIES, reject="discard", order_of_mixed_persistence=False),
     counts_down=True,  # as the standard has it
 )
 SERVICE_BUS: Final = replace(
@@ -215,60 +219,60 @@ SERVICE_BUS: Final = replace(
     ),  # the default lock duration, until a message shows the real one
     dead_letters=None,
     peek_lock=True,
-    elsewhere=False,
+    supports_undeliverable_here=False,
 )
 """Azure Service Bus does not say its name; `settings.py` knows it by its host. This row is from its documentation, not tested."""
-_DOCUMENTED: Final = replace(GENERIC.capabilities, delivery_count="none", topics=True)
+_DOCUMENTED_CAPABILITIES: Final = replace(GENERIC.capabilities, delivery_count="none", topics=True)
 IBM_MQ: Final = replace(
     GENERIC,
     provider="ibm-mq",
-    capabilities=replace(_DOCUMENTED, browse=True, durable_subscriptions=True),
+    capabilities=replace(_DOCUMENTED_CAPABILITIES, browse=True, durable_subscriptions=True),
     counts=False,  # what it sends as a count is what the sender wrote, never the backout count
-    one_session=True,
+    single_session=True,
 )
 """This row and the next two are from the makers' documentation, not tried; the URL names them, for their own word is not known."""
 UNIVERSAL_MESSAGING: Final = replace(
-    GENERIC, provider="universal-messaging", capabilities=_DOCUMENTED, counts=False, one_session=True
+    GENERIC, provider="universal-messaging", capabilities=_DOCUMENTED_CAPABILITIES, counts=False, single_session=True
 )
 SOLACE: Final = replace(
     GENERIC,
     provider="solace",
     capabilities=replace(GENERIC.capabilities, topics=True),
-    naming=Naming(queue_prefix="queue://", topic_prefix="topic://"),
+    address_format=AddressFormat(queue_prefix="queue://", topic_prefix="topic://"),
 )
-TABLE: Final = (
+PROFILES: Final = (
     ARTEMIS, BROKER_J, CLASSIC, RABBITMQ_4, RABBITMQ_3, SERVICE_BUS, IBM_MQ, UNIVERSAL_MESSAGING, SOLACE, GENERIC,
 )  # fmt: skip
 
 
-def product_of(peer: Peer, override: str | None, offered: frozenset[str] = frozenset()) -> Product:
+def select_profile(peer: Peer, override: str | None, offered: frozenset[str] = frozenset()) -> ProductProfile:
     """The row of a peer. Raises ConfigurationError for an override that names none."""
     if override is not None:
-        for product in TABLE:
+        for product in PROFILES:
             if product.provider == override.lower():
                 return _for_version(product, peer.version)
-        raise ConfigurationError(f"provider={override!r}: expected one of {', '.join(one.provider for one in TABLE)}")
-    for product in TABLE:
-        named = product.products and peer.product.lower().startswith(product.products)
-        if named and (product.offers is None or product.offers in offered):
+        raise ConfigurationError(f"provider={override!r}: expected one of {', '.join(one.provider for one in PROFILES)}")
+    for product in PROFILES:
+        named = product.name_prefixes and peer.product.lower().startswith(product.name_prefixes)
+        if named and (product.required_capability is None or product.required_capability in offered):
             return _for_version(product, peer.version)
     return GENERIC
 
 
-def _for_version(product: Product, version: str) -> Product:
+def _for_version(product: ProductProfile, version: str) -> ProductProfile:
     """Add the default consumer timeout, which RabbitMQ applies to AMQP 1.0 since version 4.3."""
     if product is RABBITMQ_4 and [int(part) for part in re.findall(r"\d{1,6}", version)[:2]] >= [4, 3]:
         return replace(product, capabilities=replace(product.capabilities, hold_limit=1800.0))
     return product
 
 
-def capabilities_of(product: Product, offered: frozenset[str], declare: str = "quorum") -> Capabilities:
+def effective_capabilities(product: ProductProfile, offered: frozenset[str], declare: str = "quorum") -> Capabilities:
     """What this connection can do, where missing queues are made of the type `declare`."""
     capabilities = product.capabilities
-    if product.declares and declare == "classic":  # such a queue keeps no count
+    if product.needs_queue_declaration and declare == "classic":  # such a queue keeps no count
         capabilities = replace(capabilities, release_without_count=False, delivery_count="derived")
-    if product.delayed_by_offer and "DELAYED_DELIVERY" in offered:
+    if product.delays_if_offered and "DELAYED_DELIVERY" in offered:
         capabilities = replace(capabilities, delayed_delivery=True)
-    if "SHARED-SUBS" not in offered and not product.declares:
+    if "SHARED-SUBS" not in offered and not product.needs_queue_declaration:
         capabilities = replace(capabilities, shared_subscriptions=False)
     return capabilities

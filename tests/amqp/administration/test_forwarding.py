@@ -8,8 +8,8 @@ from jmsclient.message import MessageKind, PlainContent
 from jmsclient_amqp.administration.forwarder import encode_forwarded
 from jmsclient_amqp.codec.encoding import encode
 from jmsclient_amqp.codec.sections import ANNOTATIONS, HEADER, scan
-from jmsclient_amqp.primitives import described, listed, mapped, symbol, text, uint
-from jmsclient_amqp.products.addresses import Naming
+from jmsclient_amqp.primitives import described, encode_list, encode_map, symbol, text, uint
+from jmsclient_amqp.products.addresses import AddressFormat
 
 SENT = encode(
     PlainContent(
@@ -23,7 +23,7 @@ SENT = encode(
         properties={"n": 1},
     ),
     "q",
-    Naming(),
+    AddressFormat(),
 )
 BEGINS = scan(SENT).properties - 3
 OURS = [symbol("x-opt-jms-msg-type"), b"\x51\x05", symbol("x-opt-jms-dest"), b"\x51\x00"]
@@ -34,18 +34,19 @@ OURS = [symbol("x-opt-jms-msg-type"), b"\x51\x05", symbol("x-opt-jms-dest"), b"\
     [
         pytest.param([], id="none"),
         pytest.param(
-            [symbol("x-exchange"), text(""), symbol("x-opt-deaths"), listed([mapped([text("queue"), text("q")])])], id="few"
+            [symbol("x-exchange"), text(""), symbol("x-opt-deaths"), encode_list([encode_map([text("queue"), text("q")])])],
+            id="few",
         ),
         pytest.param([symbol("x-last-death-reason"), text("r" * 300), symbol("x-routing-key"), text("k")], id="a wide map"),
     ],
 )
 def test_the_brokers_notes_are_left_out(notes: list[bytes]) -> None:
-    header = described(HEADER, listed([b"\x41", b"\x50\x07", uint(2000), b"\x42", uint(4)]))  # delivered four times
-    came = header + described(ANNOTATIONS, mapped([*notes, *OURS])) + SENT[BEGINS:]
+    header = described(HEADER, encode_list([b"\x41", b"\x50\x07", uint(2000), b"\x42", uint(4)]))  # delivered four times
+    came = header + described(ANNOTATIONS, encode_map([*notes, *OURS])) + SENT[BEGINS:]
     assert encode_forwarded(came) == SENT
 
 
 def test_a_message_without_header_and_annotations_gets_the_header_that_it_meant() -> None:
     bare = SENT[BEGINS:]
     assert encode_forwarded(bare).endswith(bare)
-    assert encode_forwarded(bare)[: -len(bare)] == described(HEADER, listed([b"\x42"]))
+    assert encode_forwarded(bare)[: -len(bare)] == described(HEADER, encode_list([b"\x42"]))

@@ -13,7 +13,7 @@ import jmsclient
 from jmsclient.errors import ConfigurationError, ConnectionLostError, JmsClientError, MessageFormatError, UnsupportedFeatureError
 from jmsclient.transport.administration import Administration
 from jmsclient_amqp.codec.sections import APPLICATION, PROPERTIES, VALUE, scan
-from jmsclient_amqp.primitives import NULL, described, listed, mapped, read, text
+from jmsclient_amqp.primitives import NULL, described, encode_list, encode_map, read, text
 from tests.support.amqp.peer import ATTACH, DISPOSITION, TRANSFER, TRUE, Conversation, Frame, Peer, answer, attach, uint
 from tests.support.waiting import TIMEOUT
 
@@ -38,7 +38,7 @@ class Manager:
     def _attach(self, conversation: Conversation, frame: Frame) -> None:
         """A receiver without an address gets one."""
         dynamic = frame[2] and frame[5].value[0] is None
-        attach(conversation, frame, **({"source": described(0x28, listed([text(REPLIES)]))} if dynamic else {}))
+        attach(conversation, frame, **({"source": described(0x28, encode_list([text(REPLIES)]))} if dynamic else {}))
 
     def _asked(self, conversation: Conversation, frame: Frame) -> None:
         answer(conversation, frame)
@@ -51,11 +51,11 @@ class Manager:
         result = self.answers[name]
         body = result if isinstance(result, bytes) else text(json.dumps([result]))
         message = (
-            described(PROPERTIES, listed([text("a"), NULL, NULL, NULL, NULL, text(fields[0])]))
-            + described(APPLICATION, mapped([text("_AMQ_OperationSucceeded"), TRUE]))
+            described(PROPERTIES, encode_list([text("a"), NULL, NULL, NULL, NULL, text(fields[0])]))
+            + described(APPLICATION, encode_map([text("_AMQ_OperationSucceeded"), TRUE]))
             + described(VALUE, body)
         )
-        link = [one for one in conversation.links.values() if one.receives][-1]  # its credit is on its way
+        link = [one for one in conversation.links.values() if one.is_receiver][-1]  # its credit is on its way
         self.held.append(lambda: conversation.transfer(link, message))
         if len(self.held) > self._holding:
             held, self.held, self._holding = self.held, [], 0
@@ -106,7 +106,7 @@ def test_what_another_version_does_not_tell_is_named(admin: Administration, mana
 
 def test_a_rejected_request_says_which_rights_it_needs(admin: Administration, peer: Peer, manager: Manager) -> None:
     assert admin.statistics("q").messages_current == 0
-    rejected = described(0x25, listed([described(0x1D, listed([b"\xa3\x06failed", text("tx is null")]))]))
+    rejected = described(0x25, encode_list([described(0x1D, encode_list([b"\xa3\x06failed", text("tx is null")]))]))
     usual = peer.on[TRANSFER]
     peer.on[TRANSFER] = lambda conversation, frame: conversation.send(
         frame.channel, DISPOSITION, TRUE, uint(frame[1]), uint(frame[1]), TRUE, rejected
@@ -121,7 +121,7 @@ def test_a_link_that_the_broker_closes_fails_who_waits_and_the_next_has_another(
     admin: Administration, peer: Peer, manager: Manager
 ) -> None:
     usual = peer.on[TRANSFER]
-    error = described(0x1D, listed([b"\xa3\x0bamqp:forced", text("go away")]))
+    error = described(0x1D, encode_list([b"\xa3\x0bamqp:forced", text("go away")]))
 
     def closed(conversation: Conversation, frame: Frame) -> None:
         conversation.detach(conversation.links[frame.channel, frame[0]], error)

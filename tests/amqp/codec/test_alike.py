@@ -10,23 +10,26 @@ from hypothesis import strategies as st
 
 from jmsclient.errors import MessageFormatError
 from jmsclient_amqp.codec import layout_cache
-from jmsclient_amqp.codec.header import Headers, absolute_expiry
-from jmsclient_amqp.codec.layout_cache import Finder, MessageFacts
+from jmsclient_amqp.codec.header import HeaderCache, absolute_expiry
+from jmsclient_amqp.codec.layout_cache import LayoutCache, MessageLayout
 from jmsclient_amqp.codec.sections import scan
-from jmsclient_amqp.primitives import NULL, binary, described, listed, long, mapped, symbol, text, timestamp, uint
+from jmsclient_amqp.primitives import NULL, binary, described, encode_list, encode_map, long, symbol, text, timestamp, uint
 
 HEADERS = [
     b"",
-    *(described(0x70, listed(fields)) for fields in ([b"\x41"], [b"\x42"], [b"\x42", NULL, uint(7)], [b"\x42", NULL, uint(8)])),
+    *(
+        described(0x70, encode_list(fields))
+        for fields in ([b"\x41"], [b"\x42"], [b"\x42", NULL, uint(7)], [b"\x42", NULL, uint(8)])
+    ),
 ]
-ANNOTATIONS = [b"", *(described(0x72, mapped([symbol("x-opt-jms-msg-type"), bytes((0x51, kind))])) for kind in (3, 5))]
+ANNOTATIONS = [b"", *(described(0x72, encode_map([symbol("x-opt-jms-msg-type"), bytes((0x51, kind))])) for kind in (3, 5))]
 IDS = [NULL, text("ID:1"), text("ID:2"), text("ID:10"), binary(b"ID:1")]
 TIMES = [NULL, timestamp(1), timestamp(0x83), timestamp(1 << 40)]
 BODIES = [
     described(0x75, binary(b"x")), described(0x75, binary(b"y")), described(0x75, binary(b"x" * 300)), described(0x77, text("x")),
-    described(0x77, NULL), described(0x77, long(7)), described(0x76, listed([long(7)])), described(0x75, binary(b"")) * 2,
-    described(0x75, binary(b"xy")) + described(0x78, mapped([])),
-    described(0x75, binary(b"")) + described(0x78, mapped([text(""), NULL])), b"",
+    described(0x77, NULL), described(0x77, long(7)), described(0x76, encode_list([long(7)])), described(0x75, binary(b"")) * 2,
+    described(0x75, binary(b"xy")) + described(0x78, encode_map([])),
+    described(0x75, binary(b"")) + described(0x78, encode_map([text(""), NULL])), b"",
 ]  # fmt: skip
 
 
@@ -36,8 +39,8 @@ def message(
     fields = [identity, NULL, text("q"), NULL, NULL, NULL, NULL, NULL, *times, *([text("g")] if group else [])]
     while fields and fields[-1] == NULL:
         fields.pop()
-    application = described(0x74, mapped([text("n"), text("x" * more)])) if more else b""
-    return header + annotations + described(0x73, listed(fields)) + application + body
+    application = described(0x74, encode_map([text("n"), text("x" * more)])) if more else b""
+    return header + annotations + described(0x73, encode_list(fields)) + application + body
 
 
 MESSAGES = st.builds(
@@ -50,11 +53,11 @@ def looked_into(raw: bytes) -> Any:
     """Found out anew; None where it is no message. What is wrong inside its properties is told now or when they are read."""
     try:
         sections = scan(raw)
-        header = Headers().of(raw, sections.header)
+        header = HeaderCache().header_at(raw, sections.header)
     except MessageFormatError:
         return None
     try:
-        return MessageFacts(sections, header, None if header.ttl else absolute_expiry(raw, sections))
+        return MessageLayout(sections, header, None if header.ttl else absolute_expiry(raw, sections))
     except MessageFormatError as error:
         return error
 
@@ -74,11 +77,11 @@ def test_what_was_found_holds_for_messages_that_look_alike_and_for_no_other(
         one[place % len(one)] = value
         changed.append(bytes(one))
     with pytest.MonkeyPatch.context() as patched:
-        patched.setattr(layout_cache, "_PAUSE", 0)
-        finder = Finder()
+        patched.setattr(layout_cache, "_LEARN_INTERVAL", 0)
+        finder = LayoutCache()
         for raw in (*messages, *changed, *messages):
             expected = looked_into(raw)
-            if isinstance(expected, MessageFacts):
+            if isinstance(expected, MessageLayout):
                 assert finder.find(raw) == expected
             elif expected is None:
                 with pytest.raises(MessageFormatError):
@@ -86,7 +89,7 @@ def test_what_was_found_holds_for_messages_that_look_alike_and_for_no_other(
 
 
 def test_a_run_of_one_senders_messages_is_looked_into_once() -> None:
-    finder = Finder()
+    finder = LayoutCache()
     found = finder.find(PLAIN)
     other = message(HEADERS[2], ANNOTATIONS[1], IDS[2], (NULL, TIMES[3]), False, 2, BODIES[1])
     assert len(other) == len(PLAIN)

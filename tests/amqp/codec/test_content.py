@@ -14,16 +14,29 @@ from jmsclient.errors import MessageFormatError
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.conversion import Float, Int, Short
 from jmsclient_amqp.codec.encoding import correlation_id, encode, encode_all
-from jmsclient_amqp.codec.header import Header, Headers, absolute_expiry
-from jmsclient_amqp.codec.layout_cache import Finder
+from jmsclient_amqp.codec.header import Header, HeaderCache, absolute_expiry
+from jmsclient_amqp.codec.layout_cache import LayoutCache
 from jmsclient_amqp.codec.sections import scan
-from jmsclient_amqp.primitives import NULL, binary, described, listed, long, mapped, simple, symbol, text, timestamp, uint, ulong
-from jmsclient_amqp.products.addresses import Naming
+from jmsclient_amqp.primitives import (
+    NULL,
+    binary,
+    described,
+    encode_list,
+    encode_map,
+    encode_simple,
+    long,
+    symbol,
+    text,
+    timestamp,
+    uint,
+    ulong,
+)
+from jmsclient_amqp.products.addresses import AddressFormat
 from tests.support.amqp.sections import PLAIN, content, properties
 
 
 def annotated(kind: int) -> bytes:
-    return described(0x72, mapped([symbol("x-opt-jms-msg-type"), bytes((0x51, kind))]))
+    return described(0x72, encode_map([symbol("x-opt-jms-msg-type"), bytes((0x51, kind))]))
 
 
 def data(body: bytes) -> bytes:
@@ -58,11 +71,11 @@ BODY_CASES: dict[str, tuple[bytes, MessageKind, Any]] = {
         properties(*TYPED, symbol("text/plain; charset=iso-8859-1")) + data(b"\xe9"), MessageKind.TEXT, "é",
     ),
     "data of JSON": (properties(*TYPED, symbol("application/json")) + data(b"{}"), MessageKind.TEXT, "{}"),
-    "sequence": (described(0x76, listed([long(1), text("x"), NULL])), MessageKind.STREAM, [1, "x", None]),
-    "two sequences": (described(0x76, listed([long(1)])) + described(0x76, listed([long(2)])), MessageKind.STREAM, [1, 2]),
-    "value list": (value(listed([long(1)])), MessageKind.STREAM, [1]),
+    "sequence": (described(0x76, encode_list([long(1), text("x"), NULL])), MessageKind.STREAM, [1, "x", None]),
+    "two sequences": (described(0x76, encode_list([long(1)])) + described(0x76, encode_list([long(2)])), MessageKind.STREAM, [1, 2]),
+    "value list": (value(encode_list([long(1)])), MessageKind.STREAM, [1]),
     "value map": (
-        value(mapped([text("a"), NULL, text("n"), long(1), text("b"), binary(b"\x01")])),
+        value(encode_map([text("a"), NULL, text("n"), long(1), text("b"), binary(b"\x01")])),
         MessageKind.MAP,
         {"a": None, "n": 1, "b": b"\x01"},
     ),
@@ -86,8 +99,8 @@ BROKEN_BODIES = {
     "a long string that is not UTF-8": value(b"\xb1\x00\x00\x01\x2c" + b"\xff" * 300),
     "text that is not UTF-8": properties(*TYPED, symbol("text/plain")) + data(b"\xff"),
     "text in an unknown charset": properties(*TYPED, symbol("text/plain;charset=klingon")) + data(b"x"),
-    "a map with ambiguous keys": value(mapped([long(1), long(2), text("1"), long(3)])),
-    "a map that is said to be text": annotated(5) + value(mapped([text("a"), long(2)])),
+    "a map with ambiguous keys": value(encode_map([long(1), long(2), text("1"), long(3)])),
+    "a map that is said to be text": annotated(5) + value(encode_map([text("a"), long(2)])),
     "bytes that are said to be a map": annotated(2) + data(b"x"),
 }
 
@@ -103,13 +116,13 @@ BROKEN_FRAMES = {
     "cut": value(text("hello"))[:-1],
     "no section": b"hello",
     "a number": b"\x55\x05",
-    "an unknown section": described(0x79, listed([])),
+    "an unknown section": described(0x79, encode_list([])),
     "sections in the wrong order": data(b"x") + properties(text("ID:1")),
     "a section twice": properties(text("a")) + properties(text("b")),
     "bodies of two kinds": data(b"x") + value(NULL),
     "two values": value(NULL) + value(NULL),
     "a header that is no list": described(0x70, long(1)),
-    "a header with a wrong type": described(0x70, listed([text("yes")])),
+    "a header with a wrong type": described(0x70, encode_list([text("yes")])),
 }
 
 
@@ -196,9 +209,9 @@ def test_a_typed_id_without_a_value_of_its_type_is_refused(one: str) -> None:
 
 
 def test_properties_of_every_width_are_read() -> None:
-    sent = mapped([
+    sent = encode_map([
         text("byte"), b"\x51\x07", text("short"), b"\x61\x00\x07", text("int"), b"\x71\x00\x00\x00\x07", text("long"), b"\x55\x07",
-        text("float"), b"\x72\x3f\x00\x00\x00", text("double"), simple(0.5), text("bool"), b"\x41", text("text"), text("x"),
+        text("float"), b"\x72\x3f\x00\x00\x00", text("double"), encode_simple(0.5), text("bool"), b"\x41", text("text"), text("x"),
         text("null"), NULL, text("symbol"), symbol("s"), text("uuid"), b"\x98" + uuid.UUID(int=7).bytes, text("time"), timestamp(5),
         text("char"), b"\x73\x00\x00\x00a", text("bytes"), binary(b"\xff"),
     ])  # fmt: skip
@@ -222,10 +235,10 @@ def test_destinations_are_told_apart_by_annotation_and_prefix() -> None:
     fields = properties(text("ID:1"), NULL, text("to.here"), NULL, text("back"))
     assert content(fields).header("destination") == "queue:///to.here"
     assert content(fields, topic=True).header("destination") == "topic:///to.here"
-    said = described(0x72, mapped([symbol("x-opt-jms-dest"), b"\x51\x01", symbol("x-opt-jms-reply-to"), b"\x51\x02"]))
+    said = described(0x72, encode_map([symbol("x-opt-jms-dest"), b"\x51\x01", symbol("x-opt-jms-reply-to"), b"\x51\x02"]))
     assert content(said + fields).header("destination") == "topic:///to.here"
     assert content(said + fields).header("reply_to") == "queue:///back"
-    naming = Naming(queue_prefix="/queue/", topic_prefix="/topic/")
+    naming = AddressFormat(queue_prefix="/queue/", topic_prefix="/topic/")
     prefixed = properties(text("ID:1"), NULL, text("/topic/to.here"), NULL, text("/queue/back"))
     assert content(prefixed, naming=naming).header("destination") == "topic:///to.here"
     assert content(prefixed, naming=naming).header("reply_to") == "queue:///back"
@@ -359,27 +372,27 @@ def test_what_amqp_cannot_carry_is_refused(body: Any) -> None:
 
 COUNT_CASES = [
     (b"", Header()),
-    (described(0x70, listed([])), Header()),
-    (described(0x70, listed([b"\x41"])), Header(durable=True)),
-    (described(0x70, listed([b"\x42", NULL, NULL, NULL, b"\x43"])), Header(delivery_count=0)),
-    (described(0x70, listed([b"\x41", b"\x50\x0c", b"\x52\x05", b"\x41", b"\x52\x04"])), Header(True, 9, 5, True, 4)),
+    (described(0x70, encode_list([])), Header()),
+    (described(0x70, encode_list([b"\x41"])), Header(durable=True)),
+    (described(0x70, encode_list([b"\x42", NULL, NULL, NULL, b"\x43"])), Header(delivery_count=0)),
+    (described(0x70, encode_list([b"\x41", b"\x50\x0c", b"\x52\x05", b"\x41", b"\x52\x04"])), Header(True, 9, 5, True, 4)),
 ]
 
 
 @pytest.mark.parametrize(("raw", "expected"), COUNT_CASES)
 def test_headers(raw: bytes, expected: Header) -> None:
-    headers = Headers()
+    headers = HeaderCache()
     for _ in range(2):  # read, then found
         sections = scan(raw + value(NULL))
-        assert headers.of(raw + value(NULL), sections.header) == expected
+        assert headers.header_at(raw + value(NULL), sections.header) == expected
 
 
 def test_if_19_a_message_is_read_alike_whatever_came_before_it() -> None:
     """What begins as the one before is not walked again from its beginning: that must not show, in a good message or a bad one."""
-    durable, again = described(0x70, listed([b"\x41"])), described(0x70, listed([b"\x42", NULL, NULL, NULL, b"\x52\x02"]))
-    said, other = (described(0x72, mapped([symbol("x-opt-jms-msg-type"), bytes((0x51, kind))])) for kind in (3, 5))
-    delivery, fields = described(0x71, mapped([symbol("d"), b"\x41"])), properties(text("ID:1"))
-    written_out = b"\x00\x80" + (0x73).to_bytes(8, "big") + listed([text("ID:1")])
+    durable, again = described(0x70, encode_list([b"\x41"])), described(0x70, encode_list([b"\x42", NULL, NULL, NULL, b"\x52\x02"]))
+    said, other = (described(0x72, encode_map([symbol("x-opt-jms-msg-type"), bytes((0x51, kind))])) for kind in (3, 5))
+    delivery, fields = described(0x71, encode_map([symbol("d"), b"\x41"])), properties(text("ID:1"))
+    written_out = b"\x00\x80" + (0x73).to_bytes(8, "big") + encode_list([text("ID:1")])
     starts = [
         b"",
         durable,
@@ -391,23 +404,23 @@ def test_if_19_a_message_is_read_alike_whatever_came_before_it() -> None:
         durable + delivery + said,
         durable + delivery,
     ]
-    more = described(0x74, mapped([text("n"), b"\x41"]))
+    more = described(0x74, encode_map([text("n"), b"\x41"]))
     bodies = [data(b"x"), data(b"x" * 300), value(text("x")), value(text("x" * 300)), value(NULL), data(b"x") + data(b"y")]
     rests = [
         b"", fields, data(b"x"), value(NULL), more, more + fields, fields + fields, fields + said, written_out + data(b"x"),
         fields + b"\x00\x53\x75\xa0\x09x", fields + b"\x00\x53\x75\xb0\x00\x00\x00\x09x", b"\x00\x53\x73", b"\x00\x53",
         *(fields + body for body in bodies), *(fields + more + body for body in bodies), *(more + body for body in bodies),
-        fields + more + data(b"x") + described(0x78, mapped([])), fields + more + data(b"x") + b"\x00",
+        fields + more + data(b"x") + described(0x78, encode_map([])), fields + more + data(b"x") + b"\x00",
     ]  # fmt: skip
     messages = [start + rest for start in starts for rest in rests]
-    headers = Headers()
+    headers = HeaderCache()
     good = 0
     for before in (durable + said + fields + data(b"x"), again + said + fields, durable + delivery + said + fields, data(b"x")):
         for raw in messages:
             headers.find(before)
             try:
                 sections = scan(raw)
-                expected = sections, Headers().of(raw, sections.header)
+                expected = sections, HeaderCache().header_at(raw, sections.header)
             except MessageFormatError as error:
                 with pytest.raises(MessageFormatError, match=re.escape(str(error))):
                     headers.find(raw)
@@ -435,10 +448,10 @@ def test_ra_11_expiry_is_found_wherever_it_is(
     ]  # fmt: skip
     while fields[-1] == NULL:
         fields.pop()
-    header = b"" if ttl is None else described(0x70, listed([NULL, NULL, uint(ttl)]))
+    header = b"" if ttl is None else described(0x70, encode_list([NULL, NULL, uint(ttl)]))
     raw = header + properties(*fields) + value(NULL)
     expected = 100.0 + ttl / 1000 if ttl is not None else None if absolute is None else absolute / 1000
-    assert Finder().find(raw).expires_at(100.0) == expected
+    assert LayoutCache().find(raw).expires_at(100.0) == expected
 
 
 EXPIRATIONS = [  # seconds: time to live, absolute time, creation time; whether the broker counts the first down; what is shown
@@ -460,7 +473,7 @@ EXPIRATIONS = [  # seconds: time to live, absolute time, creation time; whether 
 def test_ra_11_what_a_message_says_about_its_end(
     ttl: int | None, absolute: int | None, created: int | None, counts_down: bool, shown: float | None
 ) -> None:
-    header = described(0x70, listed([b"\x41", NULL, NULL if ttl is None else uint(ttl * 1000)]))
+    header = described(0x70, encode_list([b"\x41", NULL, NULL if ttl is None else uint(ttl * 1000)]))
     times = [NULL if one is None else timestamp(one * 1000) for one in (absolute, created)]
     found = content(header + properties(text("ID:1"), *[NULL] * 7, *times) + value(NULL), counts_down=counts_down)
     assert found.header("expiration") == shown
@@ -468,7 +481,7 @@ def test_ra_11_what_a_message_says_about_its_end(
 
 def test_one_whose_id_cannot_be_read_has_none_and_is_kept_as_it_came() -> None:
     """Every event about a message asks for its id: one that raised would end whoever tells it (IF-19)."""
-    raw = described(0x73, listed([b"\xa1\x7fID"])) + data(b"x")
+    raw = described(0x73, encode_list([b"\xa1\x7fID"])) + data(b"x")
     message = content(raw)
     assert message.message_id is None
     assert message.encoded() == raw

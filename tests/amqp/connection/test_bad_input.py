@@ -20,7 +20,7 @@ import jmsclient
 from jmsclient.errors import ConfigurationError, ConnectionLostError, JmsClientError, RequestTimeoutError
 from jmsclient.events import subscribe
 from jmsclient.transport.registry import parse_url
-from jmsclient_amqp.primitives import NULL, described, listed, mapped, symbol, symbols, text, uint
+from jmsclient_amqp.primitives import NULL, described, encode_list, encode_map, symbol, symbols, text, uint
 from tests.support.amqp.connection_errors import QUOTED, SECRET, refused, says, server
 from tests.support.amqp.peer import Peer
 
@@ -29,13 +29,13 @@ def frame(kind: int, body: bytes) -> bytes:
     return struct.pack(">IBBH", len(body) + 8, 2, kind, 0) + body
 
 
-OPEN = listed(
-    [text("peer"), NULL, uint(65536), b"\x60\x00\xff", NULL, NULL, NULL, NULL, NULL, mapped([symbol("product"), text("x")])]
+OPEN = encode_list(
+    [text("peer"), NULL, uint(65536), b"\x60\x00\xff", NULL, NULL, NULL, NULL, NULL, encode_map([symbol("product"), text("x")])]
 )
 PARTS = [
     b"AMQP\x03\x01\x00\x00",
-    frame(1, described(0x40, listed([symbols(["PLAIN", "ANONYMOUS"])]))),
-    frame(1, described(0x44, listed([b"\x50\x00"]))),
+    frame(1, described(0x40, encode_list([symbols(["PLAIN", "ANONYMOUS"])]))),
+    frame(1, described(0x44, encode_list([b"\x50\x00"]))),
     b"AMQP\x00\x01\x00\x00",
     frame(0, described(0x10, OPEN)),
 ]

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from jmsclient_amqp.connection.container_id import container_id, machine_of
+from jmsclient_amqp.connection.container_id import container_id, parse_host_and_pid
 
 
 @pytest.mark.parametrize("host", ["vm", "worker-7.shop.example", "a-1-b2"])
 def test_there_and_back(host: str) -> None:
     made = container_id(host, 1234, "0a1b2c3d4e5f")
-    assert machine_of(made) == machine_of(f"{made}-receiver-1") == (host, 1234)
+    assert parse_host_and_pid(made) == parse_host_and_pid(f"{made}-receiver-1") == (host, 1234)
 
 
 def test_a_strange_host_name_is_made_fit_to_send() -> None:
@@ -23,4 +23,4 @@ def test_a_strange_host_name_is_made_fit_to_send() -> None:
     "other", [None, "", "shop", "jmsclient-0a1b2c", "jmsclient-vm-1234-0a1b2c3d4e5f6", "ID:vm-1234-0a1b2c3d4e5f"]
 )
 def test_what_others_call_themselves_tells_nothing(other: str | None) -> None:
-    assert machine_of(other) == (None, None)
+    assert parse_host_and_pid(other) == (None, None)

@@ -5,13 +5,13 @@ import pytest
 import jmsclient
 from jmsclient.transport.registry import parse_url
 from jmsclient_amqp.connection.backups import announced_backups
-from jmsclient_amqp.primitives import NULL, described, listed, mapped, symbol, text
+from jmsclient_amqp.primitives import NULL, described, encode_list, encode_map, symbol, text
 from tests.support.amqp.peer import ATTACH, CLOSE, OPEN, Peer, attach
 from tests.support.servers.redis import until
 
 
 def condition(name, description=""):
-    return described(0x1D, listed([symbol(name), text(description)]))
+    return described(0x1D, encode_list([symbol(name), text(description)]))
 
 
 def disconnect(peer):
@@ -37,8 +37,8 @@ def test_a_broker_that_hangs_during_the_reconnect_is_skipped(peer, monkeypatch):
 @pytest.mark.parametrize(("option", "connections"), [("", (1, 1)), ("?announced_backups=no", (2, 0))])
 def test_an_announced_backup_is_used(peer, option, connections):
     with Peer() as backup:
-        entry = mapped([symbol("network-host"), text("127.0.0.1"), symbol("port"), text(str(backup.port))])
-        properties = mapped([symbol("failover-server-list"), listed([entry])])
+        entry = encode_map([symbol("network-host"), text("127.0.0.1"), symbol("port"), text(str(backup.port))])
+        properties = encode_map([symbol("failover-server-list"), encode_list([entry])])
         peer.on[OPEN] = lambda conversation, _: conversation.send(0, OPEN, text("primary"), *[NULL] * 8, properties)
         with jmsclient.connect(peer.url + option):
             disconnect(peer)

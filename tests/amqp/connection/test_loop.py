@@ -12,7 +12,7 @@ import pytest
 
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.concurrency.future import SignalSafeFuture
-from jmsclient_amqp.connection.io_loop import MOST_AT_ONCE, Loop
+from jmsclient_amqp.connection.io_loop import MAX_READ_BYTES, IoLoop
 from jmsclient_amqp.engine.errors import Condition, EngineError
 from jmsclient_amqp.links.batch import SendBatch
 from tests.support.waiting import TIMEOUT
@@ -48,10 +48,10 @@ class Owner:
         self.error: Exception | None = None
         self.over = threading.Event()
 
-    def look(self) -> None:
+    def on_event(self) -> None:
         self.looks.append(self._engine.fed)
 
-    def ended(self, error: Exception) -> None:
+    def on_loop_ended(self, error: Exception) -> None:
         self.error = error
         self.over.set()
 
@@ -60,8 +60,8 @@ class Owner:
 def pair() -> Iterator[tuple[socket.socket, socket.socket]]:
     ours, theirs = socket.socketpair()
     for one in (ours, theirs):
-        one.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4 * MOST_AT_ONCE)
-        one.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4 * MOST_AT_ONCE)
+        one.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4 * MAX_READ_BYTES)
+        one.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4 * MAX_READ_BYTES)
     yield ours, theirs
     ours.close()
     theirs.close()
@@ -71,7 +71,7 @@ def run(ours: socket.socket) -> Owner:
     """A loop on this socket, until it ends."""
     engine: Any = Engine()
     owner = Owner(engine)
-    loop = Loop(ours, engine, SYSTEM_CLOCK, owner, "loop-under-test")
+    loop = IoLoop(ours, engine, SYSTEM_CLOCK, owner, "loop-under-test")
     loop.start()
     assert owner.over.wait(TIMEOUT)
     loop.join()
@@ -89,14 +89,14 @@ def test_all_that_has_come_is_looked_at_once(pair: tuple[socket.socket, socket.s
 
 def test_a_peer_that_never_pauses_is_looked_at_all_the_same(pair: tuple[socket.socket, socket.socket]) -> None:
     ours, theirs = pair
-    whole = 3 * MOST_AT_ONCE
+    whole = 3 * MAX_READ_BYTES
     sending = threading.Thread(target=lambda: (theirs.sendall(b"x" * whole), theirs.close()))
     sending.start()
     owner = run(ours)
     sending.join()
     assert owner.looks[-1] == whole
     looks = [0, *owner.looks]
-    assert all(after - before < MOST_AT_ONCE + ROOM for before, after in pairwise(looks))
+    assert all(after - before < MAX_READ_BYTES + ROOM for before, after in pairwise(looks))
 
 
 def test_what_came_before_a_fault_is_looked_at_and_the_fault_is_the_reason(pair: tuple[socket.socket, socket.socket]) -> None:
@@ -114,11 +114,11 @@ def test_who_asks_as_the_thread_ends_is_told_and_not_left_to_wait(pair: tuple[so
     """Told after the thread's last look, and before it said why it ends: a send then waited for its whole time-out."""
     engine = Engine()
     owner = Owner(engine)
-    loop = Loop(pair[0], engine, SYSTEM_CLOCK, owner, "test")  # type: ignore[arg-type]
+    loop = IoLoop(pair[0], engine, SYSTEM_CLOCK, owner, "test")  # type: ignore[arg-type]
     ended = owner.ended
 
     def told_at_the_last_moment(error: Exception) -> None:
-        loop.tell(lambda *_: pytest.fail("the thread has ended"), waiting)
+        loop.post(lambda *_: pytest.fail("the thread has ended"), waiting)
         ended(error)
 
     owner.ended = told_at_the_last_moment  # type: ignore[method-assign]

@@ -115,7 +115,7 @@ def test_a_name_service_that_does_not_answer(monkeypatch: pytest.MonkeyPatch) ->
 def test_each_address_of_a_host_has_its_share_of_the_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """Else a host whose first address never answers would not be reached, and three that do not would take three times as long."""
     shares: list[float] = []
-    connect_to = connector._connected_to
+    connect_to = connector._connect_address
 
     def connected_to(place: object, timeout: float) -> socket.socket:
         shares.append(timeout)
@@ -125,8 +125,8 @@ def test_each_address_of_a_host_has_its_share_of_the_time(monkeypatch: pytest.Mo
 
     with Peer() as peer:
         places = socket.getaddrinfo("127.0.0.1", peer.port, type=socket.SOCK_STREAM) * 3
-        monkeypatch.setattr(connector, "_addresses", lambda settings: places)
-        monkeypatch.setattr(connector, "_connected_to", connected_to)
+        monkeypatch.setattr(connector, "_resolve", lambda settings: places)
+        monkeypatch.setattr(connector, "_connect_address", connected_to)
         transport = connect(peer.url, 30.0)
         transport.close(None)
     assert shares == [pytest.approx(30.0 / 3, abs=3.0), pytest.approx(30.0 / 2, abs=3.0), pytest.approx(30.0, abs=3.0)]
@@ -272,9 +272,7 @@ def test_a_good_certificate_is_accepted_by_name_and_by_address(certificates: Pat
 def test_an_ipv6_address_is_verified_too(certificates: Path, monkeypatch: pytest.MonkeyPatch, name: str, text: str) -> None:
     """By what is in the URL, wherever the connection goes: here to a socket of the other family, which every machine has."""
     with tls_server(certificates, name, says(b"HTTP/1.1 400\r\n")) as port:
-        monkeypatch.setattr(
-            connector, "_addresses", lambda settings: socket.getaddrinfo("127.0.0.1", port, type=socket.SOCK_STREAM)
-        )
+        monkeypatch.setattr(connector, "_resolve", lambda settings: socket.getaddrinfo("127.0.0.1", port, type=socket.SOCK_STREAM))
         error = refused(f"amqps://user:{QUOTED}@[::1]:{port}?ca_file={certificates / 'ca.pem'}", 5)
     assert text in str(error)
     assert f"amqps://[::1]:{port}" in str(error)

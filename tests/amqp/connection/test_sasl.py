@@ -8,8 +8,8 @@ import pytest
 
 from jmsclient.errors import ConfigurationError
 from jmsclient.transport.registry import parse_url
-from jmsclient_amqp.connection.sasl import Scram, choose, prepared
-from jmsclient_amqp.connection.settings import Settings, settings_of
+from jmsclient_amqp.connection.sasl import Scram, choose_mechanism, saslprep
+from jmsclient_amqp.connection.settings import Settings, parse_endpoint
 
 SECRET = "p@s:s/w#r%d+ x%41"
 
@@ -44,20 +44,20 @@ RFC = [
 @pytest.mark.parametrize(("name", "nonce", "first", "challenge", "final", "proof"), RFC, ids=[row[0] for row in RFC])
 def test_scram_as_in_the_rfc(name: str, nonce: str, first: bytes, challenge: bytes, final: bytes, proof: bytes) -> None:
     scram = Scram(settings(), name, nonce)
-    assert scram.first() == first
-    assert scram.answer(challenge) == final
+    assert scram.initial_response() == first
+    assert scram.respond(challenge) == final
     with pytest.raises(ConfigurationError, match="did not prove"):
-        scram.check()
-    scram.last(proof)
-    scram.check()
+        scram.check_server_verified()
+    scram.verify_outcome(proof)
+    scram.check_server_verified()
 
 
 def test_a_broker_that_does_not_know_the_password_is_found_out() -> None:
     name, nonce, _, challenge, _, _ = RFC[1]
     scram = Scram(settings(), name, nonce)
-    scram.answer(challenge)
+    scram.respond(challenge)
     with pytest.raises(ConfigurationError, match="does not know this user's password"):
-        scram.answer(b"v=AAAA")
+        scram.respond(b"v=AAAA")
 
 
 @pytest.mark.parametrize(
@@ -74,16 +74,16 @@ def test_a_broker_that_does_not_know_the_password_is_found_out() -> None:
 )
 def test_scram_refuses_a_broken_challenge(challenge: bytes) -> None:
     with pytest.raises(ConfigurationError) as caught:
-        Scram(settings(), "SCRAM-SHA-256", "mine").answer(challenge)
+        Scram(settings(), "SCRAM-SHA-256", "mine").respond(challenge)
     assert "pencil" not in str(caught.value)
 
 
 def test_names_and_passwords_are_prepared() -> None:
-    assert prepared("I\u00adX") == "IX"
-    assert prepared("\u2168") == "IX"
-    assert Scram(settings(username="a=b,c"), "SCRAM-SHA-1", "n").first() == b"n,,n=a=3Db=2Cc,r=n"
+    assert saslprep("I\u00adX") == "IX"
+    assert saslprep("\u2168") == "IX"
+    assert Scram(settings(username="a=b,c"), "SCRAM-SHA-1", "n").initial_response() == b"n,,n=a=3Db=2Cc,r=n"
     with pytest.raises(ConfigurationError):
-        prepared("a\u0007b")
+        saslprep("a\u0007b")
 
 
 # -- choosing -----------------------------------------------------------------------------------------------------------
@@ -108,7 +108,7 @@ NOBODY: dict[str, Any] = {"username": None, "password": None}
     ],
 )
 def test_the_best_mechanism_is_chosen(values: dict[str, Any], offered: tuple[str, ...], chosen: str) -> None:
-    assert choose(settings(**values), offered).name == chosen
+    assert choose_mechanism(settings(**values), offered).name == chosen
 
 
 @pytest.mark.parametrize(
@@ -125,13 +125,13 @@ def test_the_best_mechanism_is_chosen(values: dict[str, Any], offered: tuple[str
 )
 def test_what_cannot_be_chosen_is_explained(values: dict[str, Any], offered: tuple[str, ...], says: str) -> None:
     with pytest.raises(ConfigurationError, match=says) as caught:
-        choose(settings(**values), offered)
+        choose_mechanism(settings(**values), offered)
     assert "pencil" not in str(caught.value)
 
 
 def test_plain_sends_user_and_password_as_they_are() -> None:
     one = settings(host="localhost", username="us:er", password=SECRET)
-    assert choose(one, ("PLAIN",)).first() == f"\0us:er\0{SECRET}".encode()
+    assert choose_mechanism(one, ("PLAIN",)).initial_response() == f"\0us:er\0{SECRET}".encode()
 
 
 # -- the URL ------------------------------------------------------------------------------------------------------------
@@ -139,7 +139,7 @@ def test_plain_sends_user_and_password_as_they_are() -> None:
 
 def test_the_url_gives_user_and_password_decoded_once() -> None:
     url = "amqp://us%3Aer:p%40s%3As%2Fw%23r%25d%2B%20x%2541@[::1]:1234?vhost=v%2Fh&sasl=plain,scram-sha-1&idle_timeout=0"
-    found = settings_of(parse_url(url))
+    found = parse_endpoint(parse_url(url))
     assert (found.host, found.port, found.username, found.password) == ("::1", 1234, "us:er", SECRET)
     assert (found.vhost, found.mechanisms, found.idle_timeout) == ("v/h", ("PLAIN", "SCRAM-SHA-1"), 0.0)
     assert SECRET not in repr(found)
@@ -148,7 +148,7 @@ def test_the_url_gives_user_and_password_decoded_once() -> None:
 
 @pytest.mark.parametrize(("url", "port"), [("amqp://h", 5672), ("amqps://h", 5671), ("amqp://h:7", 7)])
 def test_the_port_has_a_default(url: str, port: int) -> None:
-    assert settings_of(parse_url(url)).port == port
+    assert parse_endpoint(parse_url(url)).port == port
 
 
 @pytest.mark.parametrize(
@@ -176,4 +176,4 @@ def test_the_port_has_a_default(url: str, port: int) -> None:
 )
 def test_a_url_that_cannot_work_says_why(url: str, says: str) -> None:
     with pytest.raises(ConfigurationError, match=says.replace("[", r"\[")):
-        settings_of(parse_url(url))
+        parse_endpoint(parse_url(url))

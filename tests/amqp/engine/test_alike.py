@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from jmsclient_amqp.engine.connection import Engine
 from jmsclient_amqp.engine.delivery_states import ACCEPT
-from jmsclient_amqp.engine.events import What
+from jmsclient_amqp.engine.events import EventType
 from jmsclient_amqp.engine.performatives import Disposition, Source, Target, Transfer
 from jmsclient_amqp.engine.receiving import ReceivingLink
 from jmsclient_amqp.engine.sending import SendingLink
@@ -33,7 +33,7 @@ class Client:
     def __init__(self, *, decodes: bool) -> None:
         self.engine = Engine(container="client", max_frame=1024)
         if decodes:
-            self.engine.known = Decodes()
+            self.engine.fast_paths = Decodes()
         self.engine.open()
         session = self.engine.session()
         self.receivers = [session.receiver(name, Source(name), Target(name)) for name in "ab"]
@@ -49,7 +49,7 @@ class Client:
             [(run.first + place, body, run.settled) for run in one.runs for place, body in enumerate(run.messages)] for one in taken
         ]
         decided = [
-            (number, one.outcome) for one in self.sender.decided() for number in range(one.first, one.first + one.deliveries)
+            (number, one.outcome) for one in self.sender.take_outcomes() for number in range(one.first, one.first + one.deliveries)
         ]
         session = self.sender.session
         figures = [(one.count, one.credit, one.partial, one.remote_closed) for one in self.receivers]
@@ -74,7 +74,7 @@ _MOVES = st.lists(
 
 def stream(first_id: int, moves: list[tuple[Any, ...]]) -> bytes:
     """What a server has to say to such a client."""
-    server = Engine(container="server", serves=True, first_id=first_id)
+    server = Engine(container="server", is_server=True, first_id=first_id)
     client = Client(decodes=False)
     server.open()
     greeting = said(client.engine)
@@ -84,14 +84,14 @@ def stream(first_id: int, moves: list[tuple[Any, ...]]) -> bytes:
     server.receive(said(client.engine))
     links: list[Any] = []
     for event in server.events():
-        if event.what is What.OPENED and event.about is not server:
-            if isinstance(event.about, ReceivingLink | SendingLink):
-                event.about.attach(event.about.remote.source, event.about.remote.target)  # type: ignore[union-attr]
-                links.append(event.about)
+        if event.type is EventType.OPENED and event.endpoint is not server:
+            if isinstance(event.endpoint, ReceivingLink | SendingLink):
+                event.endpoint.attach(event.endpoint.remote.source, event.endpoint.remote.target)  # type: ignore[union-attr]
+                links.append(event.endpoint)
             else:
-                event.about.begin()  # type: ignore[attr-defined]
-    senders = [one for one in links if not one.receives]
-    (receiver,) = [one for one in links if one.receives]
+                event.endpoint.begin()  # type: ignore[attr-defined]
+    senders = [one for one in links if not one.is_receiver]
+    (receiver,) = [one for one in links if one.is_receiver]
     data += said(server)
     session = receiver.session
     for what, which, first, second in moves:
@@ -105,12 +105,12 @@ def stream(first_id: int, moves: list[tuple[Any, ...]]) -> bytes:
             session.flow()
         elif what == "detach":
             senders[which].close()
-        elif senders[which].remote_closed or senders[which].ours.name == "CLOSED":
+        elif senders[which].remote_closed or senders[which].local_state.name == "CLOSED":
             continue
         elif what == "send":
             senders[which].send(first, settled=second)
         else:
-            number = session.dispositions.number(1, None) & 0xFFFFFFFF
+            number = session.dispositions.allocate_numbers(1, None) & 0xFFFFFFFF
             one = Transfer(senders[which].handle, number, first if what == "odd" else b"t", settled=second)
             parts = 1 if what == "odd" else first
             for part in range(parts):
@@ -143,7 +143,7 @@ def test_a_run_of_messages_is_compared() -> None:
     pair = Pair()
     link, other = pair.receiver(credit=1000)
     decoded: list[object] = []
-    link.transferred = lambda *given: decoded.append(given) or ReceivingLink.transferred(link, *given)  # type: ignore[func-returns-value,method-assign]
+    link.on_transfer = lambda *given: decoded.append(given) or ReceivingLink.on_transfer(link, *given)  # type: ignore[func-returns-value,method-assign]
     other.send([b"x" * 100] * 500 + [b"y" * size for size in range(300)])
     pair.run()
     assert len(decoded) == 1
@@ -159,8 +159,8 @@ def test_one_disposition_a_message_is_compared() -> None:
     for number in numbers:
         other.settle([number], ACCEPT)
     asked: list[object] = []
-    came = link.session.dispositions.came
-    link.session.dispositions.came = lambda *given: asked.append(given) or came(*given)  # type: ignore[func-returns-value,method-assign]
+    came = link.session.dispositions.on_disposition
+    link.session.dispositions.on_disposition = lambda *given: asked.append(given) or came(*given)  # type: ignore[func-returns-value,method-assign]
     pair.run()
     assert len(asked) == 1
-    assert [(one.first - first, one.deliveries) for one in link.decided()] == [(0, 600)]
+    assert [(one.first - first, one.deliveries) for one in link.take_outcomes()] == [(0, 600)]

@@ -27,7 +27,7 @@ from jmsclient_amqp.engine.fields import (
     FieldType,
 )  # fmt: skip
 from jmsclient_amqp.engine.performatives import (
-    TABLE,
+    COMPOSITE_TYPES,
     TERMINUS,
     Attach,
     Coordinator,
@@ -36,10 +36,10 @@ from jmsclient_amqp.engine.performatives import (
     Performative,
     Source,
     Target,
-    decoded,
-    encoded,
+    decode_performative,
+    encode_composite,
 )  # fmt: skip
-from jmsclient_amqp.primitives import Described, Symbol, described, listed, symbol, text, uint, ulong
+from jmsclient_amqp.primitives import Described, Symbol, described, encode_list, symbol, text, uint, ulong
 
 _SYMBOL = st.text(st.characters(min_codepoint=33, max_codepoint=126), min_size=1, max_size=20)
 _TEXT = st.text(st.characters(exclude_categories=["Cs"]), max_size=20)
@@ -64,33 +64,36 @@ VALUES: dict[FieldType, st.SearchStrategy[Any]] = {
 def made(kind: type[Any]) -> st.SearchStrategy[Any]:
     """Any performative or terminus of that kind, with some fields left out."""
     fields = []
-    for name, expected in zip(kind._fields, TABLE[kind][2], strict=True):
+    for name, expected in zip(kind._fields, COMPOSITE_TYPES[kind][2], strict=True):
         value = VALUES[expected] if expected is not TERMINUS else st.one_of(made(Source), made(Target), made(Coordinator))
         default = kind._field_defaults.get(name, value)
         fields.append(value if default is value else st.one_of(st.just(default), value))
     return st.builds(kind, *fields)
 
 
-@given(st.sampled_from([kind for kind in TABLE if kind not in (Source, Target, Coordinator)]).flatmap(made), st.binary(max_size=20))
+@given(
+    st.sampled_from([kind for kind in COMPOSITE_TYPES if kind not in (Source, Target, Coordinator)]).flatmap(made),
+    st.binary(max_size=20),
+)
 def test_what_is_written_is_read_back(performative: Performative, payload: bytes) -> None:
-    data = encoded(performative) + payload
-    assert decoded(memoryview(data)) == (performative, len(data) - len(payload))
+    data = encode_composite(performative) + payload
+    assert decode_performative(memoryview(data)) == (performative, len(data) - len(payload))
 
 
 def test_a_symbolic_descriptor_is_as_good() -> None:
-    data = b"\x00" + symbol("amqp:open:list") + listed([text("me")])
-    assert decoded(memoryview(data))[0] == Open("me")
+    data = b"\x00" + symbol("amqp:open:list") + encode_list([text("me")])
+    assert decode_performative(memoryview(data))[0] == Open("me")
 
 
 WRONG: list[tuple[str, bytes, str]] = [
-    ("a field is missing", described(0x10, listed([])), "open without container_id"),
-    ("another type", described(0x12, listed([uint(7), uint(0), b"\x41"])), "name of attach: 7 is not of type str"),
-    ("too large", described(0x10, listed([text("me"), text("h"), uint(9), ulong(1 << 40)])), "channel_max of open"),
-    ("no performative", described(0x99, listed([])), "is neither a performative"),
-    ("a terminus", described(0x28, listed([])), "expected a performative, found a terminus"),
+    ("a field is missing", described(0x10, encode_list([])), "open without container_id"),
+    ("another type", described(0x12, encode_list([uint(7), uint(0), b"\x41"])), "name of attach: 7 is not of type str"),
+    ("too large", described(0x10, encode_list([text("me"), text("h"), uint(9), ulong(1 << 40)])), "channel_max of open"),
+    ("no performative", described(0x99, encode_list([])), "is neither a performative"),
+    ("a terminus", described(0x28, encode_list([])), "expected a performative, found a terminus"),
     ("no list", described(0x10, text("me")), "is neither a performative"),
     ("not described", text("me"), "is neither a performative"),
-    ("cut", described(0x10, listed([text("me")]))[:-1], "ends in the middle"),
+    ("cut", described(0x10, encode_list([text("me")]))[:-1], "ends in the middle"),
     ("nothing", b"\x00", "ends in the middle"),
 ]
 
@@ -98,14 +101,14 @@ WRONG: list[tuple[str, bytes, str]] = [
 @pytest.mark.parametrize(("data", "said"), [row[1:] for row in WRONG], ids=[row[0] for row in WRONG])
 def test_what_does_not_fit_is_said_by_name(data: bytes, said: str) -> None:
     with pytest.raises(MessageFormatError, match=said):
-        decoded(memoryview(data))
+        decode_performative(memoryview(data))
 
 
 @pytest.mark.parametrize("last", [7, 9])
-@pytest.mark.parametrize("state", [b"\x00\x53\x24\x45", b"\x00\x53\x25" + listed([text("x" * 300)])])
+@pytest.mark.parametrize("state", [b"\x00\x53\x24\x45", b"\x00\x53\x25" + encode_list([text("x" * 300)])])
 def test_dispositions_written_by_hand_are_those_of_the_table(last: int, state: bytes) -> None:
-    said, _ = decoded(memoryview(disposition(True, 7, last, state)))
-    expected, _ = decoded(memoryview(encoded(Disposition(True, 7, last, settled=True, state=state))))
+    said, _ = decode_performative(memoryview(disposition(True, 7, last, state)))
+    expected, _ = decode_performative(memoryview(encode_composite(Disposition(True, 7, last, settled=True, state=state))))
     assert isinstance(said, Disposition)
     assert said._replace(last=7 if said.last is None else said.last) == expected
 
@@ -120,4 +123,4 @@ def test_an_attach_says_all_that_a_server_or_a_management_client_needs() -> None
         target=Target("$management"),
         offered_capabilities=("queue",), desired_capabilities=("LINK_PAIR_V1_0",), properties={Symbol("paired"): True},
     )  # fmt: skip
-    assert decoded(memoryview(encoded(attach)))[0] == attach
+    assert decode_performative(memoryview(encode_composite(attach)))[0] == attach

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from jmsclient_amqp.engine.connection import BUFFER, Engine
+from jmsclient_amqp.engine.connection import READ_BUFFER_SIZE, Engine
 from jmsclient_amqp.engine.errors import Condition, EngineError
-from jmsclient_amqp.engine.events import What
-from jmsclient_amqp.engine.frames import HEADER, LEAST_FRAME, SASL_HEADER
+from jmsclient_amqp.engine.events import EventType
+from jmsclient_amqp.engine.frames import HEADER, MIN_MAX_FRAME_SIZE, SASL_HEADER
 from jmsclient_amqp.engine.performatives import Begin, Close, Open
 from jmsclient_amqp.engine.states import FRESH
 from tests.support.amqp.engine_pair import Pair, bodies, frames, raw, said
@@ -23,7 +23,7 @@ def test_each_side_learns_what_the_other_says_of_itself() -> None:
     assert pair.server.remote.hostname == "localhost"
     assert pair.server.remote.properties == {"product": "ours"}
     assert pair.client.offered == {"SHARED-SUBS", "LINK_PAIR_V1_0"}
-    assert pair.client.most_frame == 9000
+    assert pair.client.remote_max_frame == 9000
 
 
 def test_frames_have_512_bytes_until_the_peer_has_opened() -> None:
@@ -32,7 +32,7 @@ def test_frames_have_512_bytes_until_the_peer_has_opened() -> None:
     engine.open()
     engine.session()
     first = said(engine)
-    assert len(first) <= LEAST_FRAME + len(HEADER)
+    assert len(first) <= MIN_MAX_FRAME_SIZE + len(HEADER)
     assert [type(one) for _, one, _ in frames(first)] == [Open]
     engine.receive(HEADER + raw(Open("server")))
     assert [type(one) for _, one, _ in frames(said(engine))] == [Begin]
@@ -56,7 +56,7 @@ def test_a_peer_that_speaks_something_else_is_named(data: bytes, what: str) -> N
 
 
 def test_a_server_answers_the_header_before_it_has_decided_anything() -> None:
-    engine = Engine(container="server", serves=True)
+    engine = Engine(container="server", is_server=True)
     engine.receive(HEADER)
     assert said(engine) == HEADER
 
@@ -80,14 +80,14 @@ def test_heartbeats_both_ways() -> None:
 def test_a_heartbeat_counts_as_a_sign_of_life_and_as_nothing_else() -> None:
     pair = Pair(client={"idle_timeout": 10.0})
     pair.client.tick(0.0)
-    pair.server.beat()
+    pair.server.send_heartbeat()
     assert pair.run() == []
     pair.client.tick(9.0)
     assert pair.client.tick(18.0) == 19.0
 
 
 def test_a_frame_as_large_as_was_offered_is_taken_and_a_larger_one_ends_the_connection() -> None:
-    most = BUFFER * 2
+    most = READ_BUFFER_SIZE * 2
     pair = Pair(client={"max_frame": most})
     link, other = pair.receiver(credit=2)
     other.send([b"x" * (most - 100)])
@@ -117,17 +117,17 @@ def test_close_is_answered_and_nothing_follows_it() -> None:
     pair.run()
     assert isinstance(pair.to_server[-1][1], Close)
     assert pair.server.condition == Condition("amqp:connection:forced", "enough")
-    assert pair.client.over
-    assert pair.server.over
+    assert pair.client.fully_closed
+    assert pair.server.fully_closed
 
 
 def test_closes_that_cross() -> None:
     pair = Pair()
     pair.client.close()
     pair.server.close()
-    assert [event.what for event in pair.run()] == [What.CLOSED]
-    assert pair.client.over
-    assert pair.server.over
+    assert [event.type for event in pair.run()] == [EventType.CLOSED]
+    assert pair.client.fully_closed
+    assert pair.server.fully_closed
 
 
 def test_a_peer_that_closes_without_opening_still_says_why() -> None:
@@ -140,13 +140,13 @@ def test_a_peer_that_closes_without_opening_still_says_why() -> None:
 
 def test_the_peers_channel_max_is_kept_and_a_channel_is_not_used_again_at_once() -> None:
     pair = Pair(server={"channel_max": 2})
-    assert pair.client.most_sessions == 3
+    assert pair.client.max_sessions == 3
     first, _ = pair.session()
     first.end()
     pair.run()
     sessions = [pair.session()[0] for _ in range(3)]
     assert [one.channel for one in sessions] == [1, 2, 0]
-    assert pair.client.begun == 3
+    assert pair.client.session_count == 3
     with pytest.raises(EngineError, match="the peer allows 3 sessions"):
         pair.client.session()
     sessions[1].end()
@@ -164,4 +164,4 @@ def test_a_client_is_not_begun_upon() -> None:
     pair.server.session()
     with pytest.raises(EngineError, match="only the client may begin sessions"):
         pair.run()
-    assert pair.client.ours is not FRESH
+    assert pair.client.local_state is not FRESH

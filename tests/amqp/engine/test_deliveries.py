@@ -20,9 +20,9 @@ from jmsclient_amqp.engine.delivery_states import (
     transactional,
 )  # fmt: skip
 from jmsclient_amqp.engine.errors import Condition
-from jmsclient_amqp.engine.events import What
+from jmsclient_amqp.engine.events import EventType
 from jmsclient_amqp.engine.performatives import Disposition, Flow, Transfer
-from jmsclient_amqp.primitives import Described, described, listed, uint, ulong
+from jmsclient_amqp.primitives import Described, described, encode_list, uint, ulong
 from tests.support.amqp.engine_pair import Pair, bodies, raw, settle_all
 
 
@@ -55,7 +55,7 @@ def test_a_drain_moves_the_count_and_what_is_granted_later_is_granted_in_full() 
     other.send([b"a"])
     link.drain()
     pair.run()
-    assert other.drains
+    assert other.drain_requested
     assert not link.drained
     other.drained()
     pair.run()
@@ -64,7 +64,7 @@ def test_a_drain_moves_the_count_and_what_is_granted_later_is_granted_in_full() 
     link.grant(5)
     pair.run()
     assert other.credit == 5
-    assert not other.drains
+    assert not other.drain_requested
 
 
 def test_credit_that_is_taken_back_owes_nothing() -> None:
@@ -128,7 +128,7 @@ OUTCOMES: list[tuple[DeliveryState, PeerOutcome]] = [
     (modified(failed=True, undeliverable=False), PeerOutcome(MODIFIED)),
     (transactional(b"tx", ACCEPT), PeerOutcome(ACCEPTED)),
     (transactional(b"tx", rejected(Condition("a:b", "no"))), PeerOutcome(REJECTED, Condition("a:b", "no"))),
-    (DeliveryState(DECLARED, described(DECLARED, listed([b"\xa0\x02tx"]))), PeerOutcome(DECLARED, value=b"tx")),
+    (DeliveryState(DECLARED, described(DECLARED, encode_list([b"\xa0\x02tx"]))), PeerOutcome(DECLARED, value=b"tx")),
 ]
 
 
@@ -139,8 +139,8 @@ def test_what_becomes_of_messages(state: DeliveryState, outcome: PeerOutcome) ->
     first = link.send([b"x"] * 10)
     pair.run()
     settle_all(other, state)
-    assert [event.what for event in pair.run()] == [What.DECIDED]
-    assert link.decided() == [(first, 10, outcome)]
+    assert [event.type for event in pair.run()] == [EventType.OUTCOME]
+    assert link.take_outcomes() == [(first, 10, outcome)]
     assert len(pair.to_client[-1:]) == 1, "neighbours are settled by one frame"
 
 
@@ -153,7 +153,7 @@ def test_outcomes_in_any_order_each_once() -> None:
     for chosen in ([numbers[4], numbers[5], numbers[1]], [numbers[1]], [numbers[0]], numbers):
         other.settle(chosen, ACCEPT)
         pair.run()
-    decided = [number - first for one in link.decided() for number in range(one.first, one.first + one.deliveries)]
+    decided = [number - first for one in link.take_outcomes() for number in range(one.first, one.first + one.deliveries)]
     assert decided == [1, 4, 5, 0, 2, 3]
 
 
@@ -164,11 +164,11 @@ def test_an_outcome_that_is_not_settled_is_settled_by_us_and_received_is_none() 
     link.send([b"x"] * 3)
     pair.run()
     channel = other.session.channel
-    received = described(0x23, listed([uint(0), ulong(0)]))
+    received = described(0x23, encode_list([uint(0), ulong(0)]))
     pair.client.receive(raw(Disposition(True, 0, 2, state=received), channel=channel))
-    assert link.decided() == []
+    assert link.take_outcomes() == []
     pair.client.receive(raw(Disposition(True, 0, 2, state=ACCEPT.encoded), channel=channel))
-    assert [one.deliveries for one in link.decided()] == [3]
+    assert [one.deliveries for one in link.take_outcomes()] == [3]
     pair.run()
     answer = pair.last(Disposition)
     assert (answer.role, answer.first, answer.last, answer.settled) == (False, 0, 2, True)
@@ -180,7 +180,7 @@ def test_settled_without_a_state_is_an_outcome_that_says_nothing() -> None:
     link.send([b"x"])
     pair.run()
     pair.client.receive(raw(Disposition(True, 0, settled=True), channel=other.session.channel))
-    assert [one.outcome for one in link.decided()] == [PeerOutcome(0)]
+    assert [one.outcome for one in link.take_outcomes()] == [PeerOutcome(0)]
 
 
 def test_messages_of_a_transaction_say_so_in_each_frame_that_begins_one() -> None:
@@ -201,4 +201,4 @@ def test_nobody_hears_what_became_of_messages_that_were_abandoned() -> None:
     pair.run()
     settle_all(other)
     pair.run()
-    assert [(one.first - first, one.deliveries) for one in link.decided()] == [(0, 1), (3, 2)]
+    assert [(one.first - first, one.deliveries) for one in link.take_outcomes()] == [(0, 1), (3, 2)]

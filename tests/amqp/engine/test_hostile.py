@@ -27,11 +27,11 @@ from jmsclient_amqp.engine.performatives import (
     Source,
     Target,
     Transfer,
-    encoded,
+    encode_composite,
 )  # fmt: skip
-from jmsclient_amqp.engine.receiving import OVERDRAFT, ReceivingLink
+from jmsclient_amqp.engine.receiving import MAX_EXCESS_FRAMES, ReceivingLink
 from jmsclient_amqp.engine.sending import SendingLink
-from jmsclient_amqp.primitives import listed
+from jmsclient_amqp.primitives import encode_list
 from tests.support.amqp.engine_pair import Pair, raw, said
 
 TAG = b"t"
@@ -41,7 +41,7 @@ def first(**fields: Any) -> Transfer:
     return Transfer(**({"handle": 0, "delivery_id": 0, "delivery_tag": TAG} | fields))
 
 
-NESTED = b"\x00\x53\x14" + listed(
+NESTED = b"\x00\x53\x14" + encode_list(
     [b"\x43", b"\x43", b"\xa0\x01t", b"\x43", b"\x42", b"\x42", b"\x40", b"\x00\x53\x24" * 90 + b"\x45"]
 )
 CONNECTION: list[tuple[str, bytes, str]] = [
@@ -49,7 +49,7 @@ CONNECTION: list[tuple[str, bytes, str]] = [
     ("a frame too large", b"\xff\xff\xff\xff\x02\x00\x00\x00", "amqp:connection:framing-error"),
     ("a body that begins in the header", b"\x00\x00\x00\x08\x01\x00\x00\x00", "amqp:connection:framing-error"),
     ("a body that begins behind its end", b"\x00\x00\x00\x08\x09\x00\x00\x00", "amqp:connection:framing-error"),
-    ("a frame of SASL", frame(0, encoded(SaslOutcome(0)), kind=1), "amqp:connection:framing-error"),
+    ("a frame of SASL", frame(0, encode_composite(SaslOutcome(0)), kind=1), "amqp:connection:framing-error"),
     ("no AMQP", frame(0, b"GET / HTTP/1.1"), "amqp:decode-error"),
     ("nested without an end", frame(0, NESTED), "amqp:decode-error"),
     ("a second open", raw(Open("again")), "amqp:not-allowed"),
@@ -99,7 +99,7 @@ def test_what_ends_a_session(data: list[bytes], name: str) -> None:
     assert link.remote_closed
     assert not other.remote_closed, "another session of the connection goes on"
     pair.run()
-    assert session.over, "the peer's end is awaited, and what it sends until then is discarded"
+    assert session.fully_closed, "the peer's end is awaited, and what it sends until then is discarded"
 
 
 LINK: list[tuple[str, list[bytes], str]] = [
@@ -112,7 +112,7 @@ LINK: list[tuple[str, list[bytes], str]] = [
     ),
     (
         "messages that nobody asked for",
-        [raw(first(delivery_id=number), b"x") for number in range(OVERDRAFT + 10)],
+        [raw(first(delivery_id=number), b"x") for number in range(MAX_EXCESS_FRAMES + 10)],
         "amqp:link:transfer-limit-exceeded",
     ),
 ]
@@ -148,7 +148,7 @@ def test_a_flood_without_credit_fills_no_memory() -> None:
         if link.failed:
             break
     assert link.failed
-    assert sum(len(run.messages) for run in link.take().runs) <= OVERDRAFT + 300
+    assert sum(len(run.messages) for run in link.take().runs) <= MAX_EXCESS_FRAMES + 300
 
 
 # -- frames at random ---------------------------------------------------------------------------------------------------
@@ -253,9 +253,9 @@ def conversations(seed: int) -> Iterator[int]:
                             one.settle(list(range(run.first, run.first + len(run.messages))), ACCEPT)
                         one.grant(1)
                         assert one._size <= 2000
-                    elif one.credit and one.ours.name == "OPEN":
+                    elif one.credit and one.local_state.name == "OPEN":
                         sender.send([b"x" * 700])
-                        sender.decided()
+                        sender.take_outcomes()
                 engine.events()
                 engine.tick(0.0)
                 said(engine)

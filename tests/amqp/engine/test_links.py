@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from jmsclient_amqp.engine.errors import Condition
-from jmsclient_amqp.engine.events import What
+from jmsclient_amqp.engine.events import EventType
 from jmsclient_amqp.engine.performatives import Attach, Coordinator, Detach, Flow, Source, Target
 from tests.support.amqp.engine_pair import Pair, bodies, frames, said
 
@@ -14,7 +14,7 @@ def test_what_was_asked_for_and_what_the_peer_makes_of_it() -> None:
     pair.server.events()
     link = session.receiver("l", Source("q", filter={"a": 1}), Target("me"), desired=("shared",), properties={"paired": True})
     pair.run()
-    other = pair.served(What.OPENED)
+    other = pair.served(EventType.OPENED)
     assert other.remote.desired_capabilities == ("shared",)
     assert other.remote.properties == {"paired": True}
     assert other.remote_terminus == Target("me")
@@ -33,16 +33,16 @@ def test_a_refusal_is_an_attach_to_nothing_and_a_detach_that_says_why() -> None:
     pair.server.events()
     link = session.sender("l", Source("me"), Coordinator(("amqp:local-transactions",)))
     pair.run()
-    other = pair.served(What.OPENED)
+    other = pair.served(EventType.OPENED)
     assert isinstance(other.remote.target, Coordinator)
     why = Condition("amqp:not-implemented", "no transactions here")
     other.refuse(why)
-    assert [event.what for event in pair.run()] == [What.OPENED, What.CLOSED]
+    assert [event.type for event in pair.run()] == [EventType.OPENED, EventType.CLOSED]
     assert link.refused
     assert link.remote_closed
     assert link.closed
     assert link.condition == why
-    assert link.over, "the engine answers the detach"
+    assert link.fully_closed, "the engine answers the detach"
 
 
 def test_credit_goes_out_only_after_the_peers_attach() -> None:
@@ -65,7 +65,7 @@ def test_credit_asked_for_early_is_told_when_the_peer_attaches() -> None:
     link = session.receiver("l", Source("q"), Target("me"))
     link.grant(5)
     pair.run()
-    other = pair.served(What.OPENED)
+    other = pair.served(EventType.OPENED)
     assert other.credit == 0
     other.attach(other.remote.source, other.remote.target)
     pair.run()
@@ -78,9 +78,9 @@ def test_detaches_that_cross() -> None:
     other.send([b"on its way"])
     other.close()
     link.close()
-    assert What.CLOSED in [event.what for event in pair.run()]
-    assert link.over
-    assert other.over
+    assert EventType.CLOSED in [event.type for event in pair.run()]
+    assert link.fully_closed
+    assert other.fully_closed
     assert bodies(link) == []
 
 
@@ -88,12 +88,12 @@ def test_a_detach_without_closed_leaves_what_the_link_stood_for() -> None:
     pair = Pair()
     link, other = pair.receiver()
     link.detach()
-    assert [event.what for event in pair.run()] == [What.CLOSED]
+    assert [event.type for event in pair.run()] == [EventType.CLOSED]
     assert pair.last(Detach, to_client=True).closed is False
     assert not link.closed
     again, _ = pair.receiver(link.session, link.name)
     assert again.remote_open
-    assert other.over
+    assert other.fully_closed
 
 
 def test_a_link_given_up_before_the_peer_answered_does_not_take_the_answer_of_the_next() -> None:
@@ -106,8 +106,8 @@ def test_a_link_given_up_before_the_peer_answered_does_not_take_the_answer_of_th
     second = session.receiver("same", Source("b"), Target("me"))
     pair.run()
     for event in pair.server.events():
-        if event.what is What.OPENED and not event.about.remote_closed:
-            event.about.attach(event.about.remote.source, event.about.remote.target)  # type: ignore[attr-defined]
+        if event.type is EventType.OPENED and not event.endpoint.remote_closed:
+            event.endpoint.attach(event.endpoint.remote.source, event.endpoint.remote.target)  # type: ignore[attr-defined]
     pair.run()
     assert second.remote_address == "b"
     assert second.remote_open
@@ -146,7 +146,7 @@ def test_a_link_may_send_what_is_settled_already() -> None:
     pair.run()
     (run,) = link.take().runs
     assert run.settled
-    assert not other.session.dispositions.sent
+    assert not other.session.dispositions.unsettled
 
 
 def test_a_link_without_credit_says_so_when_it_is_drained() -> None:

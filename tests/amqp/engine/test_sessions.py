@@ -6,9 +6,9 @@ from __future__ import annotations
 import pytest
 
 from jmsclient_amqp.engine.errors import EngineError
-from jmsclient_amqp.engine.events import What
+from jmsclient_amqp.engine.events import EventType
 from jmsclient_amqp.engine.performatives import Begin, Detach, End, Flow, Source, Target, Transfer
-from jmsclient_amqp.engine.session import FOREVER
+from jmsclient_amqp.engine.session import UNLIMITED_WINDOW
 from tests.support.amqp.engine_pair import Pair, bodies, frames, raw, said, settle_all
 
 NEAR_THE_END = (1 << 32) - 3
@@ -21,18 +21,18 @@ def test_a_window_is_counted_in_frames_and_what_is_beyond_it_waits() -> None:
     link, theirs = pair.sender(session, credit=10)
     other.flow = lambda **_: None  # type: ignore[method-assign]  # it does not renew its window by itself
     pair.server.receive(b"")
-    pair.client.receive(raw(Flow(session.next_outgoing, 5, 1, FOREVER), channel=other.channel))
+    pair.client.receive(raw(Flow(session.next_outgoing, 5, 1, UNLIMITED_WINDOW), channel=other.channel))
     link.send([bytes((letter,)) * 1500 for letter in b"abc"])
     sent = [one for _, one, _ in frames(said(pair.client)) if isinstance(one, Transfer)]
     assert len(sent) == 5
     assert session.next_outgoing == 5, "transfers are numbered when they go"
-    assert not session.quiet
+    assert not session.is_flushed
     link.close()
     assert said(pair.client) == b"", "the detach waits behind the transfers of its link"
-    pair.client.receive(raw(Flow(5, 100, 1, FOREVER), channel=other.channel))
+    pair.client.receive(raw(Flow(5, 100, 1, UNLIMITED_WINDOW), channel=other.channel))
     rest = [one for _, one, _ in frames(said(pair.client))]
     assert [type(one) for one in rest] == [Transfer] * 7 + [Detach]
-    assert session.quiet
+    assert session.is_flushed
     assert theirs.credit == 10
 
 
@@ -42,7 +42,7 @@ def test_the_peers_window_is_renewed_before_it_is_used_up() -> None:
     session = link.session
     other.send([b"x"] * 1500)
     pair.run()
-    assert session._window > session._most // 2
+    assert session._window > session._max_window // 2
     assert pair.last(Flow).next_incoming_id == 1500
 
 
@@ -55,7 +55,7 @@ def test_numbers_run_over_at_2_to_the_32() -> None:
     pair.run()
     assert settle_all(theirs) == [b"%d" % number for number in range(10)] + [b"x" * 2000]
     pair.run()
-    assert [(one.first - first, one.deliveries) for one in link.decided()] == [(0, 11)]
+    assert [(one.first - first, one.deliveries) for one in link.take_outcomes()] == [(0, 11)]
     assert link.credit == 989
     back, other = pair.receiver(session, credit=100)
     for number in range(10):
@@ -68,7 +68,7 @@ def test_numbers_run_over_at_2_to_the_32() -> None:
     for number in numbers:
         back.settle([number], pytest.importorskip("jmsclient_amqp.engine.delivery_states").ACCEPT)
     pair.run()
-    assert sum(one.deliveries for one in other.decided()) == 10
+    assert sum(one.deliveries for one in other.take_outcomes()) == 10
 
 
 def test_no_two_deliveries_of_a_connection_have_one_number() -> None:
@@ -91,11 +91,11 @@ def test_ends_that_cross_and_what_was_on_its_way() -> None:
     other.send([b"late"])
     other.session.end()
     session.end()
-    assert [(event.what, event.about) for event in pair.run()] == [(What.CLOSED, session)]
+    assert [(event.type, event.endpoint) for event in pair.run()] == [(EventType.CLOSED, session)]
     assert bodies(link) == []
-    assert session.over
-    assert other.session.over
-    assert link.over
+    assert session.fully_closed
+    assert other.session.fully_closed
+    assert link.fully_closed
 
 
 def test_a_peer_that_ends_a_session_hears_our_end() -> None:
@@ -104,7 +104,7 @@ def test_a_peer_that_ends_a_session_hears_our_end() -> None:
     other.end()
     pair.run()
     assert isinstance(pair.last(End), End)
-    assert session.over
+    assert session.fully_closed
 
 
 def test_a_peer_that_says_more_of_a_session_that_it_has_ended_is_not_heard() -> None:

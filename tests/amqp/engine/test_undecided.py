@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from jmsclient_amqp.engine.undecided import Undecided
+from jmsclient_amqp.engine.undecided import UnsettledDeliveries
 
 _MOVES = st.lists(
     st.one_of(
@@ -19,7 +19,7 @@ _MOVES = st.lists(
 
 @given(_MOVES)
 def test_each_delivery_is_decided_once_whatever_the_order(moves: list[tuple[str, int, object]]) -> None:
-    runs: Undecided[str] = Undecided()
+    runs: UnsettledDeliveries[str] = UnsettledDeliveries()
     model: dict[int, str] = {}
     number = 0
     for what, first, other in moves:
@@ -29,18 +29,18 @@ def test_each_delivery_is_decided_once_whatever_the_order(moves: list[tuple[str,
             number += first
         elif what == "decide":
             assert isinstance(other, int)
-            found = [(one, run.link) for run in runs.decide(first, first + other) for one in range(run.first, run.stop)]
+            found = [(one, run.link) for run in runs.remove_range(first, first + other) for one in range(run.first, run.stop)]
             assert found == [(one, model.pop(one)) for one in range(first, first + other) if one in model]
         else:
-            runs.forget(str(other))
+            runs.remove_link(str(other))
             model = {one: link for one, link in model.items() if link != other}
         assert len(runs) == len(model)
 
 
 def test_a_peer_that_decides_from_the_oldest_on_costs_one_run() -> None:
-    runs: Undecided[str] = Undecided()
+    runs: UnsettledDeliveries[str] = UnsettledDeliveries()
     for number in range(0, 1000, 10):
         runs.add(number, 10, "link")
     for number in range(990):
-        runs.decide(number, number + 1)
+        runs.remove_range(number, number + 1)
     assert len(runs._runs) == 1

@@ -16,14 +16,14 @@ from jmsclient.message import MessageKind, PlainContent
 from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import Receipt
 from jmsclient_amqp.links import sender as sending
-from jmsclient_amqp.primitives import described, listed, symbol, uint
+from jmsclient_amqp.primitives import described, encode_list, symbol, uint
 from tests.support.amqp.peer import ACCEPTED, DISPOSITION, TRANSFER, TRUE, Conversation, Frame, Peer, grant
 from tests.support.amqp.transport import QUEUE, Client
 from tests.support.waiting import TIMEOUT, wait_until
 
 PART = 64
 """Messages of one part, in these tests: enough to fill none of the peer's windows."""
-REJECTED = described(0x25, listed([described(0x1D, listed([symbol("amqp:precondition-failed")]))]))
+REJECTED = described(0x25, encode_list([described(0x1D, encode_list([symbol("amqp:precondition-failed")]))]))
 
 
 class Deciding:
@@ -51,7 +51,7 @@ class Deciding:
             if len(self._waiting) >= self.at_least:
                 self._decide(conversation, frame.channel)
 
-    def decide(self, conversation: Conversation) -> None:
+    def on_outcome(self, conversation: Conversation) -> None:
         """From now on it decides at once, and what waits."""
         with self._lock:
             self.at_least = 0
@@ -126,7 +126,7 @@ def test_if_30_the_next_part_is_on_its_way_while_one_waits(peer: Peer, connectio
     producer._core.session.transport_session.flush(None)
     assert len(deciding.heard) == 1 + 2 * PART, "two parts at most, whatever the iterable has"
     assert running.is_alive(), "it waits for all confirmations"
-    deciding.decide(peer.last)
+    deciding.on_outcome(peer.last)
     assert running.over().error is None
     assert deciding.heard[1:] == sent
     numbers = [int(one.rpartition("-")[2]) for one in running.ids]
@@ -248,7 +248,7 @@ def test_a_part_has_its_time_from_when_it_is_waited_for(peer: Peer, connect: Cal
     running.start()
     running.join(0.2)
     assert running.is_alive(), "it was written long ago, and waited for since now only"
-    deciding.decide(peer.last)
+    deciding.on_outcome(peer.last)
     running.join(TIMEOUT)
     assert [one.message_id for one in found] == ["ID:1"]
 
@@ -264,7 +264,7 @@ def test_an_iterable_that_raises_leaves_nothing_unconfirmed(peer: Peer, connecti
     running = Sending(producer, some())
     wait_until(lambda: len(deciding.heard) == 1 + 2 * PART, message="two parts do not come")
     assert running.is_alive(), "it waits for their confirmations"
-    deciding.decide(peer.last)
+    deciding.on_outcome(peer.last)
     assert isinstance(running.over().error, LookupError)
     assert len(deciding.accepted) == 1 + 2 * PART
 

@@ -76,7 +76,7 @@ def looked(transport: Any) -> None:
     """The I/O thread has come round and looked at the clock, and the peer has heard all that it said."""
     present = transport.present if hasattr(transport, "present") else transport
     for _ in range(2):  # it carries out what it is told before it looks at the clock, and says then what comes of that
-        present.context.loop.ask(present.context.barrier, None, "a look at the clock")
+        present.context.loop.call(present.context.barrier, None, "a look at the clock")
 
 
 def passed(clock: ManualClock, transport: Any, seconds: float) -> None:

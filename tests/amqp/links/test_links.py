@@ -34,7 +34,7 @@ from jmsclient.events import subscribe
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, RETRY_ELSEWHERE, Outcome, ReceiverSpec, Verb
 from jmsclient_amqp import transport as amqp
-from jmsclient_amqp.primitives import NULL, Described, binary, described, listed, symbol, text, uint
+from jmsclient_amqp.primitives import NULL, Described, binary, described, encode_list, symbol, text, uint
 from tests.amqp.faults import cut
 from tests.support.amqp import transport as tools
 from tests.support.amqp.peer import (
@@ -64,7 +64,7 @@ MESSAGE = described(0x77, text("hello"))
 
 
 def error(name: str, said: str = "because") -> bytes:
-    return described(0x1D, listed([symbol(name), text(said)]))
+    return described(0x1D, encode_list([symbol(name), text(said)]))
 
 
 def dispositions(conversation: Conversation) -> list[tuple[int, int, bool, Any]]:
@@ -105,7 +105,9 @@ def test_if_26_a_selector_that_is_not_echoed_is_refused(peer: Peer, connect: Con
     client.receive(selector="a = 1")
     filters = peer.last.heard(ATTACH)[0][5].value[7]
     assert filters == {"jms-selector": Described("apache.org:selector-filter:string", "a = 1")}
-    peer.on[ATTACH] = lambda conversation, frame: attach(conversation, frame, source=described(0x28, listed([text("q")]))) and None
+    peer.on[ATTACH] = lambda conversation, frame: (
+        attach(conversation, frame, source=described(0x28, encode_list([text("q")]))) and None
+    )
     with pytest.raises(InvalidSelectorError, match="did not confirm"):
         client.receive(selector="a = 1")
     peer.last.wait_for(lambda: peer.last.heard(DETACH), "no detach")
@@ -216,7 +218,7 @@ def test_if_25_what_is_all_taken_is_sent_settled(peer: Peer, connect: Connect) -
     receiver.settle(sink.arrivals, ACCEPT)
     receiver.request(2)
     peer.last.wait_for(lambda: link.credit == 2, "no credit")
-    durable = described(0x70, listed([TRUE])) + MESSAGE
+    durable = described(0x70, encode_list([TRUE])) + MESSAGE
     peer.last.transfer(link, durable)
     peer.last.transfer(link, durable)
     wait_for(sink, 7)
@@ -462,7 +464,7 @@ def look_up(conversation: Conversation, frame: Frame, source: bytes) -> None:
 def test_unsubscribe_without_a_client_id_looks_for_a_shared_one(peer: Peer, connect: Connect) -> None:
     """The engine cannot say what a link desires, so that is written into its frame; nothing else is changed."""
     client = connect(peer.url)
-    there = [described(0x28, listed([text("t")])), NULL]
+    there = [described(0x28, encode_list([text("t")])), NULL]
     peer.on[ATTACH] = lambda conversation, frame: look_up(conversation, frame, there.pop(0))
     client.session.unsubscribe("s", client.deadline())
     del peer.on[ATTACH]
@@ -471,7 +473,7 @@ def test_unsubscribe_without_a_client_id_looks_for_a_shared_one(peer: Peer, conn
         assert (found[0], found[2], found[5]) == ("s|global", True, None)
         assert found[12] == ["shared", "global"]
     assert peer.last.heard(DETACH)[0][1], "closed, not only detached"
-    there = [described(0x28, listed([text("t")]))] * 2
+    there = [described(0x28, encode_list([text("t")]))] * 2
     peer.on[ATTACH] = lambda conversation, frame: look_up(conversation, frame, there.pop(0))
     with pytest.raises(IllegalStateError, match="a consumer is open"):
         client.session.unsubscribe("s", client.deadline())
@@ -484,7 +486,7 @@ def test_unsubscribe_without_a_client_id_looks_for_a_shared_one(peer: Peer, conn
 def test_unsubscribe_does_not_take_a_consumer_of_another_subscription_for_one_of_the_durable(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url, client_id="me")
     client.receive(destination=Topic("t"), kind="shared", name="sub")
-    peer.on[ATTACH] = lambda conversation, frame: look_up(conversation, frame, described(0x28, listed([text("t")])))
+    peer.on[ATTACH] = lambda conversation, frame: look_up(conversation, frame, described(0x28, encode_list([text("t")])))
     client.session.unsubscribe("sub", client.deadline())
     del peer.on[ATTACH]
     client.receive(destination=Topic("t"), kind="shared_durable", name="sub")
@@ -561,7 +563,7 @@ def test_if_10_a_connection_that_the_peer_closes(peer: Peer, connect: Connect) -
 # -- sending ------------------------------------------------------------------------------------------------------------
 
 NOT_ACCEPTED = {
-    "rejected": (described(0x25, listed([error("amqp:precondition-failed")])), "rejected it"),
+    "rejected": (described(0x25, encode_list([error("amqp:precondition-failed")])), "rejected it"),
     "released": (described(0x26, b"\x45"), "released it"),
     "modified": (described(0x27, b"\x45"), "modified"),
     "nothing": (NULL, "without an outcome"),
@@ -595,7 +597,7 @@ def test_a_rejected_message_says_whether_every_other_would_be_too(
     peer: Peer, connect: Connect, name: str, cause: type[Exception] | None
 ) -> None:
     def decide(conversation: Conversation, frame: Frame) -> None:
-        rejected = described(0x25, listed([error(name)]))
+        rejected = described(0x25, encode_list([error(name)]))
         conversation.send(frame.channel, DISPOSITION, TRUE, uint(frame[1]), uint(frame[1]), TRUE, rejected)
 
     peer.on[TRANSFER] = decide
@@ -715,7 +717,7 @@ def test_if_28_receipts_and_sends_carry_the_transaction(peer: Peer, connect: Con
     assert states[1] == Described(0x26, [])
     sent = [frame for frame in peer.last.heard(TRANSFER) if isinstance(frame[7], Described)]
     assert [frame[7] for frame in sent] == [Described(0x34, [identity])]
-    discharge = described(0x77, described(0x32, listed([binary(identity), b"\x42"])))
+    discharge = described(0x77, described(0x32, encode_list([binary(identity), b"\x42"])))
     assert discharge in [frame.payload for frame in peer.last.heard(TRANSFER)]
 
 
@@ -779,7 +781,7 @@ def test_if_28_a_commit_that_the_broker_rejects_has_rolled_it_back(peer: Peer, c
 
     def reject(conversation: Conversation, frame: Frame) -> None:
         if frame.payload.startswith(b"\x00\x53\x77\x00\x53\x32"):
-            state = described(0x25, listed([error("amqp:transaction:rollback", "no space")]))
+            state = described(0x25, encode_list([error("amqp:transaction:rollback", "no space")]))
             conversation.send(frame.channel, DISPOSITION, TRUE, uint(frame[1]), uint(frame[1]), TRUE, state)
         else:
             answer(conversation, frame)
@@ -867,7 +869,7 @@ def test_a_peer_that_sends_garbage_after_the_handshake_is_lost(peer: Peer, conne
     with contextlib.suppress(OSError):  # it may hang up in the middle
         peer.last.socket.sendall(header + body)
         if chance.random() < 0.5:
-            peer.last.socket.sendall(described(TRANSFER, listed([uint(0), NULL])) + body)
+            peer.last.socket.sendall(described(TRANSFER, encode_list([uint(0), NULL])) + body)
         peer.last.socket.shutdown(socket.SHUT_WR)
     peer.last.wait_for(lambda: client.listener.losses, "nobody was told")
     with pytest.raises(ConnectionLostError):
@@ -894,7 +896,7 @@ def test_credit_follows_what_is_given_back(peer: Peer, connect: Callable[..., Cl
         receiver.request(1)
         answer.set_result(None)
 
-    client.transport.context.loop.ask(give_back_and_ask, None, "both in one turn")
+    client.transport.context.loop.call(give_back_and_ask, None, "both in one turn")
 
     def granted() -> list[Frame]:
         return [frame for frame in conversation.heard(FLOW) if frame[5] == 1 and frame[6]]  # after the first message

@@ -12,13 +12,13 @@ from jmsclient.errors import ResourceAllocationError, SendError
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.transport.contract import Sender
 from jmsclient_amqp.links import sender as sending
-from jmsclient_amqp.primitives import described, listed, symbol, uint
+from jmsclient_amqp.primitives import described, encode_list, symbol, uint
 from tests.support.amqp.peer import ACCEPTED, DISPOSITION, TRANSFER, TRUE, Conversation, Frame, Peer, accept, grant
 from tests.support.amqp.transport import QUEUE, Client
 from tests.support.waiting import TIMEOUT
 
 Connect = Callable[..., Client]
-REJECTED = described(0x25, listed([described(0x1D, listed([symbol("amqp:precondition-failed")]))]))
+REJECTED = described(0x25, encode_list([described(0x1D, encode_list([symbol("amqp:precondition-failed")]))]))
 
 
 def contents(*names: str) -> list[PlainContent]:

@@ -163,7 +163,7 @@ def test_at_most_once_loses_a_window_at_most_and_says_how_many(connection: Conne
     assert (report.delivered, report.released) == (0, 0)
     assert report.discarded <= 5
     lost = 50 - 20 - len(left(connection, queue))
-    if connection._core.transport.present.context.product.settles_what_arrives:  # type: ignore[attr-defined]
+    if connection._core.transport.present.context.product.drain_flushes_presettled:  # type: ignore[attr-defined]
         assert lost == report.discarded == 5
     else:
         assert report.discarded <= lost <= 2 * 5, "another window was on its way, or prepared for it"

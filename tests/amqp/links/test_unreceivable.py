@@ -9,7 +9,7 @@ import jmsclient
 from jmsclient.destination import Topic
 from jmsclient.errors import InvalidSelectorError, MessageFormatError, RequestTimeoutError
 from jmsclient.web.vitals import WorkerHealthSource
-from jmsclient_amqp.primitives import NULL, binary, described, listed, text
+from jmsclient_amqp.primitives import NULL, binary, described, encode_list, text
 from tests.support.amqp.peer import ATTACH, DETACH, DISPOSITION, attach
 from tests.support.amqp.sections import content, properties
 from tests.support.amqp.transport import wait_for
@@ -40,7 +40,7 @@ def test_a_link_error_does_not_close_a_durable_subscription(peer, connect, kind,
         with pytest.raises(RequestTimeoutError):
             client.receive(**spec)
     else:
-        peer.on[ATTACH] = lambda *asked: attach(*asked, source=described(0x28, listed([text("t")])))
+        peer.on[ATTACH] = lambda *asked: attach(*asked, source=described(0x28, encode_list([text("t")])))
         with pytest.raises(InvalidSelectorError):
             client.receive(**spec, selector="a = 1")
     closed = wait_until(lambda: peer.last.heard(DETACH))[0][1]
@@ -56,7 +56,7 @@ def test_an_oversized_message_is_not_buffered_and_is_released_on_close(peer, con
     peer.last.transfer(link, properties(text("ID:large")), more=True)
     for _ in range(50):
         peer.last.transfer(link, bytes(16000), more=True, first=False)
-    wait_until(lambda: receiver.link.endpoint.came[1] > 800_000)
+    wait_until(lambda: receiver.link.endpoint.progress[1] > 800_000)
     assert sum(map(len, receiver.link.endpoint._parts)) < 65536
     peer.last.transfer(link, b"", first=False)
     peer.last.transfer(peer.last.receiving_link(), described(0x77, text("next")))

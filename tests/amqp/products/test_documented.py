@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 import jmsclient
-from jmsclient_amqp.primitives import described, listed, text
+from jmsclient_amqp.primitives import described, encode_list, text
 from tests.support.amqp.peer import ATTACH, TRUE, Conversation, Frame, Peer, answer, uint
 from tests.support.waiting import TIMEOUT
 
@@ -37,7 +37,7 @@ def test_a_queue_is_named_as_the_broker_wants_it_and_its_count_believed_where_it
     peer.parameters = f"?provider={provider}"
     with jmsclient.connect(peer.url) as connection:
         consumer = connection.create_session().create_consumer("queue:///orders")
-        header = described(0x70, listed([TRUE, b"\x40", b"\x40", b"\x40", uint(3)]))
+        header = described(0x70, encode_list([TRUE, b"\x40", b"\x40", b"\x40", uint(3)]))
         consumer._core.intake.request_window()  # as whoever receives does
         peer.last.transfer(peer.last.receiving_link(), header + described(0x77, text("a")))
         message = consumer.receive(TIMEOUT)

@@ -9,15 +9,15 @@ from jmsclient import AcknowledgeMode, JmsClientError, Worker, connect
 from jmsclient.errors import UnsupportedFeatureError
 from jmsclient.transport.contract import Peer
 from jmsclient_amqp.engine.delivery_states import RELEASE, RELEASED
-from jmsclient_amqp.primitives import described, listed, mapped, symbol, text, timestamp, uint
-from jmsclient_amqp.products.profiles import product_of
+from jmsclient_amqp.primitives import described, encode_list, encode_map, symbol, text, timestamp, uint
+from jmsclient_amqp.products.profiles import select_profile
 from tests.support.amqp.peer import ATTACH, CLOSE, DISPOSITION, FALSE, NULL, OPEN, TRUE, answer, attach
 
 SERVICE_BUS = "?provider=service-bus"
 
 
 def deliver(peer, lock=60):
-    annotations = mapped([symbol("x-opt-locked-until"), timestamp(int((time.time() + lock) * 1000))])
+    annotations = encode_map([symbol("x-opt-locked-until"), timestamp(int((time.time() + lock) * 1000))])
     link = peer.last.receiving_link()
     peer.last.transfer(link, described(0x72, annotations) + described(0x77, text("17")))
     return link
@@ -74,8 +74,8 @@ def test_a_trigger_releases_a_buffered_message_by_its_real_lock(peer, heard):
 
 @pytest.mark.parametrize("scope", ["connection", "link"])
 def test_a_redirect_names_its_target(peer, scope):
-    info = mapped([symbol("network-host"), text("other.invalid"), symbol("port"), uint(5673)])
-    error = described(0x1D, listed([symbol(f"amqp:{scope}:redirect"), NULL, info]))
+    info = encode_map([symbol("network-host"), text("other.invalid"), symbol("port"), uint(5673)])
+    error = described(0x1D, encode_list([symbol(f"amqp:{scope}:redirect"), NULL, info]))
     if scope == "connection":
         peer.on[OPEN] = lambda talk, frame: (answer(talk, frame), talk.send(0, CLOSE, error))
     else:
@@ -86,7 +86,7 @@ def test_a_redirect_names_its_target(peer, scope):
 
 @pytest.mark.parametrize(("version", "limit"), [("4.2.5", None), ("4.3.0", 1800), ("4.10.1", 1800), ("", None)])
 def test_rabbitmq_has_a_hold_limit_since_4_3(version, limit):
-    assert product_of(Peer(product="RabbitMQ", version=version), "rabbitmq-4").capabilities.hold_limit == limit
+    assert select_profile(Peer(product="RabbitMQ", version=version), "rabbitmq-4").capabilities.hold_limit == limit
 
 
 def test_a_delivery_that_the_broker_takes_back_is_settled_and_reported(peer, heard):

@@ -12,7 +12,7 @@ import jmsclient
 from jmsclient.errors import ConfigurationError
 from jmsclient.events import Event
 from jmsclient.transport.contract import Peer
-from jmsclient_amqp.products.measured import document_of, read_measured
+from jmsclient_amqp.products.measured import build_document, read_measurements
 from jmsclient_amqp.products.profiles import GENERIC
 from tests.support.amqp.peer import Peer as ScriptedPeer
 
@@ -28,18 +28,18 @@ def written(folder: Path, **parts: Any) -> str:
 def test_what_was_measured_goes_before_the_row(tmp_path: Path) -> None:
     found = {"selectors": True, "drain": "no", "modified": False, "order": True, "reject": None}
     relied_on = {name: value for name, value in found.items() if value is not None}
-    measured = read_measured(written(tmp_path, **document_of(OURS, found, relied_on)))
-    capabilities, product = measured.of_capabilities(GENERIC.capabilities), measured.of_product(GENERIC)
+    measured = read_measurements(written(tmp_path, **build_document(OURS, found, relied_on)))
+    capabilities, product = measured.apply_to_capabilities(GENERIC.capabilities), measured.apply_to_product(GENERIC)
     assert (capabilities.selectors, capabilities.drain, capabilities.reject) == (True, "no", GENERIC.capabilities.reject)
     assert (product.modified, product.counts) == (False, GENERIC.counts)
-    assert measured.doubt(OURS) is None
-    assert "ours 1" in str(measured.doubt(Peer(product="ours", version="2")))
+    assert measured.mismatch_warning(OURS) is None
+    assert "ours 1" in str(measured.mismatch_warning(Peer(product="ours", version="2")))
 
 
 def test_no_file_changes_nothing() -> None:
-    measured = read_measured(None)
-    assert measured.of_capabilities(GENERIC.capabilities) is GENERIC.capabilities
-    assert measured.of_product(GENERIC) is GENERIC
+    measured = read_measurements(None)
+    assert measured.apply_to_capabilities(GENERIC.capabilities) is GENERIC.capabilities
+    assert measured.apply_to_product(GENERIC) is GENERIC
 
 
 @pytest.mark.parametrize(
@@ -56,7 +56,7 @@ def test_no_file_changes_nothing() -> None:
 )
 def test_a_wrong_file_is_refused_by_what_is_wrong(tmp_path: Path, parts: dict[str, Any], said: str) -> None:
     with pytest.raises(ConfigurationError, match=said):
-        read_measured(written(tmp_path, **parts))
+        read_measurements(written(tmp_path, **parts))
 
 
 def test_a_file_that_is_none_is_refused_before_anything_is_reached(tmp_path: Path) -> None:

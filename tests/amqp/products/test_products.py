@@ -9,11 +9,11 @@ from jmsclient.errors import ConfigurationError
 from jmsclient.transport.contract import Outcome, Peer, ReceiverSpec, Verb
 from jmsclient.transport.registry import parse_url
 from jmsclient_amqp.connection.link_names import LinkNames
-from jmsclient_amqp.connection.settings import settings_of
+from jmsclient_amqp.connection.settings import parse_endpoint
 from jmsclient_amqp.engine.delivery_states import ACCEPTED, MODIFIED, modified
 from jmsclient_amqp.links.outcomes import state_of
 from jmsclient_amqp.products import profiles
-from jmsclient_amqp.products.profiles import TABLE, capabilities_of, product_of
+from jmsclient_amqp.products.profiles import PROFILES, effective_capabilities, select_profile
 
 NAMES = [
     ("apache-activemq-artemis", "artemis"),
@@ -27,31 +27,31 @@ NAMES = [
 
 @pytest.mark.parametrize(("name", "provider"), NAMES)
 def test_if_29_the_open_frame_names_the_row(name: str, provider: str) -> None:
-    assert product_of(Peer(product=name, version="1"), None).provider == provider
+    assert select_profile(Peer(product=name, version="1"), None).provider == provider
 
 
 def test_rabbitmq_4_is_told_by_what_it_offers() -> None:
     peer = Peer(product="RabbitMQ", version="4.0.5")
-    assert product_of(peer, None, frozenset({"ANONYMOUS-RELAY", "LINK_PAIR_V1_0"})) is profiles.RABBITMQ_4
-    assert product_of(peer, None, frozenset({"ANONYMOUS-RELAY"})) is profiles.RABBITMQ_3
+    assert select_profile(peer, None, frozenset({"ANONYMOUS-RELAY", "LINK_PAIR_V1_0"})) is profiles.RABBITMQ_4
+    assert select_profile(peer, None, frozenset({"ANONYMOUS-RELAY"})) is profiles.RABBITMQ_3
 
 
 def test_an_override_names_the_row() -> None:
     peer = Peer(product="fork of something", version="1")
-    assert product_of(peer, "Artemis") is profiles.ARTEMIS
+    assert select_profile(peer, "Artemis") is profiles.ARTEMIS
     with pytest.raises(ConfigurationError, match="broker-j"):
-        product_of(peer, "nonsense")
+        select_profile(peer, "nonsense")
 
 
 def test_what_is_offered_narrows_the_row() -> None:
-    assert capabilities_of(profiles.ARTEMIS, frozenset({"DELAYED_DELIVERY", "SHARED-SUBS"})).delayed_delivery
-    assert not capabilities_of(profiles.ARTEMIS, frozenset()).delayed_delivery
-    assert not capabilities_of(profiles.ARTEMIS, frozenset()).shared_subscriptions
-    assert not capabilities_of(profiles.BROKER_J, frozenset({"DELAYED_DELIVERY"})).delayed_delivery
+    assert effective_capabilities(profiles.ARTEMIS, frozenset({"DELAYED_DELIVERY", "SHARED-SUBS"})).delayed_delivery
+    assert not effective_capabilities(profiles.ARTEMIS, frozenset()).delayed_delivery
+    assert not effective_capabilities(profiles.ARTEMIS, frozenset()).shared_subscriptions
+    assert not effective_capabilities(profiles.BROKER_J, frozenset({"DELAYED_DELIVERY"})).delayed_delivery
 
 
 def test_an_unknown_broker_is_relied_on_for_nothing() -> None:
-    capabilities = capabilities_of(profiles.GENERIC, frozenset({"SHARED-SUBS", "DELAYED_DELIVERY"}))
+    capabilities = effective_capabilities(profiles.GENERIC, frozenset({"SHARED-SUBS", "DELAYED_DELIVERY"}))
     refused_there = (
         "transactions",
         "browse",
@@ -62,7 +62,7 @@ def test_an_unknown_broker_is_relied_on_for_nothing() -> None:
         "shared_subscriptions",
     )
     assert not any(getattr(capabilities, name) for name in refused_there)
-    assert len({row.provider for row in TABLE}) == len(TABLE)
+    assert len({row.provider for row in PROFILES}) == len(PROFILES)
 
 
 @pytest.mark.parametrize("verb", Verb)
@@ -71,12 +71,12 @@ def test_a_broker_without_modified_never_gets_it(verb: Verb) -> None:
 
 
 @pytest.mark.parametrize("verb", [Verb.EXPIRE, Verb.RETRY_ELSEWHERE])
-@pytest.mark.parametrize("product", TABLE, ids=lambda product: product.provider)
-def test_if_19_what_must_not_come_back_here_is_never_put_aside(verb: Verb, product: profiles.Product) -> None:
+@pytest.mark.parametrize("product", PROFILES, ids=lambda product: product.provider)
+def test_if_19_what_must_not_come_back_here_is_never_put_aside(verb: Verb, product: profiles.ProductProfile) -> None:
     """The settlement table, "expired locally": modified(failed, undeliverable-here), which some defer or do not know. Released, it
     would come again at once; accepted, its time is over."""
     state = state_of(Outcome(verb=verb), product)
-    if product.elsewhere:
+    if product.supports_undeliverable_here:
         assert state == modified(failed=True, undeliverable=True)
     else:
         assert state != modified(failed=True, undeliverable=True)
@@ -86,9 +86,9 @@ def test_if_19_what_must_not_come_back_here_is_never_put_aside(verb: Verb, produ
 def test_service_bus_is_known_by_its_host() -> None:
     """It does not say its name."""
     url = "amqps://shop.servicebus.windows.net"
-    assert settings_of(parse_url(url)).provider == "service-bus"
-    assert settings_of(parse_url(f"{url}?provider=generic")).provider == "generic"
-    assert settings_of(parse_url("amqps://localhost")).provider is None
+    assert parse_endpoint(parse_url(url)).provider == "service-bus"
+    assert parse_endpoint(parse_url(f"{url}?provider=generic")).provider == "generic"
+    assert parse_endpoint(parse_url("amqps://localhost")).provider is None
 
 
 # -- subscriptions ------------------------------------------------------------------------------------------------------
@@ -110,15 +110,20 @@ def test_links_of_one_subscription_are_told_apart_as_other_clients_do() -> None:
 
 
 def test_a_queue_and_a_topic_of_one_name_have_two_addresses_where_the_broker_wants_it() -> None:
-    naming = profiles.RABBITMQ_3.naming
+    naming = profiles.RABBITMQ_3.address_format
     assert (naming.address(Queue("a")), naming.address(Topic("a"))) == ("/queue/a", "/topic/a")
     assert (naming.uri("/queue/a", 1), naming.uri("/topic/a", 0)) == ("queue:///a", "topic:///a")
 
 
 def test_a_queue_that_is_there_already_has_another_address_where_the_broker_wants_it() -> None:
-    naming = product_of(Peer(product="RabbitMQ", version="3.10.8"), None).naming
-    assert naming.existing(Queue("q")) == "/amq/queue/q"
-    assert naming.existing(Queue("/queue/q")) == "/amq/queue/q"
-    assert naming.existing(Topic("q")) is None
+    naming = select_profile(Peer(product="RabbitMQ", version="3.10.8"), None).address_format
+    assert naming.existing_queue_address(Queue("q")) == "/amq/queue/q"
+    assert naming.existing_queue_address(Queue("/queue/q")) == "/amq/queue/q"
+    assert naming.existing_queue_address(Topic("q")) is None
     assert naming.uri("/amq/queue/q", 0) == "queue:///q"
-    assert product_of(Peer(product="apache-activemq-artemis", version="2.40.0"), None).naming.existing(Queue("q")) is None
+    assert (
+        select_profile(Peer(product="apache-activemq-artemis", version="2.40.0"), None).address_format.existing_queue_address(
+            Queue("q")
+        )
+        is None
+    )

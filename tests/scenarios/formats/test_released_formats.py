@@ -19,7 +19,7 @@ from jmsclient.history.sql.store import SqlHistory
 from jmsclient.message import envelope
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.processes import WorkerProcesses
-from jmsclient_amqp.products.measured import read_measured
+from jmsclient_amqp.products.measured import read_measurements
 from tests.scenarios.formats.contents import BODIES, HISTORY, PROPERTIES, STORE, check_history, drain, query
 
 
@@ -93,7 +93,7 @@ def test_heartbeat(unpack):
 
 def test_probe_file(unpack):
     unpack("probe")
-    written, measured = json.loads(Path("capabilities.json").read_bytes()), read_measured("capabilities.json")
+    written, measured = json.loads(Path("capabilities.json").read_bytes()), read_measurements("capabilities.json")
     assert (measured.broker.version, measured.capabilities["selectors"]) == ("2.40.0", True)
     assert (measured.capabilities, measured.habits) == (written["capabilities"], written["habits"])
 

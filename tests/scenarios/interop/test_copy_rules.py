@@ -13,7 +13,7 @@ from jmsclient.message.copy_rules import ORIGINAL_ID, kept_by_forward
 from jmsclient.message.text_codec import as_bytes
 from jmsclient.message.unreadable import envelope_of
 from jmsclient.trigger.state.parked_sends import outgoing_of, with_outgoing
-from jmsclient_amqp.primitives import long, simple, text
+from jmsclient_amqp.primitives import encode_simple, long, text
 from jmsclient_embedded.broker.dead_letters import DeadLetterContent
 from tests.support.amqp.foreign_messages import copy, data, fields, park, receive, section, send
 
@@ -116,7 +116,7 @@ def test_xml_that_is_not_in_its_encoding_is_refused(declared):
 
 
 def large(body, size):
-    marks = section(PROPERTIES, {"_AMQ_LARGE_SIZE": long(size), "_AMQ_LARGE_COMPRESSED": simple(True)})
+    marks = section(PROPERTIES, {"_AMQ_LARGE_SIZE": long(size), "_AMQ_LARGE_COMPRESSED": encode_simple(True)})
     return receive(fields("application/octet-stream") + marks + data(body))
 
 

@@ -15,7 +15,7 @@ from jmsclient.message.unreadable import UNREADABLE
 from jmsclient.operations.browse import fields_of
 from jmsclient.trigger.declaration.bodies import body_argument, converter
 from jmsclient_amqp.administration.forwarder import encode_forwarded
-from jmsclient_amqp.primitives import NULL, binary, described, listed, long, mapped, symbol, text, timestamp, uint, ulong
+from jmsclient_amqp.primitives import NULL, binary, described, encode_list, encode_map, long, symbol, text, timestamp, uint, ulong
 from tests.support.amqp.foreign_messages import copy, data, fields, park, receive, section, send
 
 PERSON, DOCUMENT, JSON = {"name": "Zoë"}, '{"name":"Zoë"}', "application/json"
@@ -80,7 +80,7 @@ def test_an_undecodable_body_is_reported_and_copied_unchanged(monkeypatch, body,
 VALUES = {
     "described": (b"\0" + symbol("com.microsoft:timespan") + long(5), 5),
     "timestamp": (timestamp(1_700_000_000_000), 1_700_000_000_000),
-    "list": (listed([long(1), mapped([text("a"), binary(b"\xff")])]), '[1,{"a":"ff"}]'),
+    "list": (encode_list([long(1), encode_map([text("a"), binary(b"\xff")])]), '[1,{"a":"ff"}]'),
     "binary": (binary(b"\xff"), "ff"),
     "largest ulong": (ulong(2**64 - 1), 2**64 - 1),
     "invalid text": (b"\xa1\x02a\xff", "a\ufffd"),
@@ -101,8 +101,8 @@ def test_an_odd_value_hides_no_other_and_keeps_its_type_in_copies(encoded, expec
 
 
 def test_a_nested_body_can_be_read_parked_and_forwarded():
-    inner = mapped([text("$bytes"), binary(b"\xff"), long(1), described(7, timestamp(5))])
-    message = receive(section(0x74, {"not-java": long(1)}) + described(0x77, mapped([text("items"), listed([inner])])))
+    inner = encode_map([text("$bytes"), binary(b"\xff"), long(1), described(7, timestamp(5))])
+    message = receive(section(0x74, {"not-java": long(1)}) + described(0x77, encode_map([text("items"), encode_list([inner])])))
     message.body["items"].clear()
     sent_on = receive(send(overridden(message, {"step": 2}, None, None, None)))
     assert message.body == park(message.content).body() == sent_on.body == {"items": [{"$bytes": b"\xff", "1": 5}]}
@@ -110,8 +110,8 @@ def test_a_nested_body_can_be_read_parked_and_forwarded():
 
 
 def test_a_copy_drops_what_would_make_the_broker_discard_or_misroute_it():
-    header = described(0x70, listed([b"\x41", NULL, uint(1000), NULL, uint(3)]))
-    route = {"x-exchange": text("shop"), "x-routing-key": text("order.paid"), "x-cc": listed([text("audit")]), "x-null": NULL}
+    header = described(0x70, encode_list([b"\x41", NULL, uint(1000), NULL, uint(3)]))
+    route = {"x-exchange": text("shop"), "x-routing-key": text("order.paid"), "x-cc": encode_list([text("audit")]), "x-null": NULL}
     properties = section(0x74, {"_AMQ_DUPL_ID": text("17"), "AMQ_SCHEDULED_REPEAT": long(5), "region": text("eu")})
     original = receive(header + section(0x72, route) + fields(user=binary(b"ada")) + properties + data(b"x"))
     letter = receive(copy(original.content, rabbitmq=True))

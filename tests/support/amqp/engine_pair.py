@@ -8,9 +8,9 @@ from typing import Any
 
 from jmsclient_amqp.engine.connection import Engine
 from jmsclient_amqp.engine.delivery_states import ACCEPT, DeliveryState
-from jmsclient_amqp.engine.events import EngineEvent, What
+from jmsclient_amqp.engine.events import EngineEvent, EventType
 from jmsclient_amqp.engine.frames import HEADER, frame
-from jmsclient_amqp.engine.performatives import Performative, Source, Target, decoded, encoded
+from jmsclient_amqp.engine.performatives import Performative, Source, Target, decode_performative, encode_composite
 from jmsclient_amqp.engine.receiving import ReceivingLink
 from jmsclient_amqp.engine.sending import SendingLink
 from jmsclient_amqp.engine.session import Session
@@ -34,7 +34,7 @@ def frames(data: bytes) -> Iterator[tuple[int, Performative | None, bytes]]:
         size, offset, _, channel = _head.unpack_from(data, at)
         body = data[at + offset * 4 : at + size]
         if body:
-            performative, payload = decoded(memoryview(body))
+            performative, payload = decode_performative(memoryview(body))
             yield channel, performative, body[payload:]
         else:
             yield channel, None, b""
@@ -46,7 +46,7 @@ class Pair:
 
     def __init__(self, *, client: dict[str, Any] | None = None, server: dict[str, Any] | None = None) -> None:
         self.client = Engine(**({"container": "client", "hostname": "localhost"} | (client or {})))
-        self.server = Engine(**({"container": "server", "serves": True} | (server or {})))
+        self.server = Engine(**({"container": "server", "is_server": True} | (server or {})))
         self.to_server: list[tuple[int, Performative | None, bytes]] = []
         self.to_client: list[tuple[int, Performative | None, bytes]] = []
         self.client.open()
@@ -64,9 +64,9 @@ class Pair:
             self.server.receive(there)
             self.client.receive(back)
 
-    def served(self, what: What) -> Any:
+    def served(self, what: EventType) -> Any:
         """The one thing of the server's that this has happened to."""
-        (found,) = [event.about for event in self.server.events() if event.what is what]
+        (found,) = [event.endpoint for event in self.server.events() if event.type is what]
         return found
 
     def session(self) -> tuple[Session, Session]:
@@ -74,7 +74,7 @@ class Pair:
         self.server.events()
         ours = self.client.session()
         self.run()
-        theirs: Session = self.served(What.OPENED)
+        theirs: Session = self.served(EventType.OPENED)
         theirs.begin()
         self.run()
         return ours, theirs
@@ -92,11 +92,11 @@ class Pair:
     def _answered(self, link: Any, credit: int) -> Any:
         self.server.events()
         self.run()
-        theirs = self.served(What.OPENED)
+        theirs = self.served(EventType.OPENED)
         theirs.attach(theirs.remote.source, theirs.remote.target)
         self.run()
         if credit:
-            (link if link.receives else theirs).grant(credit)
+            (link if link.is_receiver else theirs).grant(credit)
             self.run()
             self.server.events()
         return theirs
@@ -123,4 +123,4 @@ def settle_all(link: ReceivingLink, state: DeliveryState = ACCEPT) -> list[bytes
 
 def raw(performative: Performative, payload: bytes = b"", channel: int = 0) -> bytes:
     """One frame of a peer that says what it likes."""
-    return frame(channel, encoded(performative) + payload)
+    return frame(channel, encode_composite(performative) + payload)

@@ -8,24 +8,24 @@ from jmsclient.message.copies import faithful_copy
 from jmsclient.message.unreadable import envelope_of
 from jmsclient_amqp.codec.content import AmqpContent
 from jmsclient_amqp.codec.encoding import encode
-from jmsclient_amqp.codec.layout_cache import Finder
-from jmsclient_amqp.primitives import NULL, binary, described, listed, mapped, symbol, text
+from jmsclient_amqp.codec.layout_cache import LayoutCache
+from jmsclient_amqp.primitives import NULL, binary, described, encode_list, encode_map, symbol, text
 from jmsclient_amqp.products.profiles import GENERIC
 
 
 def receive(raw):
-    found = Finder().find(raw)
+    found = LayoutCache().find(raw)
     return Message.received(AmqpContent(raw, found.sections, found.header, GENERIC, False, found.expires_at(0)), 1)
 
 
 def section(code, entries):
     key = text if code == 0x74 else symbol
-    return described(code, mapped([part for name, value in entries.items() for part in (key(name), value)]))
+    return described(code, encode_map([part for name, value in entries.items() for part in (key(name), value)]))
 
 
 def fields(content_type=None, encoding=None, user=NULL):
     labels = [symbol(one) if one else NULL for one in (content_type, encoding)]
-    return described(0x73, listed([text("ID:1"), user, *[NULL] * 4, *labels]))
+    return described(0x73, encode_list([text("ID:1"), user, *[NULL] * 4, *labels]))
 
 
 def data(body):
@@ -33,12 +33,14 @@ def data(body):
 
 
 def send(message, rabbitmq=False):
-    return encode(outgoing(message, destination=Queue("q"), message_id="ID:2", now=1.0), "q", GENERIC.naming, rabbitmq=rabbitmq)
+    return encode(
+        outgoing(message, destination=Queue("q"), message_id="ID:2", now=1.0), "q", GENERIC.address_format, rabbitmq=rabbitmq
+    )
 
 
 def copy(content, rabbitmq=False):
     made = faithful_copy(content, "queue:///failed", lambda: "ID:new", {"JMS_jmsclient_reason": "test"})
-    return encode(made, "failed", GENERIC.naming, rabbitmq=rabbitmq)
+    return encode(made, "failed", GENERIC.address_format, rabbitmq=rabbitmq)
 
 
 def park(content):

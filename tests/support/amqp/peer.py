@@ -16,7 +16,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
-from jmsclient_amqp.primitives import NULL, Described, binary, described, listed, mapped, read, symbol, symbols, text, uint
+from jmsclient_amqp.primitives import NULL, Described, binary, described, encode_list, encode_map, read, symbol, symbols, text, uint
 
 OPEN, BEGIN, ATTACH, FLOW, TRANSFER, DISPOSITION, DETACH, END, CLOSE = range(0x10, 0x19)
 SASL = b"AMQP\x03\x01\x00\x00"
@@ -58,9 +58,11 @@ def encoded(value: Any) -> bytes:
         return uint(value)
     if isinstance(value, list):
         return (
-            symbols(value) if value and all(type(one).__name__ == "Symbol" for one in value) else listed(list(map(encoded, value)))
+            symbols(value)
+            if value and all(type(one).__name__ == "Symbol" for one in value)
+            else encode_list(list(map(encoded, value)))
         )
-    return mapped([encoded(part) for pair in value.items() for part in pair])
+    return encode_map([encoded(part) for pair in value.items() for part in pair])
 
 
 def ubyte(value: int) -> bytes:
@@ -78,7 +80,7 @@ class Link:
     channel: int
     handle: int
     name: str
-    receives: bool
+    is_receiver: bool
     """Its client receives: we send to it."""
     limit: int = 0
     """So many may be sent in all."""
@@ -105,7 +107,7 @@ class Conversation:
     """Channels whose session we ended."""
 
     def send(self, channel: int, code: int, *fields: bytes, payload: bytes = b"") -> None:
-        body = described(code, listed(list(fields))) + payload
+        body = described(code, encode_list(list(fields))) + payload
         with contextlib.suppress(OSError):
             self.socket.sendall(struct.pack(">IBBH", len(body) + 8, 2, 0, channel) + body)
 
@@ -146,7 +148,7 @@ class Conversation:
     def receiving_link(self) -> Link:
         """The link that the client receives on, once it has given credit."""
         found: Link = self.wait_for(
-            lambda: next((link for link in self.links.values() if link.receives and link.credit > 0), None), "no credit came"
+            lambda: next((link for link in self.links.values() if link.is_receiver and link.credit > 0), None), "no credit came"
         )
         return found
 
@@ -232,12 +234,12 @@ class Peer:
     def _log_in(self, connection: socket.socket) -> None:
         if _exactly(connection, 8) != SASL:
             raise EOFError
-        mechanisms = described(0x40, listed([symbols(self.mechanisms)]))
+        mechanisms = described(0x40, encode_list([symbols(self.mechanisms)]))
         connection.sendall(SASL + struct.pack(">IBBH", len(mechanisms) + 8, 2, 1, 0) + mechanisms)
         frame = self._frame(connection)
         assert frame is not None
         self.credentials.append((str(frame[0]), frame[1]))
-        outcome = described(0x44, listed([ubyte(self.sasl_code)]))
+        outcome = described(0x44, encode_list([ubyte(self.sasl_code)]))
         connection.sendall(struct.pack(">IBBH", len(outcome) + 8, 2, 1, 0) + outcome)
         assert _exactly(connection, 8) == AMQP
         connection.sendall(self.header)
@@ -267,7 +269,7 @@ def answer(conversation: Conversation, frame: Frame) -> None:
     peer, channel = conversation.peer, frame.channel
     match frame.code:
         case 0x10:
-            properties = mapped([symbol("product"), text(peer.product), symbol("version"), text("1.0")])
+            properties = encode_map([symbol("product"), text(peer.product), symbol("version"), text("1.0")])
             idle = NULL if peer.idle_timeout is None else uint(peer.idle_timeout)
             offers = symbols(peer.offers) if peer.offers else NULL
             limits = (uint(peer.max_frame), ushort(peer.channel_max), idle)
@@ -315,7 +317,7 @@ def grant(conversation: Conversation, link: Link, credit: int) -> None:
 def credited(conversation: Conversation, frame: Frame) -> Link | None:
     """Note the credit, and answer nothing; which link it is for. A first drain may come with the first credit, in one frame."""
     link = conversation.links.get((frame.channel, frame[4])) if frame[4] is not None else None
-    if link is None or not link.receives:
+    if link is None or not link.is_receiver:
         return None
     link.limit = (frame[5] or 0) + (frame[6] or 0)
     return link
@@ -336,6 +338,6 @@ def accept(conversation: Conversation, frame: Frame) -> None:
     """Accept what was sent; declare and discharge what a coordinator is asked to."""
     state = ACCEPTED
     if frame.payload.startswith(b"\x00\x53\x77\x00\x53\x31"):
-        state = described(0x33, listed([binary(b"tx-%d" % len(conversation.frames))]))
+        state = described(0x33, encode_list([binary(b"tx-%d" % len(conversation.frames))]))
     if frame[1] is not None:
         conversation.send(frame.channel, DISPOSITION, TRUE, uint(frame[1]), uint(frame[1]), TRUE, state)

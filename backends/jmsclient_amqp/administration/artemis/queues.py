@@ -17,7 +17,7 @@ from jmsclient.transport.administration import MessageHolder, MessageInfo, longe
 from jmsclient_amqp.administration.artemis.control import ArtemisControl
 from jmsclient_amqp.administration.artemis.vocabulary import content_of
 from jmsclient_amqp.administration.browser import Browser, info_of
-from jmsclient_amqp.connection.container_id import machine_of
+from jmsclient_amqp.connection.container_id import parse_host_and_pid
 
 OWNER_PREFIX: Final = "consumer-"
 """What is in front of the number that Artemis gives a consumer."""
@@ -162,7 +162,7 @@ def _is_selected(queue: ListedQueue, entry: Mapping[str, Any], selection: Select
 
 
 def _holder(entry: Mapping[str, Any]) -> MessageHolder:
-    host, process = machine_of(entry["clientID"])
+    host, process = parse_host_and_pid(entry["clientID"])
     kind = Topic if entry["queueType"] == "multicast" else Queue
     return MessageHolder(
         owner=f"{OWNER_PREFIX}{entry['id']}",

@@ -17,7 +17,7 @@ from jmsclient.transport.administration import MessageHolder, MessageInfo, longe
 from jmsclient_amqp.administration.broker_j.control import CONNECTION, CONSUMER, EXCHANGE, QUEUE, BrokerJControl, parse_timestamp
 from jmsclient_amqp.administration.browser import Browser, info_of
 from jmsclient_amqp.administration.sent_ids import listed_id
-from jmsclient_amqp.connection.container_id import machine_of
+from jmsclient_amqp.connection.container_id import parse_host_and_pid
 
 OWNER_PREFIX: Final = "connection-"
 """What is in front of the number that Broker-J gives a connection."""
@@ -144,7 +144,7 @@ class BrokerJQueues:
             return 0
 
     def _holder(self, queue: str, owner: str, count: int, link_name: str, connection: Mapping[str, str]) -> MessageHolder:
-        host, process = machine_of(link_name)
+        host, process = parse_host_and_pid(link_name)
         statistics = self._control.request("getStatistics", type=CONNECTION, identity=connection["identity"]).body
         return MessageHolder(
             owner=owner,

@@ -56,12 +56,12 @@ class DeclaredQueues:
 
     # -- for links --------------------------------------------------------------------------------------------------
 
-    def for_sender(self, destination: Destination, deadline: float | None) -> None:
+    def declare_for_sender(self, destination: Destination, deadline: float | None) -> None:
         """See that there is something to send to."""
-        if not isinstance(destination, Topic) and not self._context.product.naming.exchange(destination):
+        if not isinstance(destination, Topic) and not self._context.product.address_format.exchange(destination):
             self._ensure_queue(self._queue_name(destination), deadline)
 
-    def for_receiver(self, spec: ReceiverSpec, deadline: float | None) -> SourceQueue:
+    def declare_for_receiver(self, spec: ReceiverSpec, deadline: float | None) -> SourceQueue:
         """Declare and bind the queue of a receiver as necessary. During a resource alarm, assume that it exists."""
         try:
             if isinstance(spec.destination, Topic):
@@ -78,7 +78,7 @@ class DeclaredQueues:
     def _queue_name(self, destination: Destination) -> str:
         if destination.name.startswith(DEAD_LETTER_EXCHANGE):
             raise InvalidDestinationError(f"{destination.name} can only be an error_destination; name the exchange or its queue")
-        return self._context.product.naming.queue_name(destination)
+        return self._context.product.address_format.queue_name(destination)
 
     def _bind(self, name: str, destination: Destination, deadline: float | None) -> None:
         for text in destination.bindings:

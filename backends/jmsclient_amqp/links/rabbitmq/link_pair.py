@@ -18,10 +18,10 @@ from jmsclient_amqp.engine.performatives import Source, Target
 from jmsclient_amqp.engine.receiving import ReceivingLink
 from jmsclient_amqp.engine.session import Session
 from jmsclient_amqp.links.request_channel import ChannelLinks, RequestChannel
-from jmsclient_amqp.primitives import NULL, described, listed, mapped, read, symbol, text
+from jmsclient_amqp.primitives import NULL, described, encode_list, encode_map, read, symbol, text
 
 NODE: Final = "/management"
-_PAIRED: Final = mapped([symbol("paired"), b"\x41"])
+_PAIRED: Final = encode_map([symbol("paired"), b"\x41"])
 BLOCKS_PUBLISHERS: Final = "the broker blocks publishers because of a memory or disk alarm"
 
 
@@ -67,7 +67,7 @@ class LinkPair(RequestChannel[RabbitMqRequest, RabbitMqReply]):
             ConnectionLostError: The connection was lost.
             RequestTimeoutError: The broker did not respond in time.
         """
-        return self.context.loop.ask(self.submit, deadline, f"{method} {path}", RabbitMqRequest(method, path, body))
+        return self.context.loop.call(self.submit, deadline, f"{method} {path}", RabbitMqRequest(method, path, body))
 
     def attach(self, session: Session, name: str) -> ChannelLinks:
         source, target = Source(NODE), Target(NODE)
@@ -85,10 +85,10 @@ class LinkPair(RequestChannel[RabbitMqRequest, RabbitMqReply]):
         return BlockedError(BLOCKS_PUBLISHERS) if session.window_closed else None
 
     def transfer(self, links: ChannelLinks, request_id: str, request: RabbitMqRequest) -> None:
-        properties = listed([text(request_id), NULL, text(request.path), text(request.method), text("$me")])
+        properties = encode_list([text(request_id), NULL, text(request.path), text(request.method), text("$me")])
         value = NULL if request.body is None else encode(dict(request.body))  # a missing body would end the session
         # The engine normally sends credit last, but the broker ends the session if it has no credit for the response.
-        links.responses.ask()
+        links.responses.send_credit()
         links.requests.send([described(PROPERTIES, properties) + described(VALUE, value)], settled=True)
 
     def on_response(self, message: bytes) -> None:
