@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from jmsclient.deprecated import forward_deprecated_members, forward_deprecated_names
 
-LONGEST_WAIT = min(threading.TIMEOUT_MAX, 9_223_372_036.0)
+MAX_WAIT = min(threading.TIMEOUT_MAX, 9_223_372_036.0)
 SIGNAL_INTERVAL = 1.0
 """Seconds that the main thread waits at most without looking for signals."""
 
@@ -51,7 +51,7 @@ class Clock(ABC):
 
     def deadline(self, timeout: float | None) -> float | None:
         """The monotonic time `timeout` seconds from now, or None for 'no deadline' (IF-1)."""
-        if timeout is None or timeout > LONGEST_WAIT:
+        if timeout is None or timeout > MAX_WAIT:
             return None
         return self.monotonic() + timeout
 
@@ -79,7 +79,7 @@ class SystemWakeup(Wakeup):
     def wait(self, timeout: float | None = None) -> bool:
         if threading.get_ident() == threading.main_thread().ident:
             return self._wait_hearing_signals(timeout)
-        if timeout is None or timeout > LONGEST_WAIT:
+        if timeout is None or timeout > MAX_WAIT:
             return self._lock.acquire()
         return self._lock.acquire(timeout=timeout) if timeout > 0 else self._lock.acquire(blocking=False)
 
@@ -105,7 +105,7 @@ class SystemClock(Clock):
         return time.time()
 
     def deadline(self, timeout: float | None) -> float | None:
-        return None if timeout is None or timeout > LONGEST_WAIT else time.monotonic() + timeout  # once a send: no second call
+        return None if timeout is None or timeout > MAX_WAIT else time.monotonic() + timeout  # once a send: no second call
 
     def wakeup(self) -> Wakeup:
         return SystemWakeup()
@@ -124,11 +124,11 @@ def checked_timeout(value: float | None, name: str = "timeout") -> float | None:
 
     Raises ValueError, naming what was given, for negative numbers, NaN and what is no number, before anything else happened.
     """
-    if value is None or (type(value) is float and 0.0 <= value <= LONGEST_WAIT):  # nearly every call ends here
+    if value is None or (type(value) is float and 0.0 <= value <= MAX_WAIT):  # nearly every call ends here
         return value
     if isinstance(value, bool) or not isinstance(value, int | float):
         raise ValueError(f"{name}={value!r}: expected seconds as a number >= 0, or None for no limit")
-    if value > LONGEST_WAIT:  # before isnan, which cannot take an int of any size
+    if value > MAX_WAIT:  # before isnan, which cannot take an int of any size
         return None
     if math.isnan(value) or value < 0:
         raise ValueError(f"{name}={value!r}: expected seconds >= 0, or None for no limit")

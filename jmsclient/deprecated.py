@@ -7,6 +7,7 @@ DeprecationWarning. The library itself uses only the current names.
 from __future__ import annotations
 
 import importlib
+import sys
 import warnings
 from collections.abc import Callable
 from functools import reduce, wraps
@@ -16,7 +17,11 @@ T = TypeVar("T")
 
 FORWARDERS: dict[str, dict[str, str]] = {
     # clock and waits
-    "jmsclient.clock": {"Bell": "jmsclient.clock:Wakeup", "SystemBell": "jmsclient.clock:SystemWakeup"},
+    "jmsclient.clock": {
+        "Bell": "jmsclient.clock:Wakeup",
+        "LONGEST_WAIT": "jmsclient.clock:MAX_WAIT",
+        "SystemBell": "jmsclient.clock:SystemWakeup",
+    },
     "jmsclient.clock.Clock": {"bell": "wakeup", "left": "remaining"},
     "jmsclient.clock.Wakeup": {"ring": "wake"},
     "jmsclient.waits": {
@@ -32,6 +37,36 @@ FORWARDERS: dict[str, dict[str, str]] = {
     },
     "jmsclient_embedded.states": {"SHOWN_AS": "jmsclient_embedded.states:STATE_NAMES"},
     "jmsclient_embedded.states.SettlementRule": {"barred": "excluded", "__init__(barred)": "excluded"},
+    # root modules and message
+    "jmsclient.destination": {"is_nameable": "jmsclient.destination:is_valid_name"},
+    "jmsclient.destination._Temporary": {"made_by": "is_owned_by"},
+    "jmsclient.errors": {
+        "LONGEST_TEXT": "jmsclient.errors:MAX_TEXT_LENGTH",
+        "in_words": "jmsclient.errors:describe_error",
+        "describe_error(longest)": "max_length",
+        "printable(longest)": "max_length",
+    },
+    "jmsclient.events": {
+        "LONGEST_ID": "jmsclient.events:MAX_ID_LENGTH",
+        "LONGEST_LINE": "jmsclient.events:MAX_LINE_LENGTH",
+        "LONGEST_WARNING": "jmsclient.events:MAX_WARNING_LENGTH",
+        "MOST_FRAMES": "jmsclient.events:MAX_FRAMES",
+        "NAMED_TOGETHER": "jmsclient.events:MAX_IDS_PER_EVENT",
+        "wanted": "jmsclient.events:is_event_enabled",
+        "emit_messages(gone)": "is_final",
+    },
+    "jmsclient.message.content.Texts": {"left": "remaining", "made": "contents"},
+    "jmsclient.options": {
+        "MAY_PASS": "jmsclient.options:TRANSIENT_ERRORS",
+        "choice": "jmsclient.options:check_choice",
+        "count": "jmsclient.options:check_count",
+        "key_part": "jmsclient.options:check_key_part",
+        "seconds": "jmsclient.options:check_seconds",
+        "check_seconds(least)": "minimum",
+        "check_seconds(none)": "allow_none",
+        "check_count(least)": "minimum",
+        "check_count(none)": "allow_none",
+    },
     # jms: connection
     "jmsclient.jms.connection.Connection": {
         "after_fork": "_core.after_fork",
@@ -218,6 +253,20 @@ FORWARDERS: dict[str, dict[str, str]] = {
         "stop(patient)": "default_grace",
     },
     # transport
+    "jmsclient.transport.administration": {"longest_first": "jmsclient.transport.administration:oldest_first"},
+    "jmsclient.transport.contract.Transport": {"lacking_receivers": "missing_receivers"},
+    "jmsclient.transport.openings": {
+        "Openings": "jmsclient.transport.openings:OpeningGate",
+        "ended_link": "jmsclient.transport.openings:caused_disconnect",
+    },
+    "jmsclient.transport.openings.OpeningGate": {"turn": "enter"},
+    "jmsclient.transport.probe.Finding": {"__init__(seen)": "observation", "careful": "is_conservative", "seen": "observation"},
+    "jmsclient.transport.probe.ProbeReport": {"__init__(left)": "leftovers", "left": "leftovers"},
+    "jmsclient.transport.probe.ProbeRequest": {"__init__(tell)": "on_progress", "tell": "on_progress"},
+    "jmsclient.transport.registry": {
+        "parse_places": "jmsclient.transport.registry:parse_failover_urls",
+        "places_of": "jmsclient.transport.registry:single_broker",
+    },
 }
 """Maps a class or module to its deprecated names and their targets.
 
@@ -282,8 +331,16 @@ def forward_deprecated_names(module: str) -> Callable[[str], Any]:
     """Return a module's `__getattr__`, which serves its deprecated names from `FORWARDERS`.
 
     Assign it under `if not TYPE_CHECKING:`, because type checkers accept any name in a module that has a `__getattr__`.
+    If the module's functions have renamed keywords, call it after their definitions, because it wraps them.
     """
-    targets = FORWARDERS[module]
+    targets = {}
+    for name, target in FORWARDERS[module].items():
+        function, _, keyword = name.removesuffix(")").partition("(")
+        if keyword:
+            namespace = vars(sys.modules[module])
+            namespace[function] = _accept_keyword(namespace[function], keyword, target)
+        else:
+            targets[name] = target
 
     def resolve(name: str) -> Any:
         if name not in targets:

@@ -12,9 +12,10 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from enum import IntEnum
 from functools import lru_cache
-from typing import Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol, TypeVar
 from urllib.parse import quote, unquote
 
+from jmsclient.deprecated import forward_deprecated_members, forward_deprecated_names
 from jmsclient.errors import InvalidDestinationError
 from jmsclient.url_parameters import parse_boolean, parse_integer, parse_keyword
 
@@ -112,7 +113,7 @@ def _parse(value: object, name: str, words: dict[str, E_]) -> E_:
     return words[keyword]
 
 
-def is_nameable(text: str) -> bool:
+def is_valid_name(text: str) -> bool:
     """Whether a text can be, or be part of, a name: no control characters, no surrogates."""
     return not any(ord(char) < 32 or 0xD800 <= ord(char) <= 0xDFFF for char in text)
 
@@ -120,7 +121,7 @@ def is_nameable(text: str) -> bool:
 def _parse_bindings(bindings: Iterable[str] | str) -> tuple[str, ...]:
     found = tuple(bindings) if isinstance(bindings, Iterable) and not isinstance(bindings, str | Mapping) else (bindings,)
     for one in found:
-        parts = one.split("/", 1) if isinstance(one, str) and is_nameable(one) else [""]
+        parts = one.split("/", 1) if isinstance(one, str) and is_valid_name(one) else [""]
         if not parts[0] or any(len(part.encode()) > 255 for part in parts):
             raise InvalidDestinationError(f"binding {one!r}: expected 'EXCHANGE' or 'EXCHANGE/KEY', each part up to 255 bytes")
     return tuple(map(str, found))
@@ -187,7 +188,7 @@ class Destination:
     ) -> None:
         if not isinstance(name, str) or not name.strip():
             raise InvalidDestinationError(f"destination name {name!r}: expected a name that is not empty")
-        if not is_nameable(name):
+        if not is_valid_name(name):
             raise InvalidDestinationError(f"destination name {name!r}: control characters and surrogates are not allowed")
         uses_jndi = jndi if isinstance(jndi, bool) else parse_boolean(_as_text(jndi))
         if uses_jndi is None:
@@ -195,7 +196,7 @@ class Destination:
         if self.scheme == "topic" and (bindings or offset is not None):
             raise InvalidDestinationError(f"topic {name!r}: only a queue has bindings or an offset")
         vendor = tuple(sorted((key, _as_text(value)) for key, value in dict(properties).items())) if properties else ()
-        if not all(isinstance(text, str) and is_nameable(text) for pair in vendor for text in pair):
+        if not all(isinstance(text, str) and is_valid_name(text) for pair in vendor for text in pair):
             raise InvalidDestinationError(f"destination {name!r}: properties must be text without control characters or surrogates")
         if not isinstance(queue_manager, str | None):
             raise InvalidDestinationError(f"destination {name!r}: queue_manager must be text")
@@ -265,13 +266,14 @@ def _nobody() -> None:
     """The connection of one that was made by hand."""
 
 
+@forward_deprecated_members
 class _Temporary:
     """What the two temporary kinds share."""
 
     __slots__ = ()
     _connection: Callable[[], _Maker | None]
 
-    def made_by(self, connection: object) -> bool:
+    def is_owned_by(self, connection: object) -> bool:
         """Whether this connection made the destination, and may consume from it."""
         return self._connection() is getattr(connection, "_core", connection)  # a public connection wraps the creator
 
@@ -377,3 +379,7 @@ def _parse_uri(value: str) -> Destination:
         else:
             given[option] = unquote(flag)
     return kind(name, queue_manager=unquote(authority) if slash else None, properties=properties, bindings=bindings, **flags)
+
+
+if not TYPE_CHECKING:
+    __getattr__ = forward_deprecated_names(__name__)

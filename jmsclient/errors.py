@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from typing import TYPE_CHECKING
+
+from jmsclient.deprecated import forward_deprecated_names
 
 
 class JmsClientError(Exception):
@@ -194,7 +197,7 @@ class TransientError(JmsClientError):
 
 # -- in words ---------------------------------------------------------------------------------------------------------
 
-LONGEST_TEXT = 2000
+MAX_TEXT_LENGTH = 2000
 
 
 @contextmanager
@@ -207,7 +210,7 @@ def importing_extra(flag: str, extra: str) -> Iterator[None]:
         raise ConfigurationError(text) from error
 
 
-def in_words(error: BaseException, longest: int = LONGEST_TEXT) -> str:
+def describe_error(error: BaseException, max_length: int = MAX_TEXT_LENGTH) -> str:
     """What an application's exception says, as one line that any log and any header can carry; cut after so many characters. Never
     raises, whatever its `__str__` does."""
     try:
@@ -215,16 +218,20 @@ def in_words(error: BaseException, longest: int = LONGEST_TEXT) -> str:
     except BaseException as failure:  # noqa: BLE001  the application's own code, and its exception has to be told all the same
         text = f"(no text: its __str__ raised {type(failure).__name__})"
     if isinstance(error, BaseExceptionGroup):
-        text += ": " + "; ".join(f"{type(one).__name__}: {in_words(one, longest)}" for one in error.exceptions[:10])
-    return printable(" ".join(text[: 2 * longest].split()), longest)
+        text += ": " + "; ".join(f"{type(one).__name__}: {describe_error(one, max_length)}" for one in error.exceptions[:10])
+    return printable(" ".join(text[: 2 * max_length].split()), max_length)
 
 
-def printable(text: str, longest: int | None = None) -> str:
+def printable(text: str, max_length: int | None = None) -> str:
     """The text with everything escaped that could steer a terminal or begin a new line, for it may have come from others; cut after
     so many characters."""
-    if longest is not None and len(text) > longest:
-        text = text[: longest - 1] + "…"
+    if max_length is not None and len(text) > max_length:
+        text = text[: max_length - 1] + "…"
     if text.isprintable():
         return text
     text = "".join(one if one.isprintable() else repr(one)[1:-1] for one in text)
-    return text if longest is None or len(text) <= longest else text[: longest - 1] + "…"
+    return text if max_length is None or len(text) <= max_length else text[: max_length - 1] + "…"
+
+
+if not TYPE_CHECKING:
+    __getattr__ = forward_deprecated_names(__name__)

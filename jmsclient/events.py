@@ -14,9 +14,10 @@ import time
 import traceback
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from jmsclient.errors import LONGEST_TEXT, printable
+from jmsclient.deprecated import forward_deprecated_names
+from jmsclient.errors import MAX_TEXT_LENGTH, printable
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -35,13 +36,13 @@ class Event:
     """Scalar values and lists of message ids, by name."""
 
 
-LONGEST_LINE = 12_000
+MAX_LINE_LENGTH = 12_000
 """Characters that one event says at most: room for as many ids as are named together."""
-LONGEST_ID = 200
-LONGEST_WARNING = 240
-NAMED_TOGETHER = 50
+MAX_ID_LENGTH = 200
+MAX_WARNING_LENGTH = 240
+MAX_IDS_PER_EVENT = 50
 """Messages that one event names at most: their ids fit into a line that every log takes whole."""
-MOST_FRAMES = 5
+MAX_FRAMES = 5
 _HERE = os.path.join(os.path.dirname(__file__), "")
 DEPRECATED_NAMES = {"order_waits": "serial_waits"}
 """The former names of renamed events. Listeners receive such an event under both names; logs and journals use the current one."""
@@ -85,10 +86,10 @@ class _OneLine(logging.Filter):
 
     def filter(self, record: logging.LogRecord) -> bool:
         if not hasattr(record, "event"):  # `emit` has escaped its text, and its template must stay
-            record.msg, record.args = printable(record.getMessage(), LONGEST_LINE), None
+            record.msg, record.args = printable(record.getMessage(), MAX_LINE_LENGTH), None
         for name, value in vars(record).items():
             if name.startswith("jms_") and isinstance(value, str):
-                setattr(record, name, printable(value, LONGEST_TEXT))
+                setattr(record, name, printable(value, MAX_TEXT_LENGTH))
         if record.exc_info and record.exc_info[1] is not None:
             error = record.exc_info[1]
             record.exc_text = f"({type(error).__name__}, stack omitted)" if omits_traceback(record) else _traceback(error)
@@ -107,7 +108,7 @@ def _traceback(error: BaseException) -> str:
         if part.startswith("  "):  # files, lines and code
             lines.append(part.rstrip("\n"))
         else:
-            lines.append(printable(part.strip("\n"), LONGEST_TEXT))
+            lines.append(printable(part.strip("\n"), MAX_TEXT_LENGTH))
     return "\n".join(lines)
 
 
@@ -116,7 +117,7 @@ def frames_of(error: BaseException) -> list[str]:
     are left out where others are there."""
     found = [(frame.f_code.co_filename, line, frame.f_code.co_name) for frame, line in traceback.walk_tb(error.__traceback__)]
     found = [one for one in found if not one[0].startswith(_HERE)] or found
-    return [f"{os.path.basename(file)}:{line} {function}" for file, line, function in found[-MOST_FRAMES:]]
+    return [f"{os.path.basename(file)}:{line} {function}" for file, line, function in found[-MAX_FRAMES:]]
 
 
 def is_library_only(error: BaseException) -> bool:
@@ -153,7 +154,7 @@ def emit(
     """Tell of an event: a record of logger `jmsclient.<area>` with the fields as `extra`, and a call to each listener. The log gets
     the traceback of an error besides, where one is given. `exception` is attached to the record without printing its traceback."""
     logger = _loggers.get(area) or _logger(area)
-    text = printable(text, LONGEST_LINE)
+    text = printable(text, MAX_LINE_LENGTH)
     if level >= logging.WARNING:
         _warnings[name] = (time.monotonic(), text)
     if logger.isEnabledFor(level):
@@ -183,32 +184,36 @@ def emit_messages(
     message_ids: Sequence[str | None],
     *,
     level: int = logging.WARNING,
-    gone: bool = True,
+    is_final: bool = True,
     **fields: Any,
 ) -> None:
     """Name each of these messages: one event for NAMED_TOGETHER of them, whose text is their number, `text` and their ids. So what
     becomes of 100,000 messages at once is 2,000 lines, in each of which people and `grep` find the ids. Listeners
     take the field `message_ids` for messages that are `gone`, so the ids of others are in `ids`."""
-    if not wanted(area, level):
+    if not is_event_enabled(area, level):
         return
-    for start in range(0, len(message_ids), NAMED_TOGETHER):
-        some = [printable(one or "(no id)", LONGEST_ID) for one in message_ids[start : start + NAMED_TOGETHER]]
+    for start in range(0, len(message_ids), MAX_IDS_PER_EVENT):
+        some = [printable(one or "(no id)", MAX_ID_LENGTH) for one in message_ids[start : start + MAX_IDS_PER_EVENT]]
         number = "1 message" if len(some) == 1 else f"{len(some)} messages"
         told = f"{number} {text}: {', '.join(some)}"
-        fields["message_ids" if gone else "ids"] = some
+        fields["message_ids" if is_final else "ids"] = some
         emit(area, name, told, level=level, count=len(some), **fields)
 
 
 def latest_warnings() -> list[tuple[float, str]]:
     """The age in seconds and the text of the last warning or error of each name, the newest first. A listener could gather these
     too, but would have every message pay for its events."""
-    return sorted((time.monotonic() - at, printable(text, LONGEST_WARNING)) for at, text in _warnings.copy().values())
+    return sorted((time.monotonic() - at, printable(text, MAX_WARNING_LENGTH)) for at, text in _warnings.copy().values())
 
 
-def wanted(area: str, level: int) -> bool:
+def is_event_enabled(area: str, level: int) -> bool:
     """Whether anybody would hear an event: asked first where making its text costs something once a message."""
     return bool(_listeners) or (_loggers.get(area) or _logger(area)).isEnabledFor(level)
 
 
 def _logger(area: str) -> logging.Logger:
     return _loggers.setdefault(area, logger_of(area))
+
+
+if not TYPE_CHECKING:
+    __getattr__ = forward_deprecated_names(__name__)

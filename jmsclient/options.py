@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Literal, TypeVar
 
 from jmsclient.concurrency.backoff import backoff_delay
+from jmsclient.deprecated import forward_deprecated_names
 from jmsclient.errors import ConfigurationError, TransientError
 
 if TYPE_CHECKING:
@@ -49,23 +50,23 @@ class DefaultReadAhead(Enum):
 Choice = TypeVar("Choice", bound=str)
 
 
-def seconds(name: str, value: float | None, *, least: float = 0.0, none: bool = False) -> None:
+def check_seconds(name: str, value: float | None, *, minimum: float = 0.0, allow_none: bool = False) -> None:
     """Check a duration in seconds."""
-    if value is None and none:
+    if value is None and allow_none:
         return
-    if isinstance(value, bool) or not isinstance(value, int | float) or not value >= least:
-        raise ConfigurationError(f"{name}={value!r}: expected seconds as a number >= {least:g}{' or None' if none else ''}")
+    if isinstance(value, bool) or not isinstance(value, int | float) or not value >= minimum:
+        raise ConfigurationError(f"{name}={value!r}: expected seconds as a number >= {minimum:g}{' or None' if allow_none else ''}")
 
 
-def count(name: str, value: int | None, *, least: int = 0, none: bool = False) -> None:
+def check_count(name: str, value: int | None, *, minimum: int = 0, allow_none: bool = False) -> None:
     """Check a whole number."""
-    if value is None and none:
+    if value is None and allow_none:
         return
-    if isinstance(value, bool) or not isinstance(value, int) or value < least:
-        raise ConfigurationError(f"{name}={value!r}: expected a whole number >= {least}{' or None' if none else ''}")
+    if isinstance(value, bool) or not isinstance(value, int) or value < minimum:
+        raise ConfigurationError(f"{name}={value!r}: expected a whole number >= {minimum}{' or None' if allow_none else ''}")
 
 
-def key_part(name: str, value: object) -> None:
+def check_key_part(name: str, value: object) -> None:
     """What is part of a history's keys: a text that every store can hold."""
     if not isinstance(value, str):
         raise ConfigurationError(f"{name}={value!r}: expected a string, because it is part of the history keys")
@@ -75,7 +76,7 @@ def key_part(name: str, value: object) -> None:
         raise ConfigurationError(f"{name}={value!r}: a history cannot store a lone surrogate: {error}") from error
 
 
-def choice(name: str, value: Choice, allowed: tuple[Choice, ...]) -> None:
+def check_choice(name: str, value: Choice, allowed: tuple[Choice, ...]) -> None:
     """Check one word out of several."""
     if value not in allowed:
         raise ConfigurationError(f"{name}={value!r}: expected one of {', '.join(allowed)}")
@@ -108,15 +109,15 @@ class ConsumerOptions:
     listener returns, and "raise" raises IllegalStateError."""
 
     def __post_init__(self) -> None:
-        count("read_ahead_messages", self.read_ahead_messages)
-        count("buffer_bytes", self.buffer_bytes, least=1)
+        check_count("read_ahead_messages", self.read_ahead_messages)
+        check_count("buffer_bytes", self.buffer_bytes, minimum=1)
         if self.read_ahead_refill != "empty":
-            count("read_ahead_refill", self.read_ahead_refill, least=1)
+            check_count("read_ahead_refill", self.read_ahead_refill, minimum=1)
             if self.read_ahead_refill > 100:
                 raise ConfigurationError(f"read_ahead_refill={self.read_ahead_refill}: expected a percentage 1 to 100 or 'empty'")
-        seconds("purge_after", self.purge_after)
-        seconds("idle_timeout", self.idle_timeout)
-        choice("close_in_listener", self.close_in_listener, ("deliver", "raise"))
+        check_seconds("purge_after", self.purge_after)
+        check_seconds("idle_timeout", self.idle_timeout)
+        check_choice("close_in_listener", self.close_in_listener, ("deliver", "raise"))
 
 
 OnError = Literal["dead_letter", "redeliver", "acknowledge"]
@@ -129,7 +130,7 @@ AbandonedPolicy = Literal["ask", "retry"]
 OnMaxDeliveries = Literal["dead_letter", "acknowledge"]
 
 
-MAY_PASS = (TransientError, ConnectionError, TimeoutError)
+TRANSIENT_ERRORS = (TransientError, ConnectionError, TimeoutError)
 """What a handler raises for a fault that may be over soon. A time-out may come after the effect."""
 
 
@@ -139,7 +140,7 @@ class Retry:
 
     times: int
     """The most retries after the first attempt. The history keeps the count across restarts."""
-    on: tuple[type[Exception], ...] = MAY_PASS
+    on: tuple[type[Exception], ...] = TRANSIENT_ERRORS
     """The exception types to retry. Errors that report an unknown outcome are never retried."""
     first: float = 1.0
     """Seconds before the first retry. `TransientError.retry_after` overrides the delay."""
@@ -149,9 +150,9 @@ class Retry:
     """The longest delay in seconds. Random jitter shortens each delay by up to a quarter."""
 
     def __post_init__(self) -> None:
-        count("retry", self.times)
-        seconds("first", self.first)
-        seconds("ceiling", self.ceiling)
+        check_count("retry", self.times)
+        check_seconds("first", self.first)
+        check_seconds("ceiling", self.ceiling)
         if isinstance(self.factor, bool) or not isinstance(self.factor, int | float) or not 1.0 <= self.factor < float("inf"):
             raise ConfigurationError(f"factor={self.factor!r}: expected a number >= 1")
         given: object = self.on
@@ -209,18 +210,18 @@ class TriggerOptions:
     """The longest expected broker outage in seconds. `history_ttl` must cover it."""
 
     def __post_init__(self) -> None:
-        choice("abandoned", self.abandoned, ("ask", "retry"))
+        check_choice("abandoned", self.abandoned, ("ask", "retry"))
         if not isinstance(self.body_check, bool) and not callable(self.body_check):
             raise ConfigurationError(f"body_check={self.body_check!r}: expected True, False or a function of a message")
-        choice("on_max_deliveries", self.on_max_deliveries, ("dead_letter", "acknowledge"))
-        count("max_abandoned_threads", self.max_abandoned_threads)
-        seconds("max_run_time", self.max_run_time, none=True)
-        seconds("operation_timeout", self.operation_timeout, least=0.001)
-        seconds("resolver_timeout", self.resolver_timeout, least=0.001)
-        seconds("in_progress_delay", self.in_progress_delay, least=0.001)
-        seconds("monitor_interval", self.monitor_interval, least=0.001)
-        count("monitor_tries", self.monitor_tries, least=1, none=True)
-        seconds("max_outage", self.max_outage)
+        check_choice("on_max_deliveries", self.on_max_deliveries, ("dead_letter", "acknowledge"))
+        check_count("max_abandoned_threads", self.max_abandoned_threads)
+        check_seconds("max_run_time", self.max_run_time, allow_none=True)
+        check_seconds("operation_timeout", self.operation_timeout, minimum=0.001)
+        check_seconds("resolver_timeout", self.resolver_timeout, minimum=0.001)
+        check_seconds("in_progress_delay", self.in_progress_delay, minimum=0.001)
+        check_seconds("monitor_interval", self.monitor_interval, minimum=0.001)
+        check_count("monitor_tries", self.monitor_tries, minimum=1, allow_none=True)
+        check_seconds("max_outage", self.max_outage)
         if not isinstance(self.strict, bool):
             raise ConfigurationError(f"strict={self.strict!r}: expected True or False")
 
@@ -245,8 +246,8 @@ class WorkerOptions:
     None disables them."""
 
     def __post_init__(self) -> None:
-        seconds("request_timeout", self.request_timeout, least=0.001)
-        seconds("heartbeat_interval", self.heartbeat_interval, least=0.01, none=True)
+        check_seconds("request_timeout", self.request_timeout, minimum=0.001)
+        check_seconds("heartbeat_interval", self.heartbeat_interval, minimum=0.01, allow_none=True)
         for name, value in (("journal", self.journal), ("control", self.control)):
             if value is not None and (not isinstance(value, str | Path) or not str(value)):
                 raise ConfigurationError(f"{name}={value!r}: expected the path of a file, or None")
@@ -258,3 +259,7 @@ class WorkerOptions:
 
 def _path(path: str | Path | None) -> str:
     return repr(None if path is None else str(path))
+
+
+if not TYPE_CHECKING:
+    __getattr__ = forward_deprecated_names(__name__)

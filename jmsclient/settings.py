@@ -24,14 +24,14 @@ PREFIX = "JMSCLIENT_"
 CONFIG_VARIABLE = "JMSCLIENT_CONFIG"
 TEST_CONFIG_VARIABLE = "_JMSCLIENT_TEST_CONFIG"
 """Set by the `jms` fixture to the settings file that it hides."""
-HISTORY_OF_THE_SETTINGS = "memory://"
+TEST_HISTORY_URL = "memory://"
 """Takes the place of a history that the settings name. Any worker can open it; `Jms.run` knows it by this spelling, and stands in
 for it as for one that outlives the process."""
 TABLES = ("destinations", "triggers")
 TABLE_PREFIXES = tuple(f"{PREFIX}{section.upper()}__" for section in TABLES)
 LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
 LOG_FORMATS = ("text", "json")
-LONGEST_FILE = 1024 * 1024
+MAX_FILE_LENGTH = 1024 * 1024
 
 
 def _count(text: str) -> int:
@@ -102,7 +102,7 @@ class LayeredSettings:
     def __init__(self, *sources: SettingsSource) -> None:
         self._sources = sources
 
-    def below(self, source: SettingsSource) -> LayeredSettings:
+    def overridden_by(self, source: SettingsSource) -> LayeredSettings:
         """The settings that hold where `source` wins over all others."""
         return LayeredSettings(source, *self._sources)
 
@@ -256,7 +256,7 @@ def _read_secret(path: Path, origin: str) -> str:
 def _read_text(path: Path, what: str) -> str:
     try:
         with as_text(path.open("rb")) as opened:
-            return opened.read(LONGEST_FILE)
+            return opened.read(MAX_FILE_LENGTH)
     except (OSError, ValueError) as error:
         why = error.strerror if isinstance(error, OSError) else "it is not text in UTF-8 or UTF-16; save it as UTF-8"
         raise ConfigurationError(f"{what} {str(path)!r} cannot be read: {why}") from None

@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from jmsclient.clock import LONGEST_WAIT, SYSTEM_CLOCK, SystemWakeup, checked_timeout
+from jmsclient.clock import MAX_WAIT, SYSTEM_CLOCK, SystemWakeup, checked_timeout
 
 
 @pytest.mark.parametrize(
@@ -19,7 +19,7 @@ from jmsclient.clock import LONGEST_WAIT, SYSTEM_CLOCK, SystemWakeup, checked_ti
         (0.5, 0.5),
         (3, 3.0),
         (math.inf, None),
-        (LONGEST_WAIT * 2, None),
+        (MAX_WAIT * 2, None),
         (10**400, None),
     ],
     ids=["for_ever", "no_wait", "half", "whole", "infinite", "beyond", "any_size"],

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from jmsclient.events import LONGEST_LINE, Event, as_json, emit, logger_of, subscribe
+from jmsclient.events import MAX_LINE_LENGTH, Event, as_json, emit, logger_of, subscribe
 
 
 def test_an_event_reaches_log_and_listener_with_its_fields(caplog: pytest.LogCaptureFixture) -> None:
@@ -49,7 +49,7 @@ def test_what_others_say_neither_begins_a_line_nor_steers_a_terminal_nor_fills_t
     first, second = caplog.records
     said = [first.getMessage(), first.jms_message_id, second.getMessage(), heard[0].text]  # type: ignore[attr-defined]
     lines = logging.Formatter("%(message)s").format(second).splitlines()
-    assert [line for line in (*said, *lines) if not line.isprintable() or len(line) > LONGEST_LINE] == []
+    assert [line for line in (*said, *lines) if not line.isprintable() or len(line) > MAX_LINE_LENGTH] == []
     assert [line for line in lines if line.startswith("2031")] == []
     assert sum("ValueError: id" in line for line in lines) == 1
     assert any(line.startswith('  File "') for line in lines)  # a traceback is one still

@@ -8,7 +8,7 @@ import pytest
 from jmsclient import ConfigurationError
 from jmsclient.destination import ReadAheadAllowed, parse_destination
 from jmsclient.options import DefaultReadAhead
-from jmsclient.transport.registry import parse_places, parse_url
+from jmsclient.transport.registry import parse_failover_urls, parse_url
 from jmsclient.url_parameters import parse_integer
 from jmsclient_amqp.connection.settings import parse_endpoint
 from jmsclient_embedded.parameters import parse_parameters
@@ -36,12 +36,12 @@ def ibm_mq(query):
 
 
 def reconnect_policy(query):
-    return parse_places(f"amqp://host?{query}").tries
+    return parse_failover_urls(f"amqp://host?{query}").policy
 
 
 def is_shuffled(query):
     with patch("jmsclient.transport.registry.random") as random:
-        parse_places(f"failover:(amqp://a,amqp://b)?{query}")
+        parse_failover_urls(f"failover:(amqp://a,amqp://b)?{query}")
     return random.shuffle.called
 
 
@@ -82,7 +82,7 @@ NUMBERS = {
     **attributes(template, "redelivery_limit", "redelivery_delay", "messages_maximum"),
     **attributes(jvm, "sessions", "poll_interval"),
     "max_reconnect_attempts": lambda query: reconnect_policy(query).attempts,
-    "max_reconnect_delay": lambda query: reconnect_policy(query).longest,
+    "max_reconnect_delay": lambda query: reconnect_policy(query).max_delay,
     **attributes(destination, "offset"),
 }
 

@@ -12,7 +12,7 @@ from typing import Literal
 
 from jmsclient.destination import Queue
 from jmsclient.errors import ConfigurationError
-from jmsclient.options import DefaultReadAhead, choice, count
+from jmsclient.options import DefaultReadAhead, check_choice, check_count
 from jmsclient.transport.administration import ExpirationPolicy
 
 PRIORITIES = 10
@@ -54,8 +54,8 @@ class QueueSettings:
 
     def __post_init__(self) -> None:
         for name in _COUNTS:
-            count(name, getattr(self, name), least=-1)
-        count("redelivery_limit", self.redelivery_limit, least=-1, none=True)
+            check_count(name, getattr(self, name), minimum=-1)
+        check_count("redelivery_limit", self.redelivery_limit, minimum=-1, allow_none=True)
         if self.priority_override >= PRIORITIES:
             raise ConfigurationError(f"priority_override={self.priority_override!r}: expected -1 (none) or 0 to 9")
         for name in _SECONDS:
@@ -70,7 +70,7 @@ class QueueSettings:
                 raise ConfigurationError(f"{name}={value!r}: expected a name or None")
         if self.error_destination is not None:
             Queue(self.error_destination)  # raises InvalidDestinationError, which is a ConfigurationError
-        choice("expiration_policy", self.expiration_policy, ("discard", "log", "redirect"))
+        check_choice("expiration_policy", self.expiration_policy, ("discard", "log", "redirect"))
         if self.delivery_mode_override not in (None, "persistent", "non_persistent"):
             raise ConfigurationError(
                 f"delivery_mode_override={self.delivery_mode_override!r}: expected 'persistent', 'non_persistent' or None"

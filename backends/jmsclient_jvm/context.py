@@ -19,7 +19,7 @@ from jmsclient.errors import (
     JmsClientError,
     MessageFormatError,
     MessageTooLargeError,
-    in_words,
+    describe_error,
 )
 from jmsclient.events import emit
 from jmsclient.transport.contract import Endpoint
@@ -201,7 +201,7 @@ class JvmContext:
         if isinstance(error, JmsClientError):
             return error
         if not isinstance(error, jpype.JException):
-            translated = default(f"{type(error).__name__}: {in_words(error)}")
+            translated = default(f"{type(error).__name__}: {describe_error(error)}")
             translated.__cause__ = error
             return translated
         text = describe(error, self._secrets)

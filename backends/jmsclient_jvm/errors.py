@@ -55,7 +55,7 @@ def describe(exception: Any, secrets: Iterable[str] = ()) -> str:
             break
     for secret in secrets:
         text = text.replace(secret, HIDDEN)
-    return errors.printable(" ".join(text.split()), errors.LONGEST_TEXT)
+    return errors.printable(" ".join(text.split()), errors.MAX_TEXT_LENGTH)
 
 
 def standard_error(exception: Any, text: str) -> errors.JmsClientError | None:

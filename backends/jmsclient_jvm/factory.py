@@ -8,7 +8,7 @@ from typing import Any
 
 import jpype
 
-from jmsclient.errors import ConfigurationError, in_words
+from jmsclient.errors import ConfigurationError, describe_error
 from jmsclient_jvm.beans import set_property
 from jmsclient_jvm.profiles.base import Profile
 
@@ -30,7 +30,9 @@ def create_factory(name: str, naming: Any) -> Any:
         except (ImportError, AttributeError, TypeError, ValueError) as error:
             if isinstance(error, jpype.JException):
                 raise
-            raise ConfigurationError(f"factory {name} failed: {in_words(error)}; give an importable module:function") from error
+            raise ConfigurationError(
+                f"factory {name} failed: {describe_error(error)}; give an importable module:function"
+            ) from error
     try:
         factory_class = jpype.JClass(name)
     except TypeError:

@@ -194,7 +194,7 @@ def probe(endpoint: Endpoint, request: ProbeRequest) -> ProbeReport:
     try:
         queue = _choose_queue(transport, request.queue, endpoint.clock.deadline(REQUEST_TIMEOUT))
         for name, question, check in _CHECKS:
-            request.tell(question)
+            request.on_progress(question)
             experiment = _Experiment(transport, queue)
             try:
                 measured, seen = check(experiment)
@@ -206,10 +206,10 @@ def probe(endpoint: Endpoint, request: ProbeRequest) -> ProbeReport:
                 leftovers.append(f"any messages on {queue.address} with {experiment.selector}")
             experiment.session.close(experiment.deadline)
             assumed = _assumption(transport, name)
-            findings.append(Finding(name=name, question=question, measured=measured, assumed=assumed, seen=seen))
+            findings.append(Finding(name=name, question=question, measured=measured, assumed=assumed, observation=seen))
     finally:
         transport.close(endpoint.clock.deadline(REQUEST_TIMEOUT))
-    return ProbeReport(peer=transport.peer, findings=tuple(findings), left=tuple(leftovers))
+    return ProbeReport(peer=transport.peer, findings=tuple(findings), leftovers=tuple(leftovers))
 
 
 def _assumption(transport: JvmTransport, name: str) -> bool:

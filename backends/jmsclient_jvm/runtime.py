@@ -15,7 +15,7 @@ from pathlib import Path
 import jpype
 import jpype.config
 
-from jmsclient.errors import ConfigurationError, in_words
+from jmsclient.errors import ConfigurationError, describe_error
 from jmsclient.system.exit_hooks import at_exit
 from jmsclient.system.fork import after_fork
 
@@ -80,7 +80,7 @@ def _launch(classpath: Sequence[str]) -> None:
         options.insert(0, "-Dslf4j.internal.verbosity=ERROR")  # no warning that the client has no logger
         jpype.startJVM(*options, jvmpath=library, classpath=[*classpath, READER_JAR], interrupt=True, convertStrings=True)
     except (OSError, RuntimeError, ValueError) as error:
-        raise ConfigurationError(f"Java did not start: {in_words(error)}; check JAVA_HOME and {OPTIONS_VARIABLE}") from error
+        raise ConfigurationError(f"Java did not start: {describe_error(error)}; check JAVA_HOME and {OPTIONS_VARIABLE}") from error
     at_exit(_stop_callbacks, last=True)
     system = jpype.JClass("java.lang.System")
     system.setOut(system.err)  # a client's log must not mix with the output of a command

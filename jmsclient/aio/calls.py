@@ -70,7 +70,7 @@ class ProviderCalls:
 
     def stop_idle_threads(self) -> None:
         """Have the pool's threads end as soon as they are idle; a later call gets a new one."""
-        self._pool.end(0.0)
+        self._pool.shutdown(0.0)
 
     def create_ordered(self) -> OrderedCalls:
         """Calls with the same pool, of which each waits for the one before."""

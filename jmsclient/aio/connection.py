@@ -26,7 +26,7 @@ from jmsclient.jms.receiving.totals import ReadAheadTotals
 from jmsclient.jms.sending.producer_pool import RequestArguments, SendArguments
 from jmsclient.jms.sending.replies import CHECK_INTERVAL, ReplyQueue, no_reply
 from jmsclient.message import Message
-from jmsclient.options import AcknowledgeMode, ConnectionOptions, seconds
+from jmsclient.options import AcknowledgeMode, ConnectionOptions, check_seconds
 from jmsclient.transport.administration import Administration
 from jmsclient.transport.capabilities import Capabilities
 
@@ -220,7 +220,7 @@ class Connection:
 
     async def _request(self, destination: str | Destination, timeout: float, body: object, arguments: RequestArguments) -> Message:
         self._calls.check_loop()
-        seconds("timeout", timeout, least=0.001)
+        check_seconds("timeout", timeout, minimum=0.001)
         target, loop = parse_destination(destination), self._calls.loop
         reply: asyncio.Future[Message] = loop.create_future()
         try:

@@ -30,7 +30,7 @@ def config(address: str | None, form: str, **flags: object) -> None:
 
     Precedence: flags, the module, the environment, then jmsclient.toml or [tool.jmsclient].
     """
-    settings = read_settings().below(flags_source(flags))
+    settings = read_settings().overridden_by(flags_source(flags))
     trigger_rows, worker = [], None
     if address is not None:
         worker = load_worker(address, settings["app_dir"])

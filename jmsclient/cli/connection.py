@@ -25,12 +25,12 @@ def checked_url(url: str | None, command: str, *, create: bool = False) -> str:
     """The URL to connect to. Raises ConfigurationError where what it names lives in this process only, and, unless the command may
     `create` one, where there is no such store."""
     from jmsclient.transport.failover import is_failover
-    from jmsclient.transport.registry import parse_places, parse_url
+    from jmsclient.transport.registry import parse_failover_urls, parse_url
 
     if url is None:
         raise ConfigurationError(f"{command} needs a broker URL: give --url, such as embedded:?store=FILE, or set JMSCLIENT_URL")
     if is_failover(url):
-        parse_places(url)  # wrong ones are told before anything is reached
+        parse_failover_urls(url)  # wrong ones are told before anything is reached
         return url
     endpoint = parse_url(url)
     if endpoint.scheme != "embedded":

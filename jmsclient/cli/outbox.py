@@ -25,7 +25,7 @@ from jmsclient.outbox.records import read
 from jmsclient.outbox.relay import Relay
 from jmsclient.settings import read_settings
 from jmsclient.transport.redaction import redact
-from jmsclient.transport.registry import parse_places
+from jmsclient.transport.registry import parse_failover_urls
 from jmsclient.worker.connector import CLOSE_TIMEOUT, Connector, StoppedEarly
 from jmsclient.worker.shutdown import Signals
 
@@ -58,7 +58,11 @@ class _ConnectionWatcher:
 @_store_options
 def run_relay(url: str | None, database: str | None, namespace: str) -> int:
     """Send the messages of application code and of all triggers until stopped."""
-    urls, listener, settings = parse_places(checked_url(url, "outbox run", create=True)), _ConnectionWatcher(), read_settings()
+    urls, listener, settings = (
+        parse_failover_urls(checked_url(url, "outbox run", create=True)),
+        _ConnectionWatcher(),
+        read_settings(),
+    )
     set_up_logging(settings["log_level"], settings["log_format"])
     connector = Connector(urls, listener, clock=SYSTEM_CLOCK, timeout=30.0, name=namespace)
 

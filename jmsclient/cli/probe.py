@@ -40,7 +40,7 @@ def probe(url: str, *, queue: str | None, error_queue: str | None, output: str) 
     from jmsclient.transport.registry import find_backend, parse_url, with_password
 
     endpoint = with_password(parse_url(url))
-    request = ProbeRequest(queue=queue, error_queue=error_queue, tell=lambda text: echo(f"measuring: {text}", err=True))
+    request = ProbeRequest(queue=queue, error_queue=error_queue, on_progress=lambda text: echo(f"measuring: {text}", err=True))
     report = find_backend(endpoint.scheme).probe(endpoint, request)
     _print_report(report)
     if not report.document:  # this backend reads no capabilities file
@@ -54,12 +54,12 @@ def probe(url: str, *, queue: str | None, error_queue: str | None, output: str) 
 
 def _print_report(report: ProbeReport) -> None:
     echo(f"{report.peer.product} {report.peer.version}".strip())
-    rows = [(finding.question, _cell(finding.measured), _cell(finding.assumed), finding.seen) for finding in report.findings]
+    rows = [(finding.question, _cell(finding.measured), _cell(finding.assumed), finding.observation) for finding in report.findings]
     print_table(_COLUMNS, rows)
     for finding in report.findings:
         if finding.differs:
             echo(f"differs: {finding.question}: {_cell(finding.measured)}, but jmsclient assumes {_cell(finding.assumed)}")
-    for leftover in report.left:
+    for leftover in report.leftovers:
         echo(f"left on the broker: {leftover}", err=True)
 
 

@@ -41,7 +41,7 @@ def run(address: str, *, reload: bool, **flags: object) -> int:
     messages return to the broker, and each trigger prints a summary. The second stops at once (exit code 130) and leaves
     running messages unacknowledged. The third kills the process.
     """
-    settings = read_settings().below(flags_source(flags))
+    settings = read_settings().overridden_by(flags_source(flags))
     set_up_logging(settings["log_level"], settings["log_format"])
     if assignment := take_assignment():
         return _run_as_child(address, settings["app_dir"], flags, assignment)

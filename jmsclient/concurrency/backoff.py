@@ -5,14 +5,14 @@ from __future__ import annotations
 import math
 
 
-def backoff_delay(attempt: int, first: float, longest: float, factor: float = 2.0) -> float:
+def backoff_delay(attempt: int, initial: float, maximum: float, factor: float = 2.0) -> float:
     """Return the delay before retry number `attempt`, which starts at 1 and may be arbitrarily large."""
     try:
-        return float(min(first * math.pow(factor, attempt - 1), longest))
+        return float(min(initial * math.pow(factor, attempt - 1), maximum))
     except OverflowError:
-        return float(longest if first else 0.0)
+        return float(maximum if initial else 0.0)
 
 
-def next_delay(previous: float, first: float, longest: float) -> float:
+def next_delay(previous: float, initial: float, maximum: float) -> float:
     """Return the delay that follows `previous`, for a caller that does not count attempts. A `previous` of 0 starts at `first`."""
-    return min(2 * previous or first, longest)
+    return min(2 * previous or initial, maximum)

@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from jmsclient.errors import IllegalStateError
 
-LAST_MOMENT = 1.0
+CLEANUP_TIMEOUT = 1.0
 """Seconds that a cancelled handler has to clean up."""
 
 
@@ -56,7 +56,7 @@ class PrivateLoop:
         try:
             self._loop.run_forever()
             if left := tuple(self._tasks):  # one that has ended may leave the collection before it is waited for
-                self._loop.run_until_complete(asyncio.wait(left, timeout=LAST_MOMENT))
+                self._loop.run_until_complete(asyncio.wait(left, timeout=CLEANUP_TIMEOUT))
             self._loop.run_until_complete(self._loop.shutdown_asyncgens())
         finally:
             self._loop.close()

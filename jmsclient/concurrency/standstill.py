@@ -23,6 +23,6 @@ class Standstill:
         return self._clock.monotonic() - self._since
 
 
-def longest(standstills: Iterable[Standstill]) -> Standstill | None:
+def longest_standstill(standstills: Iterable[Standstill]) -> Standstill | None:
     """Return the standstill that began first, if there is any."""
     return min(standstills, key=lambda one: one._since, default=None)

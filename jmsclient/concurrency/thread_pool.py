@@ -14,7 +14,7 @@ from jmsclient.events import logger_of
 
 MAX_THREADS = 32
 """Calls that may wait at the same time; more wait for their turn."""
-IDLE_SECONDS = 5.0
+IDLE_TIMEOUT = 5.0
 _logger = logger_of("background")
 
 
@@ -45,7 +45,7 @@ class ThreadPool:
                 thread.start()
         self._queue.put(call)
 
-    def end(self, timeout: float) -> None:
+    def shutdown(self, timeout: float) -> None:
         """Make what was asked for, then end the threads; one that still waits after `timeout` seconds ends when it has waited."""
         with self._lock:
             threads = list(self._threads)
@@ -59,7 +59,7 @@ class ThreadPool:
     def _run(self) -> None:
         while True:
             try:
-                call = self._queue.get(timeout=IDLE_SECONDS)
+                call = self._queue.get(timeout=IDLE_TIMEOUT)
             except queue.Empty:
                 call = None
             if call is None:

@@ -20,9 +20,9 @@ from typing import TYPE_CHECKING, Any
 
 from jmsclient.clock import SYSTEM_CLOCK, Clock
 from jmsclient.deprecated import forward_deprecated_names
-from jmsclient.errors import LONGEST_TEXT, StoreError
+from jmsclient.errors import MAX_TEXT_LENGTH, StoreError
 from jmsclient.events import DEPRECATED_NAMES, Event, as_json, emit, subscribe
-from jmsclient.system.files import open_for_append, warn_of_readers
+from jmsclient.system.files import open_for_append, warn_if_world_accessible
 
 FLUSH_INTERVAL = 0.005
 """Seconds that lines gather before they are written."""
@@ -70,7 +70,7 @@ class Journal:
             self._open()
         except OSError as error:
             raise StoreError(f"journal {str(self.path)!r} cannot be written: {error.strerror}") from error
-        warn_of_readers(self.path, "journal", "journal")
+        warn_if_world_accessible(self.path, "journal", "journal")
         self(Event(name=OPENED, area="journal", text=""))
         self._unsubscribe = subscribe(self)
         self._thread = threading.Thread(target=self._run, name="jmsclient-journal", daemon=True)
@@ -128,7 +128,7 @@ class Journal:
             line["text"] = event.text
         for name, value in event.fields.items():
             if value is not None and name not in line:
-                line[name] = value[:LONGEST_TEXT] if isinstance(value, str) else value
+                line[name] = value[:MAX_TEXT_LENGTH] if isinstance(value, str) else value
         return as_json(line).encode() + b"\n"
 
     def _write(self, lines: list[bytes]) -> None:

@@ -15,8 +15,8 @@ from opentelemetry import context, propagate, trace
 from opentelemetry.trace import Link, Span, SpanKind, StatusCode, TracerProvider
 
 from jmsclient.destination import Destination, TemporaryQueue, TemporaryTopic
-from jmsclient.errors import MessageFormatError, in_words, printable
-from jmsclient.events import LONGEST_ID, emit
+from jmsclient.errors import MessageFormatError, describe_error, printable
+from jmsclient.events import MAX_ID_LENGTH, emit
 from jmsclient.instrumentation import OpenSpan, SendSpan, instruments
 from jmsclient.message import PlainContent
 from jmsclient.message.content import Content
@@ -135,7 +135,7 @@ class _ErrorGuard:
             return False
         if not self._reported:
             self._reported = True
-            text = f"tracing failed, so spans may be missing; messages are not affected: {in_words(error)}"
+            text = f"tracing failed, so spans may be missing; messages are not affected: {describe_error(error)}"
             emit("tracing", "tracing_failed", text, level=logging.ERROR, traceback_of=error)
         return True
 
@@ -183,7 +183,7 @@ def _end(span: Span, error: BaseException | None) -> None:
     if error is not None:
         kind = type(error)
         span.set_attribute("error.type", f"{kind.__module__}.{kind.__qualname__}".removeprefix("builtins."))
-        span.set_status(StatusCode.ERROR, in_words(error))
+        span.set_status(StatusCode.ERROR, describe_error(error))
         span.record_exception(error)
     span.end()
 
@@ -219,4 +219,4 @@ def _id_attributes(content: Content) -> Attributes:
         found = {"messaging.message.id": content.message_id, "messaging.message.conversation_id": content.header("correlation_id")}
     except MessageFormatError:
         return {}
-    return {name: printable(str(value), LONGEST_ID) for name, value in found.items() if value is not None}
+    return {name: printable(str(value), MAX_ID_LENGTH) for name, value in found.items() if value is not None}

@@ -9,7 +9,7 @@ from typing import Any
 
 from jmsclient.errors import ConfigurationError
 from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory
-from jmsclient.options import key_part
+from jmsclient.options import check_key_part
 from jmsclient.transport.credentials import check_text
 from jmsclient.transport.redaction import HOST_NAME, has_misplaced_parameter, redact
 
@@ -41,7 +41,7 @@ def open_history(url: str, *, namespace: str = "default", operation_timeout: flo
         raise ConfigurationError(
             f"history: got {'an empty string' if url == '' else type(url).__name__}; expected a URL: {URL_FORMS}"
         )
-    key_part("namespace", namespace)
+    check_key_part("namespace", namespace)
     if not namespace:
         raise ConfigurationError("namespace='': expected a name; it keeps the entries of unrelated workers apart")
     scheme, colon, rest = url.partition(":")

@@ -20,7 +20,7 @@ from jmsclient.transport.administration import Administration
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Endpoint
 from jmsclient.transport.failover import FailoverUrls
-from jmsclient.transport.registry import places_of
+from jmsclient.transport.registry import single_broker
 
 
 def connect(
@@ -69,7 +69,7 @@ def connect(
 
 def connect_to(urls: FailoverUrls | Endpoint, *, start: bool, request_timeout: float, options: ConnectionOptions) -> Connection:
     """Connect to URLs that are already parsed, and may therefore carry credentials and a clock."""
-    urls = urls if isinstance(urls, FailoverUrls) else places_of(urls)
+    urls = urls if isinstance(urls, FailoverUrls) else single_broker(urls)
     return Connection(ConnectionCore.open(urls, start=start, request_timeout=request_timeout, options=options))
 
 

@@ -15,6 +15,7 @@ from enum import Enum
 from types import MappingProxyType
 from typing import Any, TypeAlias, overload
 
+from jmsclient.deprecated import forward_deprecated_members
 from jmsclient.errors import MessageFormatError
 from jmsclient.message.conversion import PropertyValue, checked_scalar
 from jmsclient.message.json_text import JSON, has_fields, json_type, to_json
@@ -186,6 +187,7 @@ def copy_body(body: dict[str, Any] | list[Any]) -> Body:
     return body.copy() if is_flat else deepcopy(body)
 
 
+@forward_deprecated_members
 class Texts(Sequence[PlainContent]):
     """TEXT messages that were sent at once, alike but for body and id; `size` is the bytes of all. They are made when somebody
     looks at them: those that wait are a few objects to the garbage collector, not one each. One thread at a time.
@@ -217,12 +219,12 @@ class Texts(Sequence[PlainContent]):
     @overload
     def __getitem__(self, index: slice) -> list[PlainContent]: ...
     def __getitem__(self, index: int | slice) -> PlainContent | list[PlainContent]:
-        return self.made()[index]
+        return self.contents()[index]
 
     def __iter__(self) -> Iterator[PlainContent]:
-        return iter(self.made())
+        return iter(self.contents())
 
-    def made(self) -> list[PlainContent]:
+    def contents(self) -> list[PlainContent]:
         """All messages as contents; further calls return the same objects."""
         if self._made is None:
             self._made = self._make(0, len(self.bodies), 0)
@@ -234,7 +236,7 @@ class Texts(Sequence[PlainContent]):
         return self._made is None and not self._taken
 
     @property
-    def left(self) -> int:
+    def remaining(self) -> int:
         """How many `take` would give at most."""
         return len(self.bodies) - self._taken
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, TypeVar
 
-from jmsclient.errors import MessageFormatError, in_words
+from jmsclient.errors import MessageFormatError, describe_error
 from jmsclient.message.content import Content, MessageKind, PlainContent
 from jmsclient.message.conversion import PropertyValue
 from jmsclient.message.copy_rules import FULL_SIZE, LARGE_SIZE
@@ -18,7 +18,7 @@ from jmsclient.message.envelope import encode
 
 UNREADABLE = "JMS_jmsclient_unreadable"
 """The property that says why."""
-LONGEST_TEXT = 500
+MAX_ERROR_LENGTH = 500
 
 HEADERS = ("destination", "persistent", "priority", "timestamp", "correlation_id", "reply_to", "type")
 
@@ -35,7 +35,7 @@ def readable(content: Content) -> Content:
         if any(map(_exceeds_long, (*content.properties().values(), *elements))):
             raise MessageFormatError("the message holds an unsigned number that is too large for a JMS long")
     except MessageFormatError as error:
-        return stand_in(content, error)
+        return substitute_for(content, error)
     return content
 
 
@@ -44,10 +44,10 @@ def envelope_of(content: Content) -> bytes:
     try:
         return encode(content)
     except MessageFormatError as error:
-        return encode(stand_in(content, error))
+        return encode(substitute_for(content, error))
 
 
-def stand_in(content: Content, error: MessageFormatError) -> PlainContent:
+def substitute_for(content: Content, error: MessageFormatError) -> PlainContent:
     """Return a substitute for `content`, which cannot be read or sent on because of `error`."""
 
     def header(name: str, otherwise: Any = None) -> Any:
@@ -57,7 +57,7 @@ def stand_in(content: Content, error: MessageFormatError) -> PlainContent:
     return PlainContent(
         kind=MessageKind.MESSAGE if raw is None else MessageKind.BYTES,
         body=raw,
-        properties={**_of(lambda: _sendable_properties(content), {}), UNREADABLE: in_words(error, LONGEST_TEXT)},
+        properties={**_of(lambda: _sendable_properties(content), {}), UNREADABLE: describe_error(error, MAX_ERROR_LENGTH)},
         message_id=_of(lambda: content.message_id, None),
         destination=header("destination"),
         persistent=header("persistent", True),

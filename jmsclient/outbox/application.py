@@ -18,7 +18,7 @@ from jmsclient.history.sql.outbox import SqlOutbox, row_values
 from jmsclient.history.sql.sqlite_file import APPLICATION_ID
 from jmsclient.jms.connection import Connection, core_of
 from jmsclient.jms.settings.destinations import DestinationSettings
-from jmsclient.options import key_part
+from jmsclient.options import check_key_part
 from jmsclient.outbox.records import MessageOptions, new_content, to_record
 from jmsclient.outbox.relay import NO_BROKER, Relay
 from jmsclient.outbox.writer import insert, insert_async
@@ -40,7 +40,7 @@ class Outbox:
     def __init__(self, database: Any = None, *, namespace: str | None = None) -> None:
         self._borrowed = isinstance(database, DocumentHistory)
         self.namespace: str = database.namespace if self._borrowed else namespace or read_settings()["namespace"]
-        key_part("namespace", self.namespace)
+        check_key_part("namespace", self.namespace)
         if namespace not in (None, self.namespace):
             raise ConfigurationError(f"namespace={namespace!r}: expected a non-empty name, and with a history, that history's")
         if isinstance(database, str):

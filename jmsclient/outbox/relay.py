@@ -9,8 +9,8 @@ from collections.abc import Callable
 from typing import Self
 
 from jmsclient.clock import SYSTEM_CLOCK, Clock
-from jmsclient.concurrency.standstill import Standstill, longest
-from jmsclient.errors import HistoryDataError, HistoryUnavailableError, JmsClientError, in_words
+from jmsclient.concurrency.standstill import Standstill, longest_standstill
+from jmsclient.errors import HistoryDataError, HistoryUnavailableError, JmsClientError, describe_error
 from jmsclient.events import emit
 from jmsclient.history.contract import new_token
 from jmsclient.history.outbox import APPLICATION, OutboxBacklog, OutboxQueue, OutboxStore
@@ -92,12 +92,12 @@ class Relay:
     @property
     def store_standstill(self) -> Standstill | None:
         """Since when and why the store fails (not for applications)."""
-        return longest(filter(None, map(self.monitor.outages.get, (self, self.monitor))))
+        return longest_standstill(filter(None, map(self.monitor.outages.get, (self, self.monitor))))
 
     @property
     def send_standstill(self) -> Standstill | None:
         """The longest wait for a destination to accept a message (not for applications)."""
-        return longest(self._standstills.copy().values())
+        return longest_standstill(self._standstills.copy().values())
 
     def start(self) -> None:
         """Start the relay's thread.
@@ -130,7 +130,7 @@ class Relay:
         """End the relay because of an unexpected error (not for applications)."""
         self.error, self._stop_at = error, -math.inf
         self._wakeup.wake()
-        text = f"the outbox relay stopped: {type(error).__name__}: {in_words(error)}; its messages stay in the outbox"
+        text = f"the outbox relay stopped: {type(error).__name__}: {describe_error(error)}; its messages stay in the outbox"
         emit("outbox", "relay_failed", text, level=logging.ERROR, exception=error, trigger=self.trigger)
         self._on_failed()
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from jmsclient.clock import Clock
 from jmsclient.destination import parse_destination
-from jmsclient.errors import JmsClientError, SendError, in_words
+from jmsclient.errors import JmsClientError, SendError, describe_error
 from jmsclient.history.outbox import Row
 from jmsclient.jms.sending.send_errors import is_permanent
 from jmsclient.jms.sending.sender_cache import SenderCache
@@ -83,7 +83,7 @@ class BatchSender:
                 raise
             self._transport.ready(self._clock.deadline(REQUEST_TIMEOUT))  # a refused login is not the fault of these messages
             if sender is None or len(rest) <= 1:
-                result.refused.update((row[0], in_words(error)) for row in rest)
+                result.refused.update((row[0], describe_error(error)) for row in rest)
                 return
             middle = len(rest) // 2  # bisect to find the messages at fault
             self._send_wave(destination, rest[:middle], result, deadline)

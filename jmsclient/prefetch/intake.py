@@ -133,7 +133,7 @@ class Intake:
             self._reconnects = self._current_receiver is not receiver
 
     def renewed(self) -> None:
-        """See `LastingSink`: what was asked for will not come, and what is kept has gone back with its link. What was taken stays,
+        """See `RenewableSink`: what was asked for will not come, and what is kept has gone back with its link. What was taken stays,
         for the provider has it no more. The window is asked for where there is a link."""
         with self._lock:
             current = None if self._receiver is None else self._receiver.present

@@ -6,7 +6,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 
-from jmsclient.events import NAMED_TOGETHER, emit, emit_messages
+from jmsclient.events import MAX_IDS_PER_EVENT, emit, emit_messages
 from jmsclient.transport.contract import Arrival
 
 LossCallback = Callable[[str, Sequence[str | None]], None]
@@ -45,7 +45,7 @@ class LossReporter:
     def add(self, reason: str, arrival: Arrival) -> None:
         """Report one message with the next batch."""
         self._pending.append((reason, arrival.content.message_id))
-        if len(self._pending) >= NAMED_TOGETHER:
+        if len(self._pending) >= MAX_IDS_PER_EVENT:
             self.flush()
 
     def flush(self) -> None:

@@ -27,13 +27,13 @@ from jmsclient.selector.nodes import (
 )
 from jmsclient.selector.pattern import PatternError, compile_pattern
 
-MOST_NESTED = 100
+MAX_DEPTH = 100
 """Conditions inside one another: far more than a person writes, and few enough for Python's stack."""
 
 _WORDS: dict[Kind, str] = {"condition": "a condition", "number": "a number", "text": "a string", "any": "an identifier"}
 
 
-class FaultError(Exception):
+class SelectorSyntaxError(Exception):
     """What is wrong with a selector, and the column where, counted from 1."""
 
     def __init__(self, text: str, column: int) -> None:
@@ -80,7 +80,9 @@ class Builder:
             for operand in (left, right):
                 if operand.kind not in ("condition", "any"):
                     found = _WORDS[operand.kind]
-                    raise FaultError(f"a condition never equals {found}: expected TRUE, FALSE or an identifier", operand.column)
+                    raise SelectorSyntaxError(
+                        f"a condition never equals {found}: expected TRUE, FALSE or an identifier", operand.column
+                    )
         return Comparison(operator=str(symbol), left=left, right=right, column=left.column, depth=_depth(left, right))
 
     def between(self, children: list[Any]) -> Node:
@@ -102,12 +104,12 @@ class Builder:
         pattern = _unquoted(pattern_token)
         escape = None if escape_token is None else _unquoted(escape_token)
         if escape is not None and len(escape) != 1:
-            raise FaultError(f"ESCAPE takes one character, not {len(escape)}", escape_token.start_pos + 1)
+            raise SelectorSyntaxError(f"ESCAPE takes one character, not {len(escape)}", escape_token.start_pos + 1)
         try:
             compile_pattern(pattern, escape)
         except PatternError as error:
             quotes = pattern[: error.offset].count("'")  # each stands there twice
-            raise FaultError(
+            raise SelectorSyntaxError(
                 f"{error}: write it before _, % or itself only", pattern_token.start_pos + 2 + error.offset + quotes
             ) from None
         negative = negated is not None
@@ -151,25 +153,25 @@ class Builder:
 
 def _depth(*nodes: Node) -> int:
     deepest = max(nodes, key=lambda node: node.depth)
-    if deepest.depth >= MOST_NESTED:
-        raise FaultError(f"more than {MOST_NESTED} nested conditions: reduce the nesting", deepest.column)
+    if deepest.depth >= MAX_DEPTH:
+        raise SelectorSyntaxError(f"more than {MAX_DEPTH} nested conditions: reduce the nesting", deepest.column)
     return deepest.depth + 1
 
 
 def _condition(node: Node) -> Node:
     if node.kind not in ("condition", "any"):
-        raise FaultError(f"found {_WORDS[node.kind]}, expected a condition, such as a comparison", node.column)
+        raise SelectorSyntaxError(f"found {_WORDS[node.kind]}, expected a condition, such as a comparison", node.column)
     return node
 
 
 def _number(node: Node, why: str) -> None:
     if node.kind not in ("number", "any"):
-        raise FaultError(f"{why}: found {_WORDS[node.kind]}, expected a number or an identifier", node.column)
+        raise SelectorSyntaxError(f"{why}: found {_WORDS[node.kind]}, expected a number or an identifier", node.column)
 
 
 def _identifier(node: Node, operator: str) -> Identifier:
     if not isinstance(node, Identifier):
-        raise FaultError(f"{operator} tests an identifier: found {_WORDS[node.kind]}", node.column)
+        raise SelectorSyntaxError(f"{operator} tests an identifier: found {_WORDS[node.kind]}", node.column)
     return node
 
 
@@ -177,7 +179,9 @@ def _leaf(token: Any) -> Node:
     column = token.start_pos + 1
     if token.type == "IDENTIFIER":
         if is_reserved(token):
-            raise FaultError(f"{token} is not a header field that a selector can use: expected {', '.join(HEADERS)}", column)
+            raise SelectorSyntaxError(
+                f"{token} is not a header field that a selector can use: expected {', '.join(HEADERS)}", column
+            )
         return Identifier(name=str(token), column=column)
     return Constant(value=_VALUES[token.type](token), column=column)
 
@@ -197,7 +201,9 @@ def _integer(token: Any) -> int:
         value = int(digits, base)
     except ValueError:
         if base == 8:
-            raise FaultError("a number that begins with 0 is octal: expected digits from 0 to 7", token.start_pos + 1) from None
+            raise SelectorSyntaxError(
+                "a number that begins with 0 is octal: expected digits from 0 to 7", token.start_pos + 1
+            ) from None
         raise _too_large(token.start_pos + 1) from None  # more digits than Python reads
     if value > LONG_MAX + 1:
         raise _too_large(token.start_pos + 1)
@@ -207,12 +213,14 @@ def _integer(token: Any) -> int:
 def _float(token: Any) -> float:
     value = float(token.rstrip("fFdD"))
     if value == float("inf"):
-        raise FaultError("a number too large for a double", token.start_pos + 1)
+        raise SelectorSyntaxError("a number too large for a double", token.start_pos + 1)
     return value
 
 
-def _too_large(column: int) -> FaultError:
-    return FaultError(f"a number too large for a long: expected at most {LONG_MAX}, or an approximate number such as 1E19", column)
+def _too_large(column: int) -> SelectorSyntaxError:
+    return SelectorSyntaxError(
+        f"a number too large for a long: expected at most {LONG_MAX}, or an approximate number such as 1E19", column
+    )
 
 
 _VALUES: dict[str, Any] = {

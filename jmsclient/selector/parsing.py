@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from jmsclient.errors import InvalidSelectorError
-from jmsclient.selector.building import Builder, FaultError
+from jmsclient.selector.building import Builder, SelectorSyntaxError
 from jmsclient.selector.nodes import Node
 
 if TYPE_CHECKING:
@@ -69,7 +69,7 @@ def parse(text: str) -> Node:
         return parser.parse(text)  # type: ignore[return-value]  # the builder's start makes it a node
     except unexpected as error:
         fault = _unexpected(error, text)
-    except FaultError as found:
+    except SelectorSyntaxError as found:
         fault = found
     raise InvalidSelectorError(_pointed(text, fault))
 
@@ -100,14 +100,14 @@ class _Words:
             yield token
 
 
-def _unexpected(error: UnexpectedToken, text: str) -> FaultError:
+def _unexpected(error: UnexpectedToken, text: str) -> SelectorSyntaxError:
     token = error.token
     wanted = error.accepts or error.expected
     if token.type == "$END":
         found, column = "the end of the selector", len(text) + 1
     else:
         found, column = _found(token), (token.start_pos or 0) + 1
-    return FaultError(f"found {found}, expected {_listed(wanted)}", column)
+    return SelectorSyntaxError(f"found {found}, expected {_listed(wanted)}", column)
 
 
 def _found(token: Token) -> str:
@@ -128,7 +128,7 @@ def _listed(wanted: Iterable[str]) -> str:
     return phrases[0] if len(phrases) == 1 else f"{', '.join(phrases[:-1])} or {phrases[-1]}"
 
 
-def _pointed(text: str, fault: FaultError) -> str:
+def _pointed(text: str, fault: SelectorSyntaxError) -> str:
     """One line: the column, the text around it with an arrow where it is wrong, and what is wrong."""
     at = fault.column - 1
     before, after = text[max(at - _AROUND, 0) : at], text[at : at + _AROUND]

@@ -15,7 +15,7 @@ from jmsclient.errors import ConfigurationError
 from jmsclient.events import emit
 from jmsclient.transport.failover import is_failover
 from jmsclient.transport.redaction import redact
-from jmsclient.transport.registry import parse_places
+from jmsclient.transport.registry import parse_failover_urls
 from jmsclient.worker import Worker
 from jmsclient.worker.registry import destinations_of
 from jmsclient.worker.worker import config_of
@@ -55,7 +55,7 @@ def attach_urls(worker: Worker) -> dict[str, str]:
     """For a worker on an embedded broker: each URL that names this broker, with the one by which a child attaches to the parent.
     Empty for a server. Raises ConfigurationError where several processes cannot share the worker's broker."""
     url = config_of(worker).settings()["url"] or "embedded:"
-    urls = parse_places(url, client_id=config_of(worker).options.client_id)
+    urls = parse_failover_urls(url, client_id=config_of(worker).options.client_id)
     if urls.client_id is not None:
         raise ConfigurationError(
             f"--workers: only one connection at a time can have client_id={urls.client_id!r}; leave it out, or run one process"

@@ -19,7 +19,7 @@ from jmsclient.transport.failover import Backoff, ReconnectPolicy
 from jmsclient.trigger.running import TriggerState
 from jmsclient.worker.shutdown import KILL
 
-RESTART_POLICY = ReconnectPolicy(first=0.5, longest=30.0)
+RESTART_POLICY = ReconnectPolicy(initial_delay=0.5, max_delay=30.0)
 MISCONFIGURED = 2
 """The exit code of a command whose settings are wrong."""
 STARTUP_PERIOD = 90.0

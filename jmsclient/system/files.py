@@ -39,7 +39,7 @@ def open_privately(path: Path, flags: int) -> int:
     return file
 
 
-def make_privately(path: Path) -> None:
+def create_privately(path: Path) -> None:
     """Make an empty file, where there is none. It is not opened: closing it would drop the locks of an SQLite in this process
     that has opened it since."""
     with contextlib.suppress(FileExistsError):
@@ -52,7 +52,7 @@ def make_privately(path: Path) -> None:
                 os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, MODE))
 
 
-def warn_of_readers(path: Path, area: str, what: str) -> None:
+def warn_if_world_accessible(path: Path, area: str, what: str) -> None:
     """Say once that a file is open to every user of the machine, and how that ends. One that is open to its group only is taken
     to be so on purpose."""
     if not HAS_MODES:

@@ -19,7 +19,7 @@ from weakref import WeakSet
 T = TypeVar("T")
 
 
-class Forks:
+class ForkCounter:
     """`number`: how many forks lie between the process that imported this and the present one."""
 
     __slots__ = ("number",)
@@ -33,10 +33,10 @@ class Forks:
         self.number += 1
 
 
-forks = Forks()
+forks = ForkCounter()
 
 
-def end_child(error: BaseException | None = None) -> NoReturn:
+def exit_child(error: BaseException | None = None) -> NoReturn:
     """End this process: the application code that forked it has returned, or raised `error`. `sys.exit` in it has its usual
     code."""
     code = 0 if error is None else 1
@@ -49,22 +49,22 @@ def end_child(error: BaseException | None = None) -> NoReturn:
     os._exit(code)
 
 
-def contained(call: Callable[..., T], *arguments: Any) -> T:
+def call_contained(call: Callable[..., T], *arguments: Any) -> T:
     """What `call` returns or raises; in a child that it forked, the end of that."""
     before = forks.number
     try:
         returned = call(*arguments)
     except BaseException as error:
         if forks.number != before:
-            end_child(error)
+            exit_child(error)
         raise
     if forks.number != before:
-        end_child()
+        exit_child()
     return returned
 
 
 @coroutine
-def awaited(called: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
+def await_contained(called: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
     """What a coroutine returns or raises, to be awaited; in a child that it forked, the end of that. A child that awaits has come
     back to the event loop, where the parent's other tasks are about to go on: it ends there, with an error."""
     before = forks.number
@@ -74,12 +74,12 @@ def awaited(called: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
             waiting = go_on(value)
         except StopIteration as returned:
             if forks.number != before:
-                end_child()
+                exit_child()
             result: T = returned.value
             return result
         except BaseException as error:
             if forks.number != before:
-                end_child(error)
+                exit_child(error)
             raise
         if forks.number == before:
             try:
@@ -88,7 +88,7 @@ def awaited(called: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
             except BaseException as error:  # noqa: BLE001  a cancellation, for what is awaited
                 go_on, value = called.throw, error
         if forks.number != before:
-            end_child(RuntimeError("a forked child cannot await: the event loop and its tasks belong to the parent process"))
+            exit_child(RuntimeError("a forked child cannot await: the event loop and its tasks belong to the parent process"))
 
 
 def fork() -> int:

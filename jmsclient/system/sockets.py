@@ -17,7 +17,7 @@ if sys.platform == "win32":
 else:
     from jmsclient.system import unix_sockets as local
 
-PAUSE = 1.0
+ACCEPT_RETRY_DELAY = 1.0
 """Seconds until whoever could not be let in is tried again: the system says at once, and without an end, that they wait."""
 
 
@@ -54,7 +54,7 @@ class PrivateListener:
                     if not told:
                         self._trouble(error)
                     told = True
-                    _readable(PAUSE, self._wake_read)
+                    _readable(ACCEPT_RETRY_DELAY, self._wake_read)
         finally:
             self.disown()
 

@@ -56,7 +56,7 @@ class DatabaseKind:
         shown = f"{self.name} {str(path)!r}"
         if _code(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR):
             return StoreFormatError(
-                f"{shown} cannot be opened: {error}. Keep the file. If it was copied or moved, put its {log_of(path).name!r} "
+                f"{shown} cannot be opened: {error}. Keep the file. If it was copied or moved, put its {wal_path(path).name!r} "
                 "beside it; otherwise run the sqlite3 shell's .recover on a copy"
             )
         return StoreError(f"{shown} cannot be opened: {error}; keep its files, fix the cause and try again")
@@ -74,7 +74,7 @@ class DatabaseKind:
             if inode == _inode(path) and _left_its_log(other, path):  # a copy has another number, and no log to look for
                 raise StoreError(
                     f"{self.name} {str(path)!r} was previously opened as {str(other)!r}, and its latest writes are "
-                    f"in {str(log_of(other))!r}: open it by that name, renaming it back if necessary"
+                    f"in {str(wal_path(other))!r}: open it by that name, renaming it back if necessary"
                 )
 
     def check_format(self, path: Path, application: int, version: int) -> None:
@@ -105,7 +105,7 @@ def _read_header(path: Path) -> tuple[int, int]:
         return tuple(connection.execute(f"PRAGMA {name}").fetchone()[0] for name in ("application_id", "user_version"))
 
 
-def note_name(connection: sqlite3.Connection, path: Path) -> None:
+def record_name(connection: sqlite3.Connection, path: Path) -> None:
     """Write down under which name the file is used from now on, for `check_name`. Not within a transaction."""
     connection.execute("CREATE TABLE IF NOT EXISTS last_name (path BLOB NOT NULL, inode TEXT NOT NULL)")
     name = os.fsencode(path), _inode(path)
@@ -125,12 +125,12 @@ def make_durable(connection: sqlite3.Connection) -> None:
         connection.execute("PRAGMA fullfsync = ON")
 
 
-def log_of(path: Path) -> Path:
+def wal_path(path: Path) -> Path:
     """Where SQLite keeps the write-ahead log of this file."""
     return path.with_name(f"{path.name}-wal")
 
 
-class InPlace:
+class ReplacementDetector:
     """Which files had these names when they were opened. One that was deleted, or whose place another has taken, still takes what
     is written to it, and nobody ever reads that again."""
 
@@ -144,7 +144,7 @@ class InPlace:
 
 def _left_its_log(other: Path, path: Path) -> bool:
     """Whether there is a log beside the other name, which is no file's but ours, and is not the one that is found by our name."""
-    return _identity(log_of(other)) not in (None, _identity(log_of(path))) and _identity(other) in (None, _identity(path))
+    return _identity(wal_path(other)) not in (None, _identity(wal_path(path))) and _identity(other) in (None, _identity(path))
 
 
 def _inode(path: Path) -> str:

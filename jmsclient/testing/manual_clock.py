@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 
-from jmsclient.clock import LONGEST_WAIT, Clock, Wakeup
+from jmsclient.clock import MAX_WAIT, Clock, Wakeup
 
 LOOK_INTERVAL = 0.001
 """Seconds of real time between two looks of a waiting thread."""
@@ -98,7 +98,7 @@ class ManualWakeup(Wakeup):
             pass
 
     def wait(self, timeout: float | None = None) -> bool:
-        if timeout is None or timeout > LONGEST_WAIT:
+        if timeout is None or timeout > MAX_WAIT:
             return self._lock.acquire()
         if timeout <= 0:
             return self._lock.acquire(blocking=False)

@@ -13,8 +13,9 @@ import math
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
+from jmsclient.deprecated import forward_deprecated_names
 from jmsclient.destination import Destination, Queue, Topic, parse_destination
 from jmsclient.errors import ConfigurationError, InvalidDestinationError, UnsupportedFeatureError
 from jmsclient.options import DefaultReadAhead
@@ -130,7 +131,7 @@ class ManagementResult:
     """The number of further affected messages, whose ids the broker did not report."""
 
 
-def longest_first(holders: Iterable[MessageHolder]) -> list[MessageHolder]:
+def oldest_first(holders: Iterable[MessageHolder]) -> list[MessageHolder]:
     """Sort holders as `Administration.holders` returns them."""
     return sorted(holders, key=lambda one: (math.inf if one.since is None else one.since, -one.messages, one.owner))
 
@@ -491,3 +492,7 @@ def checked_target(source: Destination, target: str | Destination) -> Queue:
 
 def _settings_among(arguments: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in arguments.items() if name not in ("self", "name")}
+
+
+if not TYPE_CHECKING:
+    __getattr__ = forward_deprecated_names(__name__)

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Literal, Protocol
 
 from jmsclient.clock import Clock
 from jmsclient.concurrency.waits import WaitSteps, waits
+from jmsclient.deprecated import forward_deprecated_members
 from jmsclient.destination import Destination, Queue, Topic
 from jmsclient.errors import InvalidDestinationError, UnsupportedFeatureError
 from jmsclient.message import Content
@@ -230,6 +231,7 @@ class NotAQueueError(InvalidDestinationError):
         return cls(f"{destination.address} is not a queue, so the broker may confirm a message and store it nowhere")
 
 
+@forward_deprecated_members
 class Transport(ABC):
     """One live connection. Thread-safe."""
 
@@ -322,7 +324,7 @@ class Transport(ABC):
         """Return why reconnecting keeps failing, or None. Backends do not reconnect."""
         return None
 
-    def lacking_receivers(self) -> list[str]:
+    def missing_receivers(self) -> list[str]:
         """The addresses whose receivers the provider has closed while the link lives, and that are not open again yet. A backend
         has none: it tells the sink."""
         return []

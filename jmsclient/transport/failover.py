@@ -16,11 +16,11 @@ from jmsclient.url_parameters import UrlParameters
 
 SCHEME = "failover"
 ATTEMPTS = "max_reconnect_attempts"
-FIRST = "initial_reconnect_delay"
-LONGEST = "max_reconnect_delay"
+INITIAL_DELAY = "initial_reconnect_delay"
+MAX_DELAY = "max_reconnect_delay"
 RECONNECT = "reconnect"
-NAMES = (RECONNECT, ATTEMPTS, FIRST, LONGEST)
-LASTED = 10.0
+NAMES = (RECONNECT, ATTEMPTS, INITIAL_DELAY, MAX_DELAY)
+MIN_STABLE_TIME = 10.0
 """Seconds that a link has to live at least for its loss to be a fault of its own."""
 _LIMIT = 1e9
 _AFTER_NONE = 0.1
@@ -36,8 +36,8 @@ class ReconnectPolicy:
     """
 
     attempts: int = 720
-    first: float = 0.1
-    longest: float = 5.0
+    initial_delay: float = 0.1
+    max_delay: float = 5.0
 
     def delays(self, chance: Callable[[], float]) -> Iterator[float]:
         """Seconds to wait before each try of one outage."""
@@ -57,7 +57,7 @@ class Backoff:
     def __init__(self, tries: ReconnectPolicy, chance: Callable[[], float]) -> None:
         self._tries = tries
         self._chance = chance
-        self._next = tries.first
+        self._next = tries.initial_delay
         self._last = 0.0
         self._opened: float | None = None
         self._faulty = False
@@ -70,20 +70,20 @@ class Backoff:
         """The link or receiver is lost. True where that is a new fault; False where the last fault goes on."""
         lived = 0.0 if self._opened is None else now - self._opened
         self._opened = None
-        if self._faulty and not (lived >= LASTED and lived > self._last):
+        if self._faulty and not (lived >= MIN_STABLE_TIME and lived > self._last):
             return False
-        self._faulty, self._next, self._last = True, self._tries.first, 0.0
+        self._faulty, self._next, self._last = True, self._tries.initial_delay, 0.0
         return True
 
     @property
     def lasting(self) -> float:
         """Seconds after which what is open has lasted."""
-        return max(LASTED, self._last)
+        return max(MIN_STABLE_TIME, self._last)
 
     def next(self) -> float:
         """Seconds to wait before the next try."""
         self._last = pause = self._next * (0.5 + self._chance() / 2)
-        self._next = next_delay(self._next, _AFTER_NONE, self._tries.longest)
+        self._next = next_delay(self._next, _AFTER_NONE, self._tries.max_delay)
         return pause
 
 
@@ -92,7 +92,7 @@ class FailoverUrls:
     """The brokers that a connection URL names. If `tries` is None, the client does not reconnect."""
 
     endpoints: tuple[Endpoint, ...]
-    tries: ReconnectPolicy | None
+    policy: ReconnectPolicy | None
 
     @property
     def clock(self) -> Clock:
@@ -133,13 +133,13 @@ def split_failover(url: str) -> tuple[list[str], str]:
     return urls, query.removeprefix("?")
 
 
-def tries_of(parameters: Mapping[str, str], *, on: bool) -> ReconnectPolicy | None:
+def parse_reconnect_policy(parameters: Mapping[str, str], *, on: bool) -> ReconnectPolicy | None:
     """What a URL says about trying again; `on`: where it says nothing, it is tried. Raises ConfigurationError."""
     typed, default = UrlParameters(parameters), ReconnectPolicy()
     reconnects = typed.boolean(RECONNECT, default=on or any(name in parameters for name in NAMES))
     attempts = typed.integer(ATTEMPTS, default.attempts, "a whole number >= 1", lambda value: 1 <= value < _LIMIT)
     first, longest = (
         typed.number(name, seconds, "seconds, 0 or more", lambda value: 0 <= value < _LIMIT)
-        for name, seconds in ((FIRST, default.first), (LONGEST, default.longest))
+        for name, seconds in ((INITIAL_DELAY, default.initial_delay), (MAX_DELAY, default.max_delay))
     )
-    return ReconnectPolicy(attempts=attempts, first=first, longest=max(first, longest)) if reconnects else None
+    return ReconnectPolicy(attempts=attempts, initial_delay=first, max_delay=max(first, longest)) if reconnects else None

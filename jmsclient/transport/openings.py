@@ -10,7 +10,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from typing import TYPE_CHECKING
 
+from jmsclient.deprecated import forward_deprecated_members, forward_deprecated_names
 from jmsclient.errors import ConnectionLostError, RequestTimeoutError, ResourceAllocationError
 
 
@@ -22,12 +24,13 @@ class QueueUnavailableError(ResourceAllocationError):
     """The queue exists, but the cluster node that hosts it is down. A later attempt may succeed."""
 
 
-def ended_link(error: BaseException) -> bool:
+def caused_disconnect(error: BaseException) -> bool:
     """Whether the provider ended the link because of the call that raised this."""
     return isinstance(error.__cause__, ConnectionLostError) and not isinstance(error, ConnectionLostError)
 
 
-class Openings:
+@forward_deprecated_members
+class OpeningGate:
     """How links of one connection are opened: any number at once, until a provider has ended a link without showing which one it
     did not want; from then on one at a time. `wait(condition, deadline)` and `changed()` are the connection's way to wait.
     Thread-safe."""
@@ -39,7 +42,7 @@ class Openings:
         self._free = [True]  # popped by whoever opens something: one atomic call, no lock
 
     @contextmanager
-    def turn(self, deadline: float | None) -> Iterator[None]:
+    def enter(self, deadline: float | None) -> Iterator[None]:
         """A context to be in while something is opened. Waits on the caller's thread. Raises RequestTimeoutError."""
         alone = self._one_by_one
         if alone and not self._wait(self._take, deadline):
@@ -62,3 +65,7 @@ class Openings:
             return self._free.pop()
         except IndexError:
             return False
+
+
+if not TYPE_CHECKING:
+    __getattr__ = forward_deprecated_names(__name__)

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from jmsclient.deprecated import forward_deprecated_members
 from jmsclient.transport.contract import Peer
 
 Value = bool | str | None
@@ -22,6 +23,7 @@ _CAREFUL: Mapping[str, Value] = {
 """The answers that rely on nothing."""
 
 
+@forward_deprecated_members
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ProbeRequest:
     """`queue`: an empty one to use, where clients can make none; None: one is made. `error_queue`: where the provider puts what was
@@ -29,9 +31,10 @@ class ProbeRequest:
 
     queue: str | None = None
     error_queue: str | None = None
-    tell: Callable[[str], None] = lambda _: None
+    on_progress: Callable[[str], None] = lambda _: None
 
 
+@forward_deprecated_members
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Finding:
     """One habit of a provider. `measured` is None where it could not be measured, and `seen` says why; `assumed` is what a
@@ -41,19 +44,20 @@ class Finding:
     question: str
     measured: Value
     assumed: Value
-    seen: str
+    observation: str
 
     @property
-    def careful(self) -> bool:
+    def is_conservative(self) -> bool:
         """The library relies on less than what was seen: some tries do not show that something never happens."""
         return self.measured != self.assumed and _CAREFUL.get(self.name) == self.assumed
 
     @property
     def differs(self) -> bool:
         """The library goes by something else than what was seen."""
-        return self.measured is not None and self.measured != self.assumed and not self.careful
+        return self.measured is not None and self.measured != self.assumed and not self.is_conservative
 
 
+@forward_deprecated_members
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ProbeReport:
     """Everything that was found, and `left`: what had to be left at the provider. `document` is what the file says that makes a
@@ -61,5 +65,5 @@ class ProbeReport:
 
     peer: Peer
     findings: tuple[Finding, ...]
-    left: tuple[str, ...] = ()
+    leftovers: tuple[str, ...] = ()
     document: Mapping[str, Any] = field(default_factory=dict)

@@ -8,14 +8,16 @@ from collections.abc import Callable
 from dataclasses import replace
 from difflib import get_close_matches
 from importlib.metadata import entry_points
+from typing import TYPE_CHECKING
 from urllib.parse import unquote
 
 from jmsclient.clock import SYSTEM_CLOCK, Clock
+from jmsclient.deprecated import forward_deprecated_names
 from jmsclient.errors import ConfigurationError
 from jmsclient.settings import read_settings
 from jmsclient.transport.contract import Backend, Endpoint
 from jmsclient.transport.credentials import PasswordFile, check_text
-from jmsclient.transport.failover import NAMES, SCHEME, FailoverUrls, is_failover, split_failover, tries_of
+from jmsclient.transport.failover import NAMES, SCHEME, FailoverUrls, is_failover, parse_reconnect_policy, split_failover
 from jmsclient.transport.redaction import has_misplaced_parameter
 from jmsclient.transport.url_forms import ALIASES, advice_for, as_url
 from jmsclient.url_parameters import UrlParameters
@@ -145,7 +147,7 @@ def parse_url(
     )
 
 
-def parse_places(
+def parse_failover_urls(
     url: str,
     *,
     username: str | None = None,
@@ -161,7 +163,7 @@ def parse_places(
 
     url = _redirected.get(url, url)
     if not is_failover(url):
-        return places_of(one(url))
+        return single_broker(one(url))
     urls, query = split_failover(url)
     parameters = _parameters(SCHEME, query)
     if UrlParameters(parameters, hide_values=True).boolean("randomize", default=False):
@@ -172,7 +174,7 @@ def parse_places(
     endpoints = tuple(one(text) for text in urls)
     if any(name in NAMES for endpoint in endpoints for name in endpoint.parameters):
         raise ConfigurationError(f"{', '.join(NAMES)} apply to the whole failover URL: write them after the last bracket")
-    return FailoverUrls(endpoints=endpoints, tries=tries_of(parameters, on=True))
+    return FailoverUrls(endpoints=endpoints, policy=parse_reconnect_policy(parameters, on=True))
 
 
 def with_password(endpoint: Endpoint) -> Endpoint:
@@ -185,13 +187,13 @@ def with_password(endpoint: Endpoint) -> Endpoint:
     return replace(endpoint, password=settings["password"], password_function=reread)
 
 
-def places_of(endpoint: Endpoint) -> FailoverUrls:
+def single_broker(endpoint: Endpoint) -> FailoverUrls:
     """The one place of a plain URL, without the parameters that are not its backend's."""
-    tries = tries_of(endpoint.parameters, on=endpoint.scheme in _NETWORKED)
+    tries = parse_reconnect_policy(endpoint.parameters, on=endpoint.scheme in _NETWORKED)
     if any(name in endpoint.parameters for name in NAMES):
         rest = {name: value for name, value in endpoint.parameters.items() if name not in NAMES}
         endpoint = replace(endpoint, parameters=rest)
-    return FailoverUrls(endpoints=(endpoint,), tries=tries)
+    return FailoverUrls(endpoints=(endpoint,), policy=tries)
 
 
 def _decoded(text: str) -> str:
@@ -215,3 +217,7 @@ def _parameters(scheme: str, query: str) -> dict[str, str]:
             raise ConfigurationError(f"the {scheme}: URL gives its parameter {name!r} twice")
         parameters[name] = _decoded(value)
     return parameters
+
+
+if not TYPE_CHECKING:
+    __getattr__ = forward_deprecated_names(__name__)

@@ -16,7 +16,7 @@ from typing import Literal
 from jmsclient.clock import Clock
 from jmsclient.destination import Persistence, ReadAheadAllowed, Topic
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError, JmsClientError
-from jmsclient.events import emit, emit_messages, wanted
+from jmsclient.events import emit, emit_messages, is_event_enabled
 from jmsclient.history.retention import warn_of_short_history_ttl
 from jmsclient.jms.read_ahead import ReadAhead, ReadAheadDecision, ReadAheadStatus, decide
 from jmsclient.options import AcknowledgeMode, ConsumerOptions, DefaultReadAhead
@@ -87,7 +87,7 @@ class Lane:
         initial_decision = _decide_read_ahead(declaration, default_read_ahead, options, capable=capable)
         takes_all = declaration.destination.persistence is Persistence.NON and initial_decision.used
         unseen = UnseenMessages(declaration.name, declaration.history if declaration.needs_history else None)
-        is_journaled = wanted("trigger", logging.DEBUG)  # a worker opens its journal before its triggers
+        is_journaled = is_event_enabled("trigger", logging.DEBUG)  # a worker opens its journal before its triggers
         intake = Intake(
             window=declaration.window,
             window_bytes=options.buffer_bytes,
@@ -226,7 +226,7 @@ def _with_window(declaration: Declaration, capabilities: Capabilities) -> Declar
 def _log_buffered(trigger: str, batch: Sequence[Arrival]) -> None:
     ids = [arrival.content.message_id for arrival in batch]
     text = f"entered the buffer of trigger {trigger!r}"
-    emit_messages("trigger", "buffered", text, ids, level=logging.DEBUG, gone=False, trigger=trigger)
+    emit_messages("trigger", "buffered", text, ids, level=logging.DEBUG, is_final=False, trigger=trigger)
 
 
 def _log_read_ahead(declaration: Declaration, read_ahead: ReadAhead) -> None:

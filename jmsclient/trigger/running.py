@@ -14,12 +14,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Literal
 
 from jmsclient.clock import Clock
-from jmsclient.concurrency.standstill import Standstill, longest
+from jmsclient.concurrency.standstill import Standstill, longest_standstill
 from jmsclient.deprecated import forward_deprecated_members, forward_deprecated_names
 from jmsclient.errors import ConfigurationError, IllegalStateError, UnsupportedFeatureError
 from jmsclient.events import emit
 from jmsclient.jms.read_ahead import ReadAhead
-from jmsclient.options import DefaultReadAhead, seconds
+from jmsclient.options import DefaultReadAhead, check_seconds
 from jmsclient.prefetch.buffer import GAUGE_NAMES
 from jmsclient.transport.contract import Transport
 from jmsclient.trigger.declaration.rates import parse_rate
@@ -250,7 +250,10 @@ class RunningTrigger:
         waits = [*self._lane_group.history_standstills.copy().values(), *(pipeline.rerun_standstill for pipeline in self.pipelines)]
         if self.declaration.same_transaction and self.declaration.history is not None:
             waits.append(self.declaration.history.transaction_standstill)
-        return {"history": None if self._disabled else longest(filter(None, waits)), "send": self._publisher.watch.standstill}
+        return {
+            "history": None if self._disabled else longest_standstill(filter(None, waits)),
+            "send": self._publisher.watch.standstill,
+        }
 
     def stuck_handlers(self, now: float) -> str | None:
         """Return why timed-out handlers call for a restart, or None (not for applications)."""
@@ -325,7 +328,7 @@ class RunningTrigger:
         Raises:
             ConfigurationError: An argument is invalid.
         """
-        seconds("grace", grace)
+        check_seconds("grace", grace)
         with self._state_lock:
             if self._disabled or self._ending:
                 return 0

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Mapping
 from jmsclient.errors import ConfigurationError
 from jmsclient.events import emit
 from jmsclient.settings import LayeredSettings
-from jmsclient.system.files import warn_of_readers
+from jmsclient.system.files import warn_if_world_accessible
 
 VARIABLE = "JMSCLIENT_HTTP_TOKENS"
 MIN_TOKEN_LENGTH = 16
@@ -85,7 +85,7 @@ def tokens_from(settings: LayeredSettings, name: str = "http_tokens") -> AccessT
     """The tokens of this setting. Raises ConfigurationError, which says where the mistake is and not what it is."""
     tokens = _parse_tokens((settings[name] or "").split(), settings.origin(name))
     if file := settings.secret_file(name):
-        warn_of_readers(file, "worker", "token file")
+        warn_if_world_accessible(file, "worker", "token file")
     return AccessTokens(tokens)
 
 

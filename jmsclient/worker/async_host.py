@@ -14,7 +14,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from jmsclient.concurrency.event_loops import ApplicationLoop
-from jmsclient.errors import IllegalStateError, in_words
+from jmsclient.errors import IllegalStateError, describe_error
 from jmsclient.events import emit
 
 
@@ -78,7 +78,10 @@ class HostedRun:
         except BaseException as error:  # noqa: BLE001  `wait` raises it
             self._error = error
             if self._entered:
-                text = f"worker {self._name!r} has stopped and handles no more messages: {type(error).__name__}: {in_words(error)}"
+                text = (
+                    f"worker {self._name!r} has stopped and handles no more messages: "
+                    f"{type(error).__name__}: {describe_error(error)}"
+                )
                 emit("worker", "ended", text, level=logging.ERROR, worker=self._name)
         self._set(self._start_finished)
         self._set(self._ended)

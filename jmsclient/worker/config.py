@@ -20,13 +20,13 @@ from jmsclient.jms.core.connection_core import default_url
 from jmsclient.options import (
     ConnectionOptions,
     WorkerOptions,
-    key_part,
-    seconds,
+    check_key_part,
+    check_seconds,
 )
 from jmsclient.outbox import Outbox
 from jmsclient.settings import LayeredSettings, SettingsSource, read_settings
 from jmsclient.transport.failover import FailoverUrls
-from jmsclient.transport.registry import parse_places
+from jmsclient.transport.registry import parse_failover_urls
 from jmsclient.trigger.declaration.binding import takes_transaction
 from jmsclient.trigger.running import TriggerState
 from jmsclient.worker.definition import TriggerDefinition
@@ -55,9 +55,9 @@ class WorkerConfig:
         outbox: Outbox | None,
         options: WorkerOptions | None,
     ) -> None:
-        seconds("grace", grace, none=True)
+        check_seconds("grace", grace, allow_none=True)
         if name is not None:
-            key_part("name", name)
+            check_key_part("name", name)
         check_history(None if history is ... else history)
         if not isinstance(options, WorkerOptions | None):
             raise ConfigurationError(f"options=<{type(options).__name__}>: expected WorkerOptions(…) or None")
@@ -95,9 +95,14 @@ class WorkerConfig:
         settings = LayeredSettings() if self.isolated else read_settings()
         module = SettingsSource(values, lambda _: "the module")
         if trigger is None:
-            return settings.below(module).below(self.flags)
+            return settings.overridden_by(module).overridden_by(self.flags)
         table = TriggerTables().source(self.definitions[trigger])
-        return settings.below(table).below(module).below(self.flags).below(self.registry.settings_of(trigger, self.flags))
+        return (
+            settings.overridden_by(table)
+            .overridden_by(module)
+            .overridden_by(self.flags)
+            .overridden_by(self.registry.settings_of(trigger, self.flags))
+        )
 
     def configured(self, trigger: str, tables: TriggerTables) -> TriggerDefinition:
         """Return a trigger's definition with the flags, the environment variables and the settings file applied."""
@@ -113,7 +118,7 @@ class WorkerConfig:
     def broker_urls(self, client_id: str | None) -> FailoverUrls:
         """Return the broker's URLs with the worker's credentials."""
         url, options = self.settings()["url"] or default_url(), self.options
-        return parse_places(url, username=options.username, password=options.password, client_id=client_id, clock=self.clock)
+        return parse_failover_urls(url, username=options.username, password=options.password, client_id=client_id, clock=self.clock)
 
     def connect(self) -> Connection:
         """Open a separate connection as the worker's user, without its client id. Raises the errors of `jmsclient.connect`."""

@@ -20,7 +20,7 @@ from jmsclient.events import emit
 from jmsclient.transport.contract import Transport, TransportListener
 from jmsclient.transport.failover import FailoverUrls
 from jmsclient.transport.reconnect.failures import ConnectFailures
-from jmsclient.transport.reconnect.transport import open_link
+from jmsclient.transport.reconnect.transport import open_transport
 
 CLOSE_TIMEOUT = 5.0
 SLOW_CONNECT_THRESHOLD = 5.0
@@ -53,9 +53,9 @@ class Connector:
         self._wakeup.wake()
 
     def connect_once(self) -> Transport:
-        """Each place once, on this thread. Raises what `open_link` does."""
+        """Each place once, on this thread. Raises what `open_transport` does."""
         deadline = self._clock.deadline(self._timeout)
-        return open_link(self._urls, self._listener, deadline=deadline, timeout=self._timeout)
+        return open_transport(self._urls, self._listener, deadline=deadline, timeout=self._timeout)
 
     def connect_with_retries(self, on_unavailable: Callable[[], None]) -> Transport:
         """Try until the provider is there; `on_unavailable` is called whenever that turns out to take a while.

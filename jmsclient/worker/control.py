@@ -12,7 +12,7 @@ from typing import Any
 
 from jmsclient.errors import ConfigurationError
 from jmsclient.exporters.totals import HasTriggers
-from jmsclient.options import seconds
+from jmsclient.options import check_seconds
 from jmsclient.trigger.running import RunningTrigger
 from jmsclient.worker.control_socket import SOCKET_TIMEOUT, call
 from jmsclient.worker.trigger_names import match_trigger
@@ -45,7 +45,7 @@ class TriggerRequest:
         if verb not in VERBS:
             raise ValueError(f"unknown command {verb!r}; expected one of list, {', '.join(VERBS)}")
         grace = float(message.get("grace", 3.0))
-        seconds("grace", grace)
+        check_seconds("grace", grace)
         return cls(do=verb, triggers=names or known, by=str(message["by"]), grace=grace)
 
     def send(self, path: str | Path, timeout: float) -> list[dict[str, Any]]:

@@ -13,7 +13,7 @@ from typing import Literal
 
 from jmsclient.clock import SYSTEM_CLOCK, Clock
 from jmsclient.errors import printable
-from jmsclient.events import LONGEST_WARNING, emit
+from jmsclient.events import MAX_WARNING_LENGTH, emit
 from jmsclient.exporters.totals import standstills
 from jmsclient.transport.contract import Transport
 from jmsclient.trigger.declaration.spec import Declaration
@@ -93,7 +93,7 @@ class Health:
         if worker.starting:
             return "starting"
         failed = any(trigger.error is not None for trigger in list(worker.triggers.values()))
-        return "unsubscribed" if failed or transport.lacking_receivers() else "ready"
+        return "unsubscribed" if failed or transport.missing_receivers() else "ready"
 
     def standstill(self) -> str | None:
         """Return what the longest standstill waits for and why, if it exceeds `STANDSTILL_TIMEOUT`. Does not block.
@@ -104,7 +104,7 @@ class Health:
             for (_, kind), standstill in standstills(self._worker).items()
             if standstill is not None and standstill.seconds > STANDSTILL_TIMEOUT
         ]
-        return printable(max(candidates)[2], LONGEST_WARNING) if candidates else None
+        return printable(max(candidates)[2], MAX_WARNING_LENGTH) if candidates else None
 
     def probe_histories(self) -> None:
         """Ask each history of the worker's triggers something. Raises what it raises; waits as long as its time limit says."""

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, wait
 from contextlib import AbstractAsyncContextManager, suppress
 
-from jmsclient.concurrency.event_loops import LAST_MOMENT, ApplicationLoop
+from jmsclient.concurrency.event_loops import CLEANUP_TIMEOUT, ApplicationLoop
 from jmsclient.errors import CloseTimeout, IllegalStateError
 from jmsclient.worker.connector import StoppedEarly
 
@@ -59,7 +59,7 @@ class AsyncLifespan:
             raise CloseTimeout("the lifespan cannot exit because its event loop is blocked; move blocking calls to a thread")
         self.ended.result()
         if self._host is None:
-            loop.thread.join(LAST_MOMENT)
+            loop.thread.join(CLEANUP_TIMEOUT)
 
     def _cancel(self) -> None:
         if self._task is not None:

@@ -17,9 +17,9 @@ from jmsclient.history.contract import DocumentHistory
 from jmsclient.options import (
     Retry,
     TriggerOptions,
-    count,
-    key_part,
-    seconds,
+    check_count,
+    check_key_part,
+    check_seconds,
 )
 from jmsclient.settings import SettingsSource
 from jmsclient.trigger.declaration.binding import bind_handler
@@ -36,8 +36,8 @@ def _convert_deprecated_retry(settings: dict[str, Any]) -> None:
     if settings.get("retry") is not None:
         raise ConfigurationError("retry= cannot be combined with max_retries= or retry_interval=: use only retry=Retry(…)")
     times, interval = settings.pop("max_retries", 0), settings.pop("retry_interval", 10.0)
-    count("max_retries", times)
-    seconds("retry_interval", interval)
+    check_count("max_retries", times)
+    check_seconds("retry_interval", interval)
     settings["retry"] = Retry(times, on=(TransientError,), first=interval, factor=1)
     replacement = f"retry=Retry({times}, on=(TransientError,), first={interval}, factor=1)"
     warnings.warn(f"max_retries= and retry_interval= are deprecated: use {replacement}", DeprecationWarning, stacklevel=5)
@@ -148,7 +148,7 @@ class TriggerRegistry:
             raise TypeError(f"{method_name}() has no setting {unknown}={hint}")
         name = settings["name"] = default_name if settings.get("name") is None else settings["name"]
         self._check_names([name])
-        key_part("name", name)
+        check_key_part("name", name)
         if not isinstance(settings.get("options"), TriggerOptions | None):
             raise ConfigurationError(f"options={settings['options']!r}: expected TriggerOptions(…) or None")
         settings["options"] = settings.get("options") or TriggerOptions()

@@ -18,7 +18,7 @@ from types import FrameType
 from typing import Self
 
 from jmsclient.deprecated import forward_deprecated_members
-from jmsclient.errors import in_words, printable
+from jmsclient.errors import describe_error, printable
 from jmsclient.system.fork import around_fork
 from jmsclient.system.lifeline import VARIABLE, read_byte
 from jmsclient.system.signals import STOP_SIGNALS, block, kill_self, unblock
@@ -117,7 +117,7 @@ def run_with_signals(worker: Worker, line_of: Callable[[int, str], str] = _plain
     with Signals(stop) as signals:
         report = run_until_stopped(worker, signals.dispatch_requests)
     lines = [line_of(logging.INFO, printable(line)) for line in report.lines()]
-    lines += [line_of(logging.ERROR, f"{type(error).__name__}: {in_words(error)}") for error in report.errors]
+    lines += [line_of(logging.ERROR, f"{type(error).__name__}: {describe_error(error)}") for error in report.errors]
     for line in lines:
         print(f"{line}\n", end="", file=sys.stderr)  # in one piece, for the other workers write there too
     return signals.exit_code(clean=report.clean)

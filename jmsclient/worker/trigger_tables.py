@@ -15,7 +15,7 @@ from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.jms.settings.tables import TableValue, ValueParser, in_test, matching, plain_parsers, read_tables, with_defaults
 from jmsclient.message import Message
 from jmsclient.options import Retry, TriggerOptions
-from jmsclient.settings import HISTORY_OF_THE_SETTINGS, SETTINGS, SettingsSource
+from jmsclient.settings import SETTINGS, TEST_HISTORY_URL, SettingsSource
 from jmsclient.worker.definition import TriggerDefinition, TriggerSettings
 
 _ALIASES = {"retry": "retry.times", "retries": "retry.times"} | {f"options.{key}": key for key in TriggerOptions.__annotations__}
@@ -24,7 +24,7 @@ _ALIASES = {"retry": "retry.times", "retries": "retry.times"} | {f"options.{key}
 def _parse_history(text: str) -> str | None:
     if text.lower() == "false":
         return None
-    return HISTORY_OF_THE_SETTINGS if in_test() else text
+    return TEST_HISTORY_URL if in_test() else text
 
 
 @cache

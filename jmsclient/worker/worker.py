@@ -28,7 +28,7 @@ from jmsclient.errors import (
 from jmsclient.history.contract import DocumentHistory
 from jmsclient.options import (
     WorkerOptions,
-    key_part,
+    check_key_part,
 )
 from jmsclient.outbox import Outbox
 from jmsclient.outbox.relay import Relay
@@ -166,7 +166,7 @@ class Worker:
     def name(self) -> str:
         """The worker's namespace in the history: the argument `name`, else the setting `namespace` as it is at first use."""
         name: str = self._config.name or self._config.settings()["namespace"]
-        key_part("namespace", name)
+        check_key_part("namespace", name)
         return name
 
     @property

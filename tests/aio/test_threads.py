@@ -103,7 +103,7 @@ async def test_a_hundred_sends_that_wait_for_the_link_take_no_thread_and_hold_up
 
 
 async def test_a_closed_connection_leaves_no_thread(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(thread_pool, "IDLE_SECONDS", 3600.0)
+    monkeypatch.setattr(thread_pool, "IDLE_TIMEOUT", 3600.0)
     before = {*threading.enumerate()}
     async with aio.connect(url) as connection:
         await (await (await connection.create_session()).create_producer("q")).send("a")

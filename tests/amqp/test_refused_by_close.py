@@ -18,7 +18,7 @@ import pytest
 import jmsclient
 from jmsclient import Connection, events
 from jmsclient.errors import ConnectionLostError, IllegalStateError, InvalidDestinationError, JmsClientError
-from jmsclient.transport.openings import OpeningLostError, ended_link
+from jmsclient.transport.openings import OpeningLostError, caused_disconnect
 from jmsclient_amqp.primitives import described, encode_list, symbol, text
 from tests.support.amqp.peer import ATTACH, CLOSE, Conversation, Frame, Peer, answer, attach
 from tests.support.amqp.transport import Client
@@ -88,7 +88,7 @@ def test_the_one_attach_that_was_unanswered_raises_what_the_end_stands_for(
     peer.on[ATTACH] = closing(name, "q")
     with pytest.raises(raised) as found:
         client.receive() if what == "receiver" else client.send("x")
-    assert ended_link(found.value) is (raised is not ConnectionLostError)
+    assert caused_disconnect(found.value) is (raised is not ConnectionLostError)
     assert not isinstance(found.value, OpeningLostError)
 
 
@@ -97,7 +97,7 @@ def test_one_that_ends_the_session_is_no_other(peer: Peer, connect: Connect) -> 
     peer.on[ATTACH] = lambda conversation, frame: conversation.end(frame.channel, error("amqp:internal-error"))
     with pytest.raises(IllegalStateError) as found:
         client.receive()
-    assert ended_link(found.value)
+    assert caused_disconnect(found.value)
     assert client.listener.losses == []
 
 

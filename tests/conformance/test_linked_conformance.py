@@ -14,8 +14,8 @@ from jmsclient.testing.conformance import ConformanceSuite, Harness
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES, ScriptedBackend
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Transport, TransportListener
-from jmsclient.transport.reconnect.transport import ReconnectingTransport, open_link
-from jmsclient.transport.registry import parse_places
+from jmsclient.transport.reconnect.transport import ReconnectingTransport, open_transport
+from jmsclient.transport.registry import parse_failover_urls
 
 
 class LinkedHarness(Harness):
@@ -25,13 +25,13 @@ class LinkedHarness(Harness):
 
     def connect(self, listener: TransportListener) -> Transport:
         url = f"failover:({self.backend.url})?max_reconnect_attempts=1&initial_reconnect_delay=0"
-        return open_link(parse_places(url), listener, deadline=None, timeout=5.0)
+        return open_transport(parse_failover_urls(url), listener, deadline=None, timeout=5.0)
 
     def lose_link(self, transport: Transport) -> None:
         assert isinstance(transport, ReconnectingTransport)
         self.backend.refuse_connect(ConnectionLostError("nobody listens"))
         self.backend.lose_link()
-        transport.wait(lambda: transport.over is not None, transport.clock.deadline(5.0))
+        transport.wait(lambda: transport.final_error is not None, transport.clock.deadline(5.0))
         self.backend.refuse_connect(None)
 
     def error_destination(self, queue: Destination) -> Destination | None:

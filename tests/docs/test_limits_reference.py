@@ -10,7 +10,7 @@ from tests.support.docs import ROOT
 CONSTANTS = {
     "Id in the history": "jmsclient.history.contract:LONGEST_ID",
     "Selector length": "jmsclient.selector.compiled:MAX_LENGTH",
-    "Selector nesting": "jmsclient.selector.building:MOST_NESTED",
+    "Selector nesting": "jmsclient.selector.building:MAX_DEPTH",
     "Zero-width array elements": "jmsclient_amqp.primitives:MAX_EMPTY_ELEMENTS",
     "Duplicate or colliding map keys": "jmsclient_amqp.primitives:MAX_KEY_COLLISIONS",
     "Redeliveries": "jmsclient_embedded.settings:REDELIVERY_LIMIT",
@@ -18,7 +18,7 @@ CONSTANTS = {
     "Send from an attached process": "jmsclient_embedded.attach.frames:FRAME_LIMIT",
     "Console request": "jmsclient.web.console:LONGEST_REQUEST",
     "HTTP connections": "jmsclient.web.server:MOST_CONNECTIONS",
-    "Log message": "jmsclient.events:LONGEST_LINE",
+    "Log message": "jmsclient.events:MAX_LINE_LENGTH",
 }
 
 

@@ -49,4 +49,7 @@ def test_the_library_takes_for_granted_what_was_measured(name: str) -> None:
     for finding, measured in document["found"].items():
         holder = capabilities if hasattr(capabilities, finding) else product
         assumed = getattr(holder, finding, True)
-        assert not Finding(name=finding, question="", measured=measured, assumed=assumed, seen="").differs, (finding, assumed)
+        assert not Finding(name=finding, question="", measured=measured, assumed=assumed, observation="").differs, (
+            finding,
+            assumed,
+        )

@@ -18,7 +18,7 @@ from jmsclient.jms.connection import connect_to
 from jmsclient.options import ConnectionOptions, ConsumerOptions
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
-from jmsclient.transport.registry import parse_places, parse_url
+from jmsclient.transport.registry import parse_failover_urls, parse_url
 
 Put = Callable[..., list[str]]
 
@@ -213,7 +213,7 @@ def test_a_wait_outlasts_a_stop_and_a_start(timed: Connection, clock: ManualCloc
 def test_a_lost_link_ends_the_wait_and_the_consumer_goes_on(clock: ManualClock, calls: Calls) -> None:
     """With a window of one, which asks for nothing while it waits."""
     with ScriptedBackend() as backend:
-        places = parse_places(f"failover:({backend.url})?initial_reconnect_delay=0", clock=clock)
+        places = parse_failover_urls(f"failover:({backend.url})?initial_reconnect_delay=0", clock=clock)
         with connect_to(places, start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
             backend.deliver("Q", ["!a", "b"], delivery_count=5)
             own.create_session().create_consumer("Q", prefetch=1, listener=calls)

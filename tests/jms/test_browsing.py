@@ -244,13 +244,13 @@ def test_a_loop_that_the_provider_ends_says_so() -> None:
 @pytest.mark.rule("RA-7")
 def test_a_loop_that_asks_before_it_is_told_of_the_loss(monkeypatch: pytest.MonkeyPatch) -> None:
     """In that moment there is nothing to ask, and a drain that has nothing to do is no answer."""
-    told, tell = threading.Event(), ReconnectingReceiver.tell
+    told, tell = threading.Event(), ReconnectingReceiver.notify_sink
 
     def tell_later(self: ReconnectingReceiver, error: Exception | None) -> None:
         told.wait(20)
         tell(self, error)
 
-    monkeypatch.setattr(ReconnectingReceiver, "tell", tell_later)
+    monkeypatch.setattr(ReconnectingReceiver, "notify_sink", tell_later)
     with ScriptedBackend() as backend, connect(f"failover:({backend.url})", request_timeout=5.0) as connection:
         session = connection.create_session()
         session.create_producer("Q").send_many(str(number) for number in range(FIRST_PAGE_SIZE + 5))

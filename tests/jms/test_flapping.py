@@ -14,8 +14,8 @@ from jmsclient.jms.connection import connect_to
 from jmsclient.options import ConnectionOptions
 from jmsclient.testing.manual_clock import ManualClock
 from jmsclient.testing.scripted.backend import ScriptedBackend
-from jmsclient.transport.failover import LASTED, Backoff, ReconnectPolicy
-from jmsclient.transport.registry import parse_places
+from jmsclient.transport.failover import MIN_STABLE_TIME, Backoff, ReconnectPolicy
+from jmsclient.transport.registry import parse_failover_urls
 from tests.support.waiting import wait_until
 
 SETTINGS = "initial_reconnect_delay=1&max_reconnect_delay=16"
@@ -25,7 +25,7 @@ SETTINGS = "initial_reconnect_delay=1&max_reconnect_delay=16"
 
 def pause_after(lives: list[float]) -> list[float]:
     """The first pause of each fault of something that lives for so long each time, opened again at the first try."""
-    pauses, now, found = Backoff(ReconnectPolicy(first=1.0, longest=16.0), lambda: 1.0), 0.0, []
+    pauses, now, found = Backoff(ReconnectPolicy(initial_delay=1.0, max_delay=16.0), lambda: 1.0), 0.0, []
     for life in lives:
         pauses.opened(now)
         now += life
@@ -40,7 +40,7 @@ def pause_after(lives: list[float]) -> list[float]:
     [
         ([0.1] * 7, [1, 2, 4, 8, 16, 16, 16]),
         ([100, 0.1, 9.9, 9.9], [1, 2, 4, 8]),
-        ([0.1, LASTED, LASTED, 0.1], [1, 1, 1, 2]),
+        ([0.1, MIN_STABLE_TIME, MIN_STABLE_TIME, 0.1], [1, 1, 1, 2]),
         ([0.1, 0.1, 0.1, 0.1, 0.1, 16, 16.1, 0.1], [1, 2, 4, 8, 16, 16, 1, 2]),  # ten seconds, and longer than the last pause
     ],
 )
@@ -55,7 +55,7 @@ def test_what_was_never_open_again_is_the_same_fault() -> None:
 
 
 def test_a_first_pause_of_none_grows_all_the_same() -> None:
-    assert list(ReconnectPolicy(attempts=4, first=0.0).delays(lambda: 1.0)) == [0.0, 0.1, 0.2, 0.4]
+    assert list(ReconnectPolicy(attempts=4, initial_delay=0.0).delays(lambda: 1.0)) == [0.0, 0.1, 0.2, 0.4]
 
 
 # -- links and receivers ------------------------------------------------------------------------------------------------
@@ -101,7 +101,7 @@ def clock() -> Time:
 
 @pytest.fixture
 def connection(backend: ScriptedBackend, clock: Time) -> Iterator[Connection]:
-    places = parse_places(f"failover:({backend.url})?{SETTINGS}", clock=clock)
+    places = parse_failover_urls(f"failover:({backend.url})?{SETTINGS}", clock=clock)
     with connect_to(places, start=True, request_timeout=1000.0, options=ConnectionOptions()) as connection:
         yield connection
 
@@ -141,7 +141,7 @@ def test_a_flapping_link_is_tried_with_growing_pauses(
 
 
 def test_tries_are_counted_anew_once_the_provider_is_reached(backend: ScriptedBackend, clock: Time) -> None:
-    places = parse_places(f"failover:({backend.url})?{SETTINGS}&max_reconnect_attempts=2", clock=clock)
+    places = parse_failover_urls(f"failover:({backend.url})?{SETTINGS}&max_reconnect_attempts=2", clock=clock)
     with connect_to(places, start=True, request_timeout=1000.0, options=ConnectionOptions()) as connection:
         link: Any = connection._core.transport
         for _ in range(5):

@@ -26,7 +26,7 @@ from jmsclient.testing.manual_clock import ManualClock, ManualWakeup
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES, ScriptedBackend
 from jmsclient.testing.scripted.links import ScriptedReceiver
 from jmsclient.transport.contract import Arrival
-from jmsclient.transport.registry import parse_places
+from jmsclient.transport.registry import parse_failover_urls
 from tests.support.jms import fill
 from tests.support.waiting import wait_until
 
@@ -299,7 +299,7 @@ def test_a_session_that_opens_nothing_has_its_link_made_again(
     backend: ScriptedBackend, connection: Connection, heard: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A provider that is about to stop ends sessions first; the link may say nothing for long."""
-    monkeypatch.setattr("jmsclient.transport.reconnect.transport.NOTICE", 0.05)
+    monkeypatch.setattr("jmsclient.transport.reconnect.transport.LOSS_REPORT_TIMEOUT", 0.05)
     consumer = connection.create_session().create_consumer("Q")
     backend.refuse_attach(ConnectionLostError("the session has ended"))
     backend.close_receivers(ConnectionLostError("the session has ended"))
@@ -314,7 +314,7 @@ def test_a_session_that_opens_nothing_has_its_link_made_again(
 def test_a_session_that_only_sends_has_its_link_made_again(
     backend: ScriptedBackend, connection: Connection, heard: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("jmsclient.transport.reconnect.transport.NOTICE", 0.05)
+    monkeypatch.setattr("jmsclient.transport.reconnect.transport.LOSS_REPORT_TIMEOUT", 0.05)
     producer = connection.create_session().create_producer("R", send_timeout=5.0)
     producer.send("r1")
     backend.refuse_sends(ConnectionLostError("the session has ended"))
@@ -648,7 +648,7 @@ def test_ra_13_what_is_idle_is_given_back_after_a_failover_too_even_where_that_c
     lesser = replace(DEFAULT_CAPABILITIES, release_without_count=False)
     clock = ManualClock()
     with ScriptedBackend() as one, ScriptedBackend(lesser) as two:
-        places = parse_places(f"failover:({one.url},{two.url})?{FAST}")
+        places = parse_failover_urls(f"failover:({one.url},{two.url})?{FAST}")
         places = replace(places, endpoints=tuple(replace(endpoint, clock=clock) for endpoint in places.endpoints))
         with connect_to(places, start=True, request_timeout=60.0, options=ConnectionOptions()) as connection:
             consumer = connection.create_session().create_consumer("Q")
@@ -744,7 +744,7 @@ class _HastyClock(ManualClock):
 def test_back_off_doubles_up_to_the_longest(backend: ScriptedBackend) -> None:
     """With jitter of up to a half, so that those who were cut off together do not come back together."""
     clock = _HastyClock()
-    places = parse_places(
+    places = parse_failover_urls(
         f"failover:({backend.url})?initial_reconnect_delay=1&max_reconnect_delay=8&max_reconnect_attempts=6", clock=clock
     )
     with connect_to(places, start=True, request_timeout=10.0, options=ConnectionOptions()) as connection:

@@ -14,7 +14,7 @@ from jmsclient.jms.connection import connect_to
 from jmsclient.options import ConnectionOptions
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
-from jmsclient.transport.registry import parse_places, parse_url
+from jmsclient.transport.registry import parse_failover_urls, parse_url
 from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
@@ -161,7 +161,7 @@ def test_a_close_ends_the_delay_that_the_client_keeps(end: str) -> None:
 def test_a_lost_link_ends_the_delay(clock: ManualClock) -> None:
     """The provider has the messages back, and when the delay is over nothing is settled a second time."""
     with ScriptedBackend() as backend:
-        places = parse_places(f"failover:({backend.url})?initial_reconnect_delay=0", clock=clock)
+        places = parse_failover_urls(f"failover:({backend.url})?initial_reconnect_delay=0", clock=clock)
         with connect_to(places, start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
             backend.deliver("Q", "a")
             session = own.create_session(CLIENT, redelivery_delay=60.0)

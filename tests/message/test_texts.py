@@ -53,7 +53,7 @@ def test_whoever_takes_has_each_once_and_numbered() -> None:
     taken = [*made.take(2), *made.take(0), *made.take(2), *made.take(9)]
     assert [one.sequence for one in taken] == [7, 8, 9, 10, 11]
     assert [one.body() for one in taken] == [one.body() for one in alone]
-    assert (made.left, made.take(1), made.untouched) == (0, [], False)
+    assert (made.remaining, made.take(1), made.untouched) == (0, [], False)
     assert set(made.bodies) == {""}
 
 

@@ -14,7 +14,7 @@ import pytest
 
 from jmsclient import DestinationStatistics, HistoryUnavailableError, Retry, Worker, connect
 from jmsclient.cli.main import main
-from jmsclient.events import wanted
+from jmsclient.events import is_event_enabled
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.destinations import CHART_STEP, OTHERS_PER_SAMPLE, Chart, DestinationMetrics
 from jmsclient.operations.console.problems import find_problems
@@ -149,13 +149,13 @@ def test_a_console_listens_to_no_events_and_lets_go_of_the_store_when_its_worker
     @worker.trigger("orders")
     def book(order: str) -> None: ...
 
-    before = wanted("trigger", logging.DEBUG)
+    before = is_event_enabled("trigger", logging.DEBUG)
     with closing(create_service(worker)) as service:
         assert service.now()["destinations"]["error"]
         assert not list(tmp_path.iterdir())
         with worker:
             wait_until(lambda: service.now()["destinations"]["items"] or threading.Event().wait(0.1))
-            assert wanted("trigger", logging.DEBUG) == before  # else each message would pay for its events
+            assert is_event_enabled("trigger", logging.DEBUG) == before  # else each message would pay for its events
         wait_until(lambda: not (tmp_path / "shop.db.sock").exists())
 
 

@@ -8,14 +8,14 @@ import pytest
 
 from jmsclient.errors import ConfigurationError
 from jmsclient.transport.failover import ReconnectPolicy, split_failover
-from jmsclient.transport.registry import parse_places
+from jmsclient.transport.registry import parse_failover_urls
 
 SECRET = "p%40s%3As%2Fw%23r%25d%2B%20x%2541"
 
 
 def test_two_places_with_passwords() -> None:
     url = f"failover:(amqp://us%3Aer:{SECRET}@[::1]:5672,amqps://us%3Aer:{SECRET}@two/topic://t)?max_reconnect_attempts=3"
-    places = parse_places(url, client_id="me")
+    places = parse_failover_urls(url, client_id="me")
     one, two = places.endpoints
     assert (one.username, one.password) == (two.username, two.password) == ("us:er", "p@s:s/w#r%d+ x%41")
     assert one.address == "//[::1]:5672"
@@ -25,7 +25,7 @@ def test_two_places_with_passwords() -> None:
     for text in (str(places), repr(places)):
         assert SECRET not in text
         assert "p@s:s" not in text
-    assert places.tries == ReconnectPolicy(attempts=3)
+    assert places.policy == ReconnectPolicy(attempts=3)
 
 
 @pytest.mark.parametrize(
@@ -40,12 +40,12 @@ def test_two_places_with_passwords() -> None:
         ("embedded:shop?store=F&attach=yes&reconnect=yes", ReconnectPolicy()),
         ("FAILOVER:(embedded:shop)", ReconnectPolicy()),
         ("failover:(amqp://h)?reconnect=no", None),
-        ("failover://(amqp://h, amqp://i)?initial_reconnect_delay=9", ReconnectPolicy(first=9.0, longest=9.0)),
+        ("failover://(amqp://h, amqp://i)?initial_reconnect_delay=9", ReconnectPolicy(initial_delay=9.0, max_delay=9.0)),
     ],
 )
 def test_how_hard_it_is_tried(url: str, tries: ReconnectPolicy | None) -> None:
-    places = parse_places(url)
-    assert places.tries == tries
+    places = parse_failover_urls(url)
+    assert places.policy == tries
     for endpoint in places.endpoints:
         assert not {"reconnect", "max_reconnect_attempts", "initial_reconnect_delay"} & set(endpoint.parameters)
 
@@ -72,7 +72,7 @@ def test_how_hard_it_is_tried(url: str, tries: ReconnectPolicy | None) -> None:
 )
 def test_what_is_no_list_is_refused_without_a_word_of_a_password(url: str, says: str) -> None:
     with pytest.raises(ConfigurationError, match=says) as raised:
-        parse_places(url)
+        parse_failover_urls(url)
     assert "hush" not in "".join(traceback.format_exception(raised.value))
 
 
@@ -81,7 +81,7 @@ def test_the_beginning_of_a_list_is_not_looked_at_twice() -> None:
 
 
 def test_delays_double_up_to_the_longest_and_are_spread() -> None:
-    tries = ReconnectPolicy(attempts=6, first=1.0, longest=10.0)
+    tries = ReconnectPolicy(attempts=6, initial_delay=1.0, max_delay=10.0)
     assert list(tries.delays(lambda: 1.0)) == [1.0, 2.0, 4.0, 8.0, 10.0, 10.0]
     assert list(tries.delays(lambda: 0.0)) == [0.5, 1.0, 2.0, 4.0, 5.0, 5.0]
 

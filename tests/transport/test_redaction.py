@@ -10,7 +10,7 @@ from jmsclient import Worker
 from jmsclient.errors import JmsClientError
 from jmsclient.history import SqlHistory, open_history
 from jmsclient.transport.redaction import redact
-from jmsclient.transport.registry import parse_places
+from jmsclient.transport.registry import parse_failover_urls
 from jmsclient_amqp.connection.settings import parse_endpoint
 
 SECRETS = ["hush", *(f"hush{mark}hush" for mark in [*"@/?#&;,:=% )[\n", "://", "?x=", "&x="])]
@@ -44,7 +44,7 @@ def output_of(call, *arguments):
 
 
 def describe_broker(url):
-    places = parse_places(url)
+    places = parse_failover_urls(url)
     return str(places), places, [output_of(parse_endpoint, one) for one in places.endpoints if one.scheme.startswith("amqp")]
 
 

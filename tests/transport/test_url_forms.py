@@ -6,7 +6,7 @@ import jmsclient
 from jmsclient.errors import ConfigurationError
 from jmsclient.history.registry import open_history
 from jmsclient.transport.redaction import redact
-from jmsclient.transport.registry import find_backend, parse_places, parse_url
+from jmsclient.transport.registry import find_backend, parse_failover_urls, parse_url
 from jmsclient_amqp.connection.settings import parse_endpoint
 
 KEY = "SharedAccessKeyName=Root;SharedAccessKey=a+b/c="
@@ -33,7 +33,7 @@ def test_accepted_forms(url, expected):
 @pytest.mark.parametrize("query", ["", "?randomize=true"])
 def test_amazon_mq_failover(query):
     url = f"failover:(amqp+ssl://b-1.invalid:5671,amqp+ssl://b-2.invalid:5671){query}"
-    assert sorted(map(str, parse_places(url).endpoints)) == ["amqps://b-1.invalid:5671", "amqps://b-2.invalid:5671"]
+    assert sorted(map(str, parse_failover_urls(url).endpoints)) == ["amqps://b-1.invalid:5671", "amqps://b-2.invalid:5671"]
     assert redact(url) == url
 
 

@@ -16,7 +16,7 @@ from jmsclient.cli.config import masked_url
 from jmsclient.cli.main import main
 from jmsclient.cli.setting_options import flags_source
 from jmsclient.testing import Jms
-from jmsclient.transport.registry import parse_places
+from jmsclient.transport.registry import parse_failover_urls
 from jmsclient.worker.worker import config_of
 from tests.support.docs import ROOT, blocks
 
@@ -118,7 +118,7 @@ def test_a_test_reaches_nothing_that_the_settings_name(monkeypatch: pytest.Monke
 @pytest.mark.parametrize(("url", "password"), [("amqp://ada@h", " p@ss/#"), ("amqp://ada:own@h", "own"), ("amqp://h", None)])
 def test_the_password_is_for_a_user_without_one(monkeypatch: pytest.MonkeyPatch, url: str, password: str | None) -> None:
     arrange(monkeypatch, {"PASSWORD_FILE": "password", "password": " p@ss/#\r\n"})
-    assert parse_places(url).endpoints[0].password == password
+    assert parse_failover_urls(url).endpoints[0].password == password
 
 
 @pytest.mark.rule("OP-4")

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple
 
-from jmsclient.errors import JmsClientError, MessageFormatError, in_words, printable
+from jmsclient.errors import JmsClientError, MessageFormatError, describe_error, printable
 from jmsclient.events import emit
 from jmsclient.transport.contract import Outcome, ReceiverSpec, Verb
 from jmsclient_amqp.codec.content import as_message_id
@@ -54,7 +54,7 @@ class UnreceivableDeliveries:
 
     def add_undecodable(self, number: int, raw: bytes, error: MessageFormatError, *, settled: bool) -> None:
         """Report bytes that are not a message, and set them aside if that is safe."""
-        problem = f"is not valid AMQP ({in_words(error, 200)}); fix its sender and remove it with the broker's tools"
+        problem = f"is not valid AMQP ({describe_error(error, 200)}); fix its sender and remove it with the broker's tools"
         text = self._add(number, raw, problem, settled=settled)
         emit("amqp", "undecodable", text, level=logging.WARNING, destination=self._spec.destination.address)
 

@@ -31,7 +31,7 @@ def probe(connect: Connect, endpoint: Endpoint, request: ProbeRequest) -> ProbeR
         observations: Observations = {}
         findings = []
         for scenario in SCENARIOS:
-            request.tell(next(iter(scenario.questions.values())))
+            request.on_progress(next(iter(scenario.questions.values())))
             observations |= _run_scenario(
                 harness, scenario, {name: observation.value for name, observation in observations.items()}
             )
@@ -41,7 +41,7 @@ def probe(connect: Connect, endpoint: Endpoint, request: ProbeRequest) -> ProbeR
                     question=question,
                     measured=observations[name].value,
                     assumed=harness.assumed(name),
-                    seen=observations[name].text,
+                    observation=observations[name].text,
                 )
                 for name, question in scenario.questions.items()
             ]
@@ -54,7 +54,10 @@ def probe(connect: Connect, endpoint: Endpoint, request: ProbeRequest) -> ProbeR
         with suppress(JmsClientError):
             harness.transport.close(harness.deadline())
     return ProbeReport(
-        peer=harness.transport.peer, findings=tuple(findings), left=tuple(harness.leftovers), document=_document(harness, findings)
+        peer=harness.transport.peer,
+        findings=tuple(findings),
+        leftovers=tuple(harness.leftovers),
+        document=_document(harness, findings),
     )
 
 
@@ -133,5 +136,7 @@ def _run_scenario(harness: ProbeHarness, scenario: Scenario, earlier: dict[str, 
 
 def _document(harness: ProbeHarness, findings: list[Finding]) -> dict[str, Any]:
     measured = {finding.name: finding.measured for finding in findings}
-    relied_on = {finding.name: finding.measured for finding in findings if finding.measured is not None and not finding.careful}
+    relied_on = {
+        finding.name: finding.measured for finding in findings if finding.measured is not None and not finding.is_conservative
+    }
     return build_document(harness.transport.peer, measured, relied_on)

@@ -127,8 +127,8 @@ class ServerConnection:
         finally:
             self._on_closed(self)
             self._closed_signal.wake()
-            self._call_pool.end(CALLS_TIMEOUT)
-            self._send_pool.end(CALLS_TIMEOUT)
+            self._call_pool.shutdown(CALLS_TIMEOUT)
+            self._send_pool.shutdown(CALLS_TIMEOUT)
 
     # -- what a client tells: at once, in order --------------------------------------------------------------------------
 

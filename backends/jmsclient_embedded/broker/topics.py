@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from jmsclient.destination import Topic, is_nameable
+from jmsclient.destination import Topic, is_valid_name
 from jmsclient.errors import IllegalStateError, InvalidDestinationError
 from jmsclient.message import Content
 from jmsclient.selector import Selector, compile_selector
@@ -113,7 +113,7 @@ class Topics:
             if not spec.name or not spec.name.strip():
                 raise InvalidDestinationError(f"{spec.destination.address}: a {spec.kind} subscription needs a name")
             for text in (spec.name, client_id or ""):
-                if not is_nameable(text):
+                if not is_valid_name(text):
                     raise InvalidDestinationError(f"{text!r}: control characters and surrogates are not allowed in names")
             name = f"{spec.kind}{SEPARATOR}{client_id or ''}{SEPARATOR}{spec.name}"
         requested = SubscriptionDefinition(

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from jmsclient.destination import Destination, Queue, Topic, parse_destination
 from jmsclient.errors import ConfigurationError, DestinationPausedError, IllegalStateError, InvalidDestinationError
-from jmsclient.options import DefaultReadAhead, seconds
+from jmsclient.options import DefaultReadAhead, check_seconds
 from jmsclient.selector import Selector, compile_selector
 from jmsclient.transport.administration import (
     Administration,
@@ -21,7 +21,7 @@ from jmsclient.transport.administration import (
     QuotaPolicy,
     checked_ids,
     checked_target,
-    longest_first,
+    oldest_first,
 )
 from jmsclient.transport.contract import Outcome, Verb
 from jmsclient_embedded.broker.catalogue import TEMPORARY_PREFIX
@@ -108,7 +108,7 @@ class EmbeddedAdministration(Administration):
                 for owner in dispatch_queue.queue.owners.values()
                 if owner.held
             ]
-            return longest_first(result)
+            return oldest_first(result)
 
         return self._call(list_holders)
 
@@ -334,7 +334,7 @@ def _checked_outcome(outcome: Outcome) -> Outcome:
     if not isinstance(outcome.verb, Verb):
         raise ConfigurationError(f"verb={outcome.verb!r}: expected a Verb")
     try:
-        seconds("delay", outcome.delay)
+        check_seconds("delay", outcome.delay)
     except ConfigurationError as error:
         raise ConfigurationError(f"outcome={outcome!r}: {error}") from error
     return outcome

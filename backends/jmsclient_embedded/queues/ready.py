@@ -96,7 +96,7 @@ class ReadyMessages:
                 entries: list[QueueEntry] = []
                 for message in new:
                     if isinstance(message, Texts):
-                        entries += map(self._entry, message.take(message.left))
+                        entries += map(self._entry, message.take(message.remaining))
                     else:
                         entries.append(self._entry(message) if isinstance(message, PlainContent) else message)
                 new.clear()
@@ -122,7 +122,7 @@ class ReadyMessages:
                     first = new.popleft()
                     if type(first) is Texts:
                         granted += first.take(max_count - len(granted))
-                        if first.left:
+                        if first.remaining:
                             new.appendleft(first)
                     else:
                         granted.append(first)  # type: ignore[arg-type]  # no texts
@@ -139,7 +139,7 @@ class ReadyMessages:
                 head = new[0] if new else None
                 if type(head) is Texts:
                     new.popleft()
-                    new.extendleft(reversed(head.take(head.left)))
+                    new.extendleft(reversed(head.take(head.remaining)))
                     head = new[0]
                 if requeued and (head is None or requeued[0][0] < head.sequence):
                     entry: ReadyItem = heappop(requeued)[1]
@@ -178,11 +178,11 @@ class ReadyMessages:
         while new and len(granted) < max_count:
             first = new[0]
             if type(first) is Texts:
-                if max_count - len(granted) < MIN_TEXT_BATCH < first.left:
+                if max_count - len(granted) < MIN_TEXT_BATCH < first.remaining:
                     new.extendleft(reversed(first.take(MIN_TEXT_BATCH)))
                     continue
                 granted += first.take(max_count - len(granted))
-                if first.left:
+                if first.remaining:
                     break
             elif type(first) is PlainContent:
                 granted.append(first)
@@ -231,13 +231,15 @@ class ReadyMessages:
 
     def _snapshot_of(self, level: int) -> Iterator[QueueEntry]:
         new = self._new[level]
-        remaining = {message.first: message.left for message in new if type(message) is Texts}
+        remaining = {message.first: message.remaining for message in new if type(message) is Texts}
         waiting = merge(_numbered(list(new), remaining), sorted(self._requeued[level]), key=itemgetter(0))
         index, first = next(((index, message) for index, message in enumerate(new) if type(message) is not QueueEntry), (0, None))
 
         def is_unchanged() -> bool:
             """No bare message leaves, or becomes an entry, before the first of them does."""
-            return index < len(new) and new[index] is first and (type(first) is not Texts or first.left == remaining[first.first])
+            return (
+                index < len(new) and new[index] is first and (type(first) is not Texts or first.remaining == remaining[first.first])
+            )
 
         return self._iter_snapshot(waiting, is_unchanged)
 

@@ -16,9 +16,9 @@ from pathlib import Path
 
 from jmsclient.errors import MessageFormatError, StoreError, StoreFormatError
 from jmsclient.message import Content
-from jmsclient.system.files import make_privately, warn_of_readers
+from jmsclient.system.files import create_privately, warn_if_world_accessible
 from jmsclient.system.migration import may_migrate
-from jmsclient.system.sqlite_files import InPlace, log_of, make_durable, never_close, note_name
+from jmsclient.system.sqlite_files import ReplacementDetector, make_durable, never_close, record_name, wal_path
 from jmsclient_embedded.settings import REDELIVERY_LIMIT
 from jmsclient_embedded.store import rows
 from jmsclient_embedded.store.changes import Changes, Definition
@@ -83,7 +83,7 @@ class Store:
             self._connection = self._open()
             try:
                 identity, self.redelivery_limit = self._connection.execute("SELECT id, redelivery_limit FROM store").fetchone()
-                self._in_place = InPlace() if self.is_snapshot else InPlace(path, log_of(path))
+                self._in_place = ReplacementDetector() if self.is_snapshot else ReplacementDetector(path, wal_path(path))
                 self.journal = DeliveryJournal(path, identity)
                 self._merge_journal()
             except BaseException:
@@ -97,8 +97,8 @@ class Store:
             raise
 
     def _open(self) -> sqlite3.Connection:
-        make_privately(self.path)
-        warn_of_readers(self.path, "embedded", "store")
+        create_privately(self.path)
+        warn_if_world_accessible(self.path, "embedded", "store")
         connection = sqlite3.connect(self.path, isolation_level=None, check_same_thread=False, timeout=LOCK_TIMEOUT)
         try:
             hold(connection, self.path)
@@ -121,7 +121,7 @@ class Store:
                     connection = sqlite3.connect("", isolation_level=None, check_same_thread=False)
                     original.backup(connection)
             else:
-                note_name(connection, self.path)
+                record_name(connection, self.path)
             if version < 3:  # 1 and 2 have the same tables, what is new in them is added in one transaction
                 connection.executescript(_FROM_BEFORE_3)
             if version < 4:

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from functools import lru_cache
 from typing import Any
 
-from jmsclient.errors import ConfigurationError, HistorySetupError, HistoryUnavailableError, IllegalStateError, in_words
+from jmsclient.errors import ConfigurationError, HistorySetupError, HistoryUnavailableError, IllegalStateError, describe_error
 from jmsclient.history.failures import DatabaseDisconnectedError, causes, driver_error, history_error, is_write_outage, sqlstate
 
 DRIVERS = {"sqlite3": "sqlite", "psycopg": "postgresql", "psycopg2": "postgresql"}
@@ -188,7 +188,7 @@ def handler_errors(connection: Any) -> Iterator[None]:
     except Exception as error:
         driver_errors = [cause for cause in causes(error) if isinstance(cause, errors_of(raw)[0])]
         reported = driver_errors[-1] if driver_errors else error
-        text = f"the history's database: {type(reported).__name__}: {in_words(reported)}"
+        text = f"the history's database: {type(reported).__name__}: {describe_error(reported)}"
         if is_lost(raw, connection):
             raise DatabaseDisconnectedError(text) from error
         if any(map(is_write_outage, driver_errors)):

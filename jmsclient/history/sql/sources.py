@@ -106,7 +106,7 @@ class SqlSource(ABC):
 
     def close(self) -> None:
         """Let go of what waits for the next transaction."""
-        self._connectors.end(TICK)
+        self._connectors.shutdown(TICK)
 
     def _connect(self, *, for_handler: bool) -> Any:
         """Return a connection. If the server has no more, wait for one within the time limit.

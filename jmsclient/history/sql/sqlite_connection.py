@@ -22,9 +22,9 @@ from jmsclient.history.entries import Claim
 from jmsclient.history.failures import history_error
 from jmsclient.history.sql.sqlite_file import KIND, connect, emulate_current_format, fork_locks, prepare, shared_memory_of
 from jmsclient.system.boot_clock import BootClock
-from jmsclient.system.files import make_privately, warn_of_readers
+from jmsclient.system.files import create_privately, warn_if_world_accessible
 from jmsclient.system.migration import may_migrate
-from jmsclient.system.sqlite_files import InPlace, log_of
+from jmsclient.system.sqlite_files import ReplacementDetector, wal_path
 
 _LOSS = "SELECT max(at) FROM losses"
 
@@ -43,20 +43,20 @@ class SqliteConnection:
         self._closed = False
         KIND.check_file(path)
         try:
-            make_privately(path)
+            create_privately(path)
             self._open()
         except (sqlite3.Error, OSError) as error:
             raise KIND.open_error(path, error) from error
         fork_locks.add(path)
 
     def _open(self) -> None:
-        warn_of_readers(self.path, "history", "history")
+        warn_if_world_accessible(self.path, "history", "history")
         self._connection: sqlite3.Connection | None = None
         connection = connect(self.path, self._timeout)
         try:
             self._offset = prepare(connection, self.path, self._clock, migrate=self.migrates)
             self._lost_at = self._read_loss(self._in_current_format(connection))
-            self._in_place = InPlace(self.path, log_of(self.path), shared_memory_of(self.path))
+            self._in_place = ReplacementDetector(self.path, wal_path(self.path), shared_memory_of(self.path))
         except BaseException:
             connection.close()
             raise

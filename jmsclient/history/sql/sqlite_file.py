@@ -17,7 +17,7 @@ from jmsclient.history.sql import notices
 from jmsclient.system.boot_clock import BootClock
 from jmsclient.system.fork import after_fork
 from jmsclient.system.locks import lock_range_shared
-from jmsclient.system.sqlite_files import DatabaseKind, make_durable, note_name
+from jmsclient.system.sqlite_files import DatabaseKind, make_durable, record_name
 
 APPLICATION_ID = 0x4A4D5348  # "JMSH"
 FORMAT = 2
@@ -132,7 +132,7 @@ def prepare(connection: sqlite3.Connection, path: Path, clock: BootClock, *, mig
         if connection.in_transaction:
             connection.execute("ROLLBACK")
     if migrate:
-        note_name(connection, path)
+        record_name(connection, path)
     _enable_wal(connection)
     return offset
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from jmsclient.history.sql.drivers import run
 from jmsclient.history.sql.sqlite_file import fork_locks
-from jmsclient.system.sqlite_files import InPlace, never_close
+from jmsclient.system.sqlite_files import ReplacementDetector, never_close
 
 _SYNCHRONOUS_NORMAL = 1
 
@@ -22,7 +22,7 @@ class _PooledConnection:
     def __init__(self, connection: sqlite3.Connection, path: Path, wait: float | None) -> None:
         self.connection = connection
         self.in_use = True
-        self._in_place = InPlace(path)
+        self._in_place = ReplacementDetector(path)
         self._process = os.getpid()
         [(self._timeout,)] = run(connection, "PRAGMA busy_timeout").rows
         self._set_timeout(wait)  # the next two queries may wait for a lock

@@ -32,16 +32,16 @@ from jmsclient.jms.sending.replies import CHECK_INTERVAL, ReplyQueue, no_reply
 from jmsclient.jms.sending.session_pool import SessionPool
 from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.message import Message
-from jmsclient.options import AcknowledgeMode, ConnectionOptions, seconds
+from jmsclient.options import AcknowledgeMode, ConnectionOptions, check_seconds
 from jmsclient.prefetch.buffer import BufferCounters
 from jmsclient.settings import read_settings
 from jmsclient.system.exit_hooks import at_exit
-from jmsclient.system.fork import after_fork, contained
+from jmsclient.system.fork import after_fork, call_contained
 from jmsclient.transport.administration import Administration
 from jmsclient.transport.contract import Transport
 from jmsclient.transport.failover import FailoverUrls
-from jmsclient.transport.reconnect.transport import open_link
-from jmsclient.transport.registry import parse_places
+from jmsclient.transport.reconnect.transport import open_transport
+from jmsclient.transport.registry import parse_failover_urls
 
 EXIT_TIMEOUT = 2.0
 """Seconds that closing one connection may take when the process exits."""
@@ -82,10 +82,10 @@ def open_connection(
     options: ConnectionOptions | None,
 ) -> ConnectionCore:
     """Validate the arguments of `jmsclient.connect`, and connect."""
-    seconds("request_timeout", request_timeout, least=0.001)
+    check_seconds("request_timeout", request_timeout, minimum=0.001)
     if client_id is not None and not (isinstance(client_id, str) and client_id.strip()):
         raise ConfigurationError(f"client_id={client_id!r}: expected a non-empty string, or None")
-    urls = parse_places(url or default_url(), username=username, password=password, client_id=client_id)
+    urls = parse_failover_urls(url or default_url(), username=username, password=password, client_id=client_id)
     connection = ConnectionCore.open(urls, start=start, request_timeout=request_timeout, options=options or ConnectionOptions())
     connection.is_fallback = not (url or read_settings()["url"])
     return connection
@@ -130,7 +130,7 @@ class ConnectionCore(Context):
         listener = _LossListener(connection)
         try:
             connection.transport = connection.background.call_shielded(
-                lambda: open_link(urls, listener, deadline=connection._request_deadline(), timeout=request_timeout)
+                lambda: open_transport(urls, listener, deadline=connection._request_deadline(), timeout=request_timeout)
             )
         except BaseException:
             connection.background.stop()
@@ -234,7 +234,7 @@ class ConnectionCore(Context):
 
     def request(self, destination: str | Destination, body: object, timeout: float, arguments: RequestArguments) -> Message:
         """Send on a pooled session, and block until the reply arrives."""
-        seconds("timeout", timeout, least=0.001)
+        check_seconds("timeout", timeout, minimum=0.001)
         target, deadline = parse_destination(destination), SYSTEM_CLOCK.monotonic() + timeout
         self.check_open()
         self.transport.ready(self.clock.deadline(timeout))
@@ -354,7 +354,7 @@ class ConnectionCore(Context):
     def _call_exception_listener(self) -> None:
         listener = self.exception_listener
         if listener is not None and self.failure is not None:
-            contained(listener, self.failure)
+            call_contained(listener, self.failure)
 
     def after_fork(self) -> None:
         """Mark the connection as unusable in a forked child, which has neither its threads nor its transport."""

@@ -16,7 +16,7 @@ from jmsclient.jms.core.context import Context
 from jmsclient.jms.core.session_guard import SessionGuard
 from jmsclient.jms.receiving.acknowledgement import UnacknowledgedMessages, checked_mode
 from jmsclient.jms.receiving.redelivery_timer import HeldBack
-from jmsclient.options import AcknowledgeMode, seconds
+from jmsclient.options import AcknowledgeMode, check_seconds
 from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import Receiver
 
@@ -72,7 +72,7 @@ class SessionResources:
 
     @redelivery_delay.setter
     def redelivery_delay(self, value: float) -> None:
-        seconds("redelivery_delay", value)
+        check_seconds("redelivery_delay", value)
         if value and self.transacted and not self.context.capabilities.delayed_release:
             raise UnsupportedFeatureError(
                 f"redelivery_delay={value!r}: this broker redelivers immediately after a TRANSACTED session rolls back; "

@@ -19,7 +19,7 @@ from jmsclient.jms.receiving.buffer_sweeper import BufferSweeper
 from jmsclient.jms.receiving.consumer_core import ConsumerCore
 from jmsclient.jms.receiving.consumer_feed import ConsumerFeed
 from jmsclient.jms.receiving.consumer_reader import BlockingReader, ConsumerReader
-from jmsclient.options import AcknowledgeMode, ConsumerOptions, DefaultReadAhead, count
+from jmsclient.options import AcknowledgeMode, ConsumerOptions, DefaultReadAhead, check_count
 from jmsclient.prefetch.intake import Intake
 from jmsclient.prefetch.losses import loss_emitter
 from jmsclient.selector import compile_selector
@@ -96,7 +96,7 @@ def checked_client_id(name: str, client_id: str | None) -> None:
 
 def checked_owner(session: SessionCore, destination: Destination) -> Destination:
     """Only the connection that made a temporary destination may consume from it (JM 6.2.2). Raises InvalidDestinationError."""
-    if isinstance(destination, TemporaryQueue | TemporaryTopic) and not destination.made_by(session.context):
+    if isinstance(destination, TemporaryQueue | TemporaryTopic) and not destination.is_owned_by(session.context):
         raise InvalidDestinationError(
             f"{destination.address}: this temporary destination belongs to another connection, or to a closed one"
         )
@@ -128,7 +128,7 @@ def checked_default_outcome(default_outcome: str | None, at_most_once: bool) -> 
 
 def checked_prefetch(prefetch: int | None) -> int | None:
     """Raises ConfigurationError for what is no window."""
-    count("prefetch", prefetch, none=True)
+    check_count("prefetch", prefetch, allow_none=True)
     return prefetch
 
 

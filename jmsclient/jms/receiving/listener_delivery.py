@@ -9,14 +9,14 @@ import logging
 from collections.abc import Callable
 from functools import partial
 
-from jmsclient.errors import in_words
+from jmsclient.errors import describe_error
 from jmsclient.events import emit
 from jmsclient.instrumentation import instruments
 from jmsclient.jms.receiving.consumer_feed import ConsumerFeed
 from jmsclient.jms.receiving.failure_tracker import FailureTracker
 from jmsclient.jms.receiving.listener_redelivery import ListenerRedelivery
 from jmsclient.message import Message
-from jmsclient.system.fork import end_child, forks
+from jmsclient.system.fork import exit_child, forks
 from jmsclient.transport.contract import ACCEPT, Arrival
 
 MessageListener = Callable[[Message], object]
@@ -74,10 +74,10 @@ class ListenerDelivery:
         try:
             listener(message)
             if forks.number != forks_before:
-                end_child()
+                exit_child()
         except BaseException as error:  # noqa: BLE001  the dispatcher thread has no caller to handle it
             if forks.number != forks_before:
-                end_child(error)
+                exit_child(error)
             self._failed(arrival, error)
         else:
             if self._failures.ongoing_errors:
@@ -126,7 +126,8 @@ class ListenerDelivery:
         emit(
             "consumer",
             "listener_failed",
-            f"the listener of {feed.destination.address} raised {type(error).__name__}: {in_words(error)}; the message {outcome}",
+            f"the listener of {feed.destination.address} raised {type(error).__name__}: {describe_error(error)}; "
+            f"the message {outcome}",
             level=logging.ERROR if failure.is_new else logging.DEBUG,
             traceback_of=error if failure.with_traceback else None,
             exception=error if failure.is_new else None,

@@ -27,7 +27,7 @@ from jmsclient.message import (
 from jmsclient.message.content import metadata_size
 from jmsclient.message.copy_rules import ORIGINAL_ID
 from jmsclient.message.wire import WireDetails
-from jmsclient.options import seconds
+from jmsclient.options import check_seconds
 
 _TEXT, _BYTES = MessageKind.TEXT, MessageKind.BYTES
 _ONLY_TEXT = {str}
@@ -71,8 +71,8 @@ class SendOptions:
         time_to_live: float | None = None,
         delivery_delay: float = 0.0,
     ) -> None:
-        seconds("time_to_live", time_to_live, none=True)
-        seconds("delivery_delay", delivery_delay)
+        check_seconds("time_to_live", time_to_live, allow_none=True)
+        check_seconds("delivery_delay", delivery_delay)
         flag = destination.persistence
         self.destination = destination
         self.address = destination.address

@@ -21,7 +21,7 @@ from jmsclient.jms.sending.outgoing import SendOptions, batch, contents, overrid
 from jmsclient.jms.sending.pipelined_send import PipelinedSend, ids_of
 from jmsclient.message import DEFAULT_PRIORITY, Message, MessageKind, PlainContent, PropertyValue, checked_properties
 from jmsclient.message.content import metadata_size
-from jmsclient.options import seconds
+from jmsclient.options import check_seconds
 from jmsclient.transport.contract import Begun, Receipt, Sender
 
 SEND_BATCH_SIZE = 256
@@ -59,7 +59,7 @@ class ProducerCore:
         self._ids = context.message_ids
         self._senders: dict[str, Sender] = {}
         self.destination = None if destination is None else self._settings.resolve(parse_destination(destination))
-        seconds("send_timeout", send_timeout, none=True)
+        check_seconds("send_timeout", send_timeout, allow_none=True)
         self.send_timeout = context.default_send_timeout if send_timeout is None else send_timeout
         self.persistent = persistent
         self.defaults = SendOptions(

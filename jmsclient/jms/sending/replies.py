@@ -27,7 +27,7 @@ from jmsclient.jms.receiving.consumer_factory import consumer_spec, open_consume
 from jmsclient.jms.sending.producer_pool import RequestArguments, SendArguments
 from jmsclient.message import Message, PropertyValue
 from jmsclient.message.conversion import Int
-from jmsclient.options import AcknowledgeMode, choice
+from jmsclient.options import AcknowledgeMode, check_choice
 from jmsclient.transport.addresses import plain_destination
 from jmsclient.transport.capabilities import ReplyRule
 from jmsclient.transport.origin import original_id
@@ -47,7 +47,7 @@ def prepare_reply(request: Message, body: object, overrides: SendArguments, rule
         ConfigurationError: The rule is unknown.
         InvalidDestinationError: The request names no destination that a reply may go to.
     """
-    choice("rule", rule, get_args(ReplyRule))
+    check_choice("rule", rule, get_args(ReplyRule))
     address = request.content.header("reply_to")
     if address is None:
         raise InvalidDestinationError(

@@ -216,7 +216,7 @@ class ConsoleActions:
         """A handler may have run a message before this is said, so the event has the time at which the act began."""
         event = _DEAD_LETTER_EVENTS[action]
         emit_messages(
-            "console", event, f"{RESULT_TEXTS[action]} by {by}", ids, level=logging.INFO, gone=False, by=by, begun=started
+            "console", event, f"{RESULT_TEXTS[action]} by {by}", ids, level=logging.INFO, is_final=False, by=by, begun=started
         )
         step = TraceStep(time=started, source="console", event=event, details={"by": by})
         self._steps.extend((id_, step) for id_ in ids)

@@ -6,7 +6,7 @@ import logging
 import re
 
 from jmsclient.clock import Clock
-from jmsclient.errors import LONGEST_TEXT, ConnectionLostError, RequestTimeoutError, printable
+from jmsclient.errors import MAX_TEXT_LENGTH, ConnectionLostError, RequestTimeoutError, printable
 from jmsclient.events import emit
 
 QUIET_PERIOD = 10.0
@@ -28,7 +28,7 @@ class ConnectFailures:
         """Record a failed attempt to connect to `broker`."""
         if isinstance(error, ConnectionLostError | RequestTimeoutError) and self._clock.monotonic() - self._started < QUIET_PERIOD:
             return
-        text = self._latest[broker] = printable(str(error) or type(error).__name__, LONGEST_TEXT)
+        text = self._latest[broker] = printable(str(error) or type(error).__name__, MAX_TEXT_LENGTH)
         self.reason = "; ".join(dict.fromkeys(self._latest.values()))
         key = broker, re.sub(r"[\da-f]*\d[\da-f]*", "", text)  # ports, durations and ids differ between attempts
         if key not in self._logged and len(self._logged) < MAX_LOGGED:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from jmsclient.transport.reconnect.session import ReconnectingSession
 
 
-class LastingSink(Sink, Protocol):
+class RenewableSink(Sink, Protocol):
     """A sink that goes on when its receiver is opened again. Others hear `closed` when the link is lost."""
 
     ended: bool
@@ -32,7 +32,7 @@ class LastingSink(Sink, Protocol):
         thread. Returns quickly. Never raises. Saying it twice does no harm."""
 
 
-class Inflow:
+class GenerationSink:
     """The sink of one generation. What is delivered goes straight to the sink behind."""
 
     def __init__(self, receiver: ReconnectingReceiver, sink: Sink) -> None:
@@ -56,7 +56,7 @@ class ReconnectingReceiver(Receiver):
         self.sink = sink
         self.inner: Receiver | None = None
         """Read without, written under the link's lock; so is `inflow`."""
-        self.inflow: Inflow | None = None
+        self.inflow: GenerationSink | None = None
         self.pauses = session.link.pauses()
         """The pauses before the tries to open the receiver again, where the peer has closed it and the link lives."""
         self._session = session
@@ -75,15 +75,15 @@ class ReconnectingReceiver(Receiver):
         """Whether the sink can go on when its receiver is opened again."""
         return hasattr(self.sink, "renewed")
 
-    def open(self, session: TransportSession, deadline: float | None) -> tuple[Receiver, Inflow]:
+    def open(self, session: TransportSession, deadline: float | None) -> tuple[Receiver, GenerationSink]:
         """Open a receiver in that session of the backend's; what it delivers goes to the same sink."""
-        inflow = Inflow(self, self.sink)
+        inflow = GenerationSink(self, self.sink)
         inner = session.open_receiver(self.spec, inflow, deadline)
         if inner.resume_state is not None:
             self.spec = replace(self.spec, resume=inner.resume_state)
         return inner, inflow
 
-    def enter(self, inner: Receiver, inflow: Inflow) -> None:
+    def enter(self, inner: Receiver, inflow: GenerationSink) -> None:
         """Have this receiver stand for `inner` from now on; under the lock."""
         self.inner, self.inflow = inner, inflow
         self.pauses.opened(self._session.link.clock.monotonic())
@@ -96,7 +96,7 @@ class ReconnectingReceiver(Receiver):
     def tell(self, error: Exception | None) -> None:
         """Tell the sink that its receiver is another one now; `error` where there is none."""
         if self.lasting:
-            cast("LastingSink", self.sink).renewed()
+            cast("RenewableSink", self.sink).renewed()
         elif error is not None:
             self.sink.closed(error)
 
@@ -119,7 +119,7 @@ class ReconnectingReceiver(Receiver):
         if inflow is not None and inflow.over:
             self.closed_by_peer(inflow)
 
-    def closed_by_peer(self, inflow: Inflow) -> None:
+    def closed_by_peer(self, inflow: GenerationSink) -> None:
         """The peer has closed the receiver: it is opened again, unless the peer's error says that it must not be. What an earlier
         receiver hears is ignored."""
         error, link = inflow.error, self._session.link
@@ -136,7 +136,7 @@ class ReconnectingReceiver(Receiver):
         else:
             self._end(error)
 
-    def lacking(self) -> bool:
+    def is_missing(self) -> bool:
         """Whether the receiver's session has a link, and the receiver is not open there."""
         return self.inner is None and self._session.inner is not None and self in self._session.receivers
 
@@ -147,14 +147,14 @@ class ReconnectingReceiver(Receiver):
         if on is None:
             return
         try:
-            with session.link.openings.turn(deadline):
+            with session.link.opening_gate.enter(deadline):
                 inner, inflow = self.open(on, deadline)
         except ConnectionLostError as error:
             if not session.changes(on, deadline):
                 session.link.distrust(session, on, error)
             raise
         with session.link.lock:
-            wanted = self.lacking() and session.inner is on
+            wanted = self.is_missing() and session.inner is on
             if wanted:
                 self.enter(inner, inflow)
         if wanted:

@@ -19,7 +19,7 @@ from jmsclient.transport.contract import Begun, Receipt, Sender, TransportSessio
 if TYPE_CHECKING:
     from jmsclient.transport.reconnect.session import ReconnectingSession
 
-Made = tuple[TransportSession, Sender]
+OpenedSender = tuple[TransportSession, Sender]
 """A sender of one link, and its session there."""
 
 
@@ -29,10 +29,10 @@ class ReconnectingSender(Sender):
     def __init__(self, session: ReconnectingSession, destination: Destination) -> None:
         self._session = session
         self._destination = destination
-        self._made: Made | None = None
+        self._made: OpenedSender | None = None
         self._begun: weakref.ref[ReconnectingBegun] | None = None
 
-    def open(self, deadline: float | None) -> Made:
+    def open(self, deadline: float | None) -> OpenedSender:
         """The one of the present link. Raises as `TransportSession.open_sender`."""
         made = self._session.opened(lambda inner: (inner, inner.open_sender(self._destination, deadline)), deadline)
         self._made = made
@@ -100,14 +100,14 @@ class ReconnectingSender(Sender):
                     raise self._undone(error) from error
                 raise
 
-    def _lost(self, made: Made, deadline: float | None) -> WaitSteps[bool]:
+    def _lost(self, made: OpenedSender, deadline: float | None) -> WaitSteps[bool]:
         """Whether the link of that one is lost, once whoever lost it has told."""
         return (yield from as_steps(self._session.changes, made[0], deadline))
 
     def _undone(self, error: Exception) -> TransactionRolledBackError:
         return TransactionRolledBackError(f"{self._destination.address}: {error}; the transaction was lost with its connection")
 
-    def _reopened(self, messages: Sequence[PlainContent], deadline: float | None) -> WaitSteps[Made]:
+    def _reopened(self, messages: Sequence[PlainContent], deadline: float | None) -> WaitSteps[OpenedSender]:
         try:
             yield from as_steps(self._session.awaited, deadline)  # a loop leaves the opening to a thread, but not the outage
             return (yield from as_steps(self.open, deadline))
@@ -130,7 +130,7 @@ class ReconnectingSender(Sender):
 class ReconnectingBegun(Begun):
     """A send in progress. If the connection was lost before the write, waiting sends it on the next connection."""
 
-    def __init__(self, sender: ReconnectingSender, messages: Sequence[PlainContent], made: Made, inner: Begun) -> None:
+    def __init__(self, sender: ReconnectingSender, messages: Sequence[PlainContent], made: OpenedSender, inner: Begun) -> None:
         self.made = made
         self.inner = inner
         self.ids = inner.ids

@@ -22,17 +22,17 @@ from jmsclient.errors import (
     UnsupportedFeatureError,
 )
 from jmsclient.transport.contract import Arrival, Receiver, ReceiverSpec, Sender, Sink, Transport, TransportSession
-from jmsclient.transport.openings import QueueUnavailableError, ended_link
-from jmsclient.transport.reconnect.receiver import Inflow, ReconnectingReceiver
+from jmsclient.transport.openings import QueueUnavailableError, caused_disconnect
+from jmsclient.transport.reconnect.receiver import GenerationSink, ReconnectingReceiver
 from jmsclient.transport.reconnect.sender import ReconnectingSender
 
 if TYPE_CHECKING:
     from jmsclient.transport.reconnect.transport import ReconnectingTransport
 
 T = TypeVar("T")
-NOTICE = 2.0
+LOSS_REPORT_TIMEOUT = 2.0
 """Seconds within which a transport that is lost has told its listener."""
-REFUSALS = (ConfigurationError, UnsupportedFeatureError)
+PERMANENT_ERRORS = (ConfigurationError, UnsupportedFeatureError)
 """What asking again does not change."""
 
 
@@ -41,14 +41,14 @@ def earlier(one: float | None, other: float | None) -> float | None:
     return one if other is None else other if one is None else min(one, other)
 
 
-class Reopened:
+class ReopenedSession:
     """A session of a new transport, before it is the present one."""
 
     def __init__(self, session: ReconnectingSession, inner: TransportSession | None, refused: JmsClientError | None) -> None:
         self._session = session
         self._inner = inner
         self._refused = refused
-        self._opened: dict[ReconnectingReceiver, tuple[Receiver, Inflow]] = {}
+        self._opened: dict[ReconnectingReceiver, tuple[Receiver, GenerationSink]] = {}
         self.refused: dict[ReconnectingReceiver, JmsClientError] = {}
         """Receivers that the provider does not open any more, and why."""
         self.later: dict[ReconnectingReceiver, JmsClientError] = {}
@@ -68,10 +68,10 @@ class Reopened:
             except (ConnectionLostError, RequestTimeoutError):
                 raise
             except JmsClientError as error:
-                if ended_link(error):  # the next try is made without it
+                if caused_disconnect(error):  # the next try is made without it
                     receiver.refused(error)
                     raise ConnectionLostError(str(error.__cause__)) from error
-                if isinstance(error, REFUSALS):
+                if isinstance(error, PERMANENT_ERRORS):
                     self.refused[receiver] = error
                 else:  # such as that somebody else has its subscription: no reason to keep others waiting
                     self.later[receiver] = error
@@ -125,15 +125,15 @@ class ReconnectingSession(TransportSession):
         self.receivers = tuple(receiver for receiver in receivers if receiver.lasting)
         return receivers
 
-    def reopen(self, transport: Transport, step_deadline: Callable[[], float | None]) -> Reopened:
+    def reopen(self, transport: Transport, step_deadline: Callable[[], float | None]) -> ReopenedSession:
         """Open this session and its receivers on a new transport. Raises what the backend raises, but for refusals: those are
         raised to whoever uses the session next."""
         try:
             inner = transport.open_session(transacted=self.transacted, deadline=step_deadline())
         except UnsupportedFeatureError as error:
-            reopened = Reopened(self, None, error)
+            reopened = ReopenedSession(self, None, error)
         else:
-            reopened = Reopened(self, inner, None)
+            reopened = ReopenedSession(self, inner, None)
         reopened.open(step_deadline)
         return reopened
 
@@ -176,7 +176,7 @@ class ReconnectingSession(TransportSession):
         while True:
             inner = self.awaited(deadline)
             try:
-                with self.link.openings.turn(deadline):
+                with self.link.opening_gate.enter(deadline):
                     if self.inner is inner:  # while it waited for its turn, the link may have been lost
                         return call(inner)
             except ConnectionLostError as error:

@@ -23,11 +23,17 @@ from jmsclient.transport.administration import Administration
 from jmsclient.transport.contract import Endpoint, Transport, TransportListener, TransportSession
 from jmsclient.transport.credentials import with_current_password
 from jmsclient.transport.failover import Backoff, FailoverUrls, ReconnectPolicy
-from jmsclient.transport.openings import Openings, ended_link
+from jmsclient.transport.openings import OpeningGate, caused_disconnect
 from jmsclient.transport.reconnect.endpoints import EndpointOrder
 from jmsclient.transport.reconnect.failures import ConnectFailures
 from jmsclient.transport.reconnect.receiver import ReconnectingReceiver
-from jmsclient.transport.reconnect.session import NOTICE, REFUSALS, ReconnectingSession, Reopened, earlier
+from jmsclient.transport.reconnect.session import (
+    LOSS_REPORT_TIMEOUT,
+    PERMANENT_ERRORS,
+    ReconnectingSession,
+    ReopenedSession,
+    earlier,
+)
 from jmsclient.transport.registry import find_backend
 
 STEP_TIMEOUT = 2.0
@@ -38,15 +44,17 @@ JOIN_TIMEOUT = 1.0
 """Seconds that a close waits for a try that is under way; what it still reaches, it closes by itself."""
 
 
-def open_link(places: FailoverUrls, listener: TransportListener, *, deadline: float | None, timeout: float | None) -> Transport:
+def open_transport(
+    places: FailoverUrls, listener: TransportListener, *, deadline: float | None, timeout: float | None
+) -> Transport:
     """Reach one of the places, each tried once, in order. A connection that is not tried again is the backend's own transport.
 
     `timeout` in seconds bounds each later try. Raises what `Backend.connect` does, of the last place that was tried; what is
     wrong with the configuration of one keeps no other from being tried."""
-    if places.tries is None:
+    if places.policy is None:
         endpoint = with_current_password(places.endpoints[0], deadline)
         return find_backend(endpoint.scheme).connect(endpoint, listener, deadline=deadline)
-    link = ReconnectingTransport(places, places.tries, listener, timeout)
+    link = ReconnectingTransport(places, places.policy, listener, timeout)
     link.open(deadline)
     return link
 
@@ -79,7 +87,7 @@ class ReconnectingTransport(Transport):
         self.over: JmsClientError | None = None
         """Why there will be no other transport: closed, or given up."""
         self.present: Transport | None = None
-        self.openings = Openings(self.wait, self.changed)
+        self.opening_gate = OpeningGate(self.wait, self.changed)
         self._pauses = self.pauses(tries)
         self._flapping = False
         """The link was back and did not last; the log says so once."""
@@ -102,7 +110,7 @@ class ReconnectingTransport(Transport):
     # -- the first time ---------------------------------------------------------------------------------------------
 
     def open(self, deadline: float | None) -> None:
-        """Reach one of the places; once. Raises as `open_link`."""
+        """Reach one of the places; once. Raises as `open_transport`."""
         endpoints = self._places.endpoints
         for left in range(len(endpoints), 0, -1):
             try:
@@ -236,22 +244,22 @@ class ReconnectingTransport(Transport):
     def _repair(self, receiver: ReconnectingReceiver, error: Exception | None) -> None:
         last = error or ConnectionLostError("closed by the broker")
         for _ in range(self._tries.attempts):
-            self.wait(lambda: not receiver.lacking(), self.clock.deadline(receiver.pauses.next()))
-            if not receiver.lacking():
+            self.wait(lambda: not receiver.is_missing(), self.clock.deadline(receiver.pauses.next()))
+            if not receiver.is_missing():
                 return  # closed; or the link is lost, and with it all is opened again
             try:
                 receiver.reopen(self.clock.deadline(self._timeout))
             except Exception as failure:  # noqa: BLE001  as in `_reconnect`
                 last = failure
-                if ended_link(failure):
+                if caused_disconnect(failure):
                     receiver.refused(failure)
                     return
-                if isinstance(failure, REFUSALS):
+                if isinstance(failure, PERMANENT_ERRORS):
                     break
             else:
-                if not receiver.lacking():
+                if not receiver.is_missing():
                     return
-        if receiver.lacking():
+        if receiver.is_missing():
             receiver.refused(last)
 
     def distrust(self, session: ReconnectingSession, inner: TransportSession, error: Exception) -> None:
@@ -287,7 +295,7 @@ class ReconnectingTransport(Transport):
             reopened = [session.reopen(transport, step_deadline) for session in self._sessions.copy()]
             gone = self._install(transport, heard, reopened)
         except BaseException:
-            self._discard(transport.close, NOTICE if step_timeout is None else ABANDON_TIMEOUT)
+            self._discard(transport.close, LOSS_REPORT_TIMEOUT if step_timeout is None else ABANDON_TIMEOUT)
             raise
         for one in reopened:
             for receiver in one.receivers:
@@ -301,7 +309,9 @@ class ReconnectingTransport(Transport):
             self._discard(close)
         self.changed()
 
-    def _install(self, transport: Transport, heard: _Listener, reopened: list[Reopened]) -> list[Callable[[float | None], Any]]:
+    def _install(
+        self, transport: Transport, heard: _Listener, reopened: list[ReopenedSession]
+    ) -> list[Callable[[float | None], Any]]:
         """Make this transport the present one. Returns the closes of what was closed here while it was opened there."""
         now = self.clock.monotonic()
         with self.lock:
@@ -314,13 +324,13 @@ class ReconnectingTransport(Transport):
             self.present, self._heard, self._thread = transport, heard, None
             self.peer, self.capabilities, self.in_process = transport.peer, transport.capabilities, transport.in_process
             self.error_destination = transport.error_destination
-            gone = list(chain.from_iterable(map(Reopened.install, reopened)))
+            gone = list(chain.from_iterable(map(ReopenedSession.install, reopened)))
         if again and not self._flapping:
             product = f"{self.peer.product} {self.peer.version}"
             emit("connection", "link_back", f"reconnected to {self._places}: {product}", level=logging.WARNING)
         return gone
 
-    def _discard(self, close: Callable[[float | None], Any], timeout: float = NOTICE) -> None:
+    def _discard(self, close: Callable[[float | None], Any], timeout: float = LOSS_REPORT_TIMEOUT) -> None:
         try:
             close(self.clock.deadline(timeout))
         except Exception as error:  # noqa: BLE001  nobody needs it
@@ -333,7 +343,7 @@ class ReconnectingTransport(Transport):
         while True:
             transport = self._awaited(deadline)
             try:
-                with self.openings.turn(deadline):
+                with self.opening_gate.enter(deadline):
                     inner = transport.open_session(transacted=transacted, deadline=deadline)
             except ConnectionLostError:
                 if not self.wait(lambda held=transport: self.present is not held, self.noticed(deadline)):  # type: ignore[misc]
@@ -357,7 +367,7 @@ class ReconnectingTransport(Transport):
 
     def noticed(self, deadline: float | None) -> float | None:
         """Until when a transport that is lost will have told its listener so."""
-        return earlier(deadline, self.clock.deadline(NOTICE))
+        return earlier(deadline, self.clock.deadline(LOSS_REPORT_TIMEOUT))
 
     def session_closed(self, session: ReconnectingSession) -> None:
         """Forget a session that has closed; under the lock."""
@@ -370,17 +380,17 @@ class ReconnectingTransport(Transport):
     def reconnect_failure(self) -> str | None:
         return self._failures.reason if self.present is None else None
 
-    def lacking_receivers(self) -> list[str]:
+    def missing_receivers(self) -> list[str]:
         with self.lock:
             return self._lacking()
 
     def _lacking(self) -> list[str]:
         receivers = [receiver for session in self._sessions for receiver in session.receivers]
-        return [receiver.spec.destination.address for receiver in receivers if receiver.lacking()]
+        return [receiver.spec.destination.address for receiver in receivers if receiver.is_missing()]
 
     def check_queue(self, destination: Destination, messages: Sequence[Content], deadline: float | None) -> Destination:
         transport = self._awaited(deadline)
-        with self.openings.turn(deadline):
+        with self.opening_gate.enter(deadline):
             return transport.check_queue(destination, messages, deadline)
 
     def unreceivable_messages(self) -> list[str]:

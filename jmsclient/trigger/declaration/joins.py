@@ -18,8 +18,8 @@ from jmsclient.errors import ConfigurationError
 from jmsclient.history.entries import Entry, split_frames
 from jmsclient.message import Body, Content, Message, MessageKind, PropertyValue
 from jmsclient.message.envelope import EnvelopeContent, decode, encode
-from jmsclient.options import choice, seconds
-from jmsclient.system.fork import contained
+from jmsclient.options import check_choice, check_seconds
+from jmsclient.system.fork import call_contained
 
 SET_SOURCE = "activation"
 """Where the id of a set comes from."""
@@ -37,8 +37,8 @@ class JoinSpec:
     expires: float
 
     def __post_init__(self) -> None:
-        choice("kind", self.kind, ("and", "or", "xor"))
-        seconds("expires", self.expires, least=0.001)
+        check_choice("kind", self.kind, ("and", "or", "xor"))
+        check_seconds("expires", self.expires, minimum=0.001)
         if len(self.destinations) < 2 or len({destination.address for destination in self.destinations}) < len(self.destinations):
             raise ConfigurationError("destinations: a join needs two or more, without duplicates")
         if not callable(self.activation) and not (isinstance(self.activation, str) and self.activation):
@@ -51,7 +51,7 @@ class JoinSpec:
 
     def activation_of(self, message: Message) -> str | None:
         """The activation id; None for none. Raises what the application's function raises."""
-        value = contained(self.activation, message) if callable(self.activation) else message.properties.get(self.activation)
+        value = call_contained(self.activation, message) if callable(self.activation) else message.properties.get(self.activation)
         return str(value) if value is not None and str(value).strip() else None
 
 

@@ -18,7 +18,7 @@ from jmsclient.history.contract import stored_id
 from jmsclient.message import Message, PropertyValue
 from jmsclient.message.json_text import parse_json
 from jmsclient.message.limits import MessageLimitError
-from jmsclient.system.fork import contained
+from jmsclient.system.fork import call_contained
 from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.declaration.binding import bind_key_function
 from jmsclient.trigger.declaration.bodies import body_argument
@@ -44,7 +44,7 @@ def key_function(setting: str, source: object) -> KeyFunction:
     if isinstance(source, str):
         return _compile(setting, source)
     extract = bind_key_function(setting, source)
-    return lambda message: _as_text(contained(extract, message), setting)
+    return lambda message: _as_text(call_contained(extract, message), setting)
 
 
 def is_expression(order_by: object) -> bool:

@@ -27,9 +27,9 @@ from jmsclient.options import (
     OnRetryFailure,
     Retry,
     TriggerOptions,
-    choice,
-    count,
-    seconds,
+    check_choice,
+    check_count,
+    check_seconds,
 )
 from jmsclient.outbox.relay import Relay
 from jmsclient.selector import compile_selector
@@ -99,23 +99,23 @@ class Declaration:
             compile_selector(self.selector)
         except InvalidSelectorError as error:
             raise InvalidSelectorError(f"trigger {self.name!r}: {error}") from None
-        choice("on_error", self.on_error, ("dead_letter", "redeliver", "acknowledge"))
+        check_choice("on_error", self.on_error, ("dead_letter", "redeliver", "acknowledge"))
         if self.in_doubt is not None:
-            choice("in_doubt", self.in_doubt, ("park", "dead_letter", "acknowledge", "redeliver", "run"))
-        choice("in_progress", self.in_progress, ("redeliver", "in_doubt"))
-        choice("history_unavailable", self.history_unavailable, ("suspend", "resolver", "in_doubt", "run"))
-        choice("on_retry_failure", self.on_retry_failure, ("throw", "suspend"))
-        choice("non_persistent", self.non_persistent, ("check", "bypass"))
+            check_choice("in_doubt", self.in_doubt, ("park", "dead_letter", "acknowledge", "redeliver", "run"))
+        check_choice("in_progress", self.in_progress, ("redeliver", "in_doubt"))
+        check_choice("history_unavailable", self.history_unavailable, ("suspend", "resolver", "in_doubt", "run"))
+        check_choice("on_retry_failure", self.on_retry_failure, ("throw", "suspend"))
+        check_choice("non_persistent", self.non_persistent, ("check", "bypass"))
         for setting, value in (("transacted", self.transacted), ("ordered", self.ordered), ("outbox", self.outbox)):
             if not isinstance(value, bool):
                 raise ConfigurationError(f"{setting}={value!r}: expected True or False")
-        seconds("history_ttl", self.history_ttl, least=0.001)
-        seconds("lease", self.lease, least=0.001)
-        count("micro_batch", self.micro_batch, least=1)
-        count("max_deliveries", self.max_deliveries, least=1)
-        count("concurrency", self.concurrency, least=1)
-        count("prefetch", self.prefetch, least=1, none=True)
-        count("batch", self.batch, least=1)
+        check_seconds("history_ttl", self.history_ttl, minimum=0.001)
+        check_seconds("lease", self.lease, minimum=0.001)
+        check_count("micro_batch", self.micro_batch, minimum=1)
+        check_count("max_deliveries", self.max_deliveries, minimum=1)
+        check_count("concurrency", self.concurrency, minimum=1)
+        check_count("prefetch", self.prefetch, minimum=1, allow_none=True)
+        check_count("batch", self.batch, minimum=1)
         if self.lease >= self.history_ttl:
             raise ConfigurationError(
                 f"lease={self.lease:g} and history_ttl={self.history_ttl:g}: the lease must be shorter, or an entry would "
@@ -139,8 +139,8 @@ class Declaration:
             )
 
     def _check_timing(self) -> None:
-        seconds("timeout", self.timeout, least=0.001, none=True)
-        seconds("batch_wait", self.batch_wait)
+        check_seconds("timeout", self.timeout, minimum=0.001, allow_none=True)
+        check_seconds("batch_wait", self.batch_wait)
         if self.batch_wait and (self.batch == 1 or self.batch_wait == math.inf):
             raise ConfigurationError(
                 f"trigger {self.name!r}: batch_wait={self.batch_wait:g} must be finite and needs batch= above 1"

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 
 from jmsclient.errors import MessageFormatError, printable
-from jmsclient.events import LONGEST_ID, NAMED_TOGETHER
+from jmsclient.events import MAX_ID_LENGTH, MAX_IDS_PER_EVENT
 from jmsclient.instrumentation import instruments
 from jmsclient.transport.contract import Peer
 from jmsclient.trigger.execution.batch import Job
@@ -98,12 +98,12 @@ def _items_of(job: Job) -> Sequence[WorkItem]:
 
 def _fields(trigger: str, job: Job) -> tuple[str, str, int]:
     items = _items_of(job)
-    return trigger, ",".join(map(_message_id, items[:NAMED_TOGETHER])), max(item.attempt for item in items)
+    return trigger, ",".join(map(_message_id, items[:MAX_IDS_PER_EVENT])), max(item.attempt for item in items)
 
 
 def _message_id(item: WorkItem) -> str:
     """The id is the sender's text, which must not look like a line of the log."""
     try:
-        return printable(item.message.message_id or "(no id)", LONGEST_ID)
+        return printable(item.message.message_id or "(no id)", MAX_ID_LENGTH)
     except MessageFormatError:
         return "(unreadable id)"

@@ -16,7 +16,7 @@ from typing import Any
 
 from jmsclient.clock import Clock
 from jmsclient.destination import Destination
-from jmsclient.errors import JmsClientError, MessageFormatError, in_words, printable
+from jmsclient.errors import JmsClientError, MessageFormatError, describe_error, printable
 from jmsclient.events import frames_of
 from jmsclient.history.contract import stored_id_from_listing
 from jmsclient.message import Message, PropertyValue
@@ -152,5 +152,5 @@ def failure_properties(
     if error is not None:
         properties[ERROR_TYPE] = type(error).__name__
         properties[ERROR_AT] = printable(" > ".join(frames_of(error)), LONGEST_TEXT)
-        properties[ERROR_TEXT] = in_words(error, LONGEST_TEXT)  # one line, or a raw line feed would break a STOMP header
+        properties[ERROR_TEXT] = describe_error(error, LONGEST_TEXT)  # one line, or a raw line feed would break a STOMP header
     return properties

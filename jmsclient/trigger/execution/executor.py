@@ -17,11 +17,11 @@ from typing import Any
 
 from jmsclient.aio import Session as AsyncSession
 from jmsclient.clock import Wakeup
-from jmsclient.concurrency.event_loops import LAST_MOMENT
+from jmsclient.concurrency.event_loops import CLEANUP_TIMEOUT
 from jmsclient.history.entries import Complete, Status
 from jmsclient.instrumentation import instruments
 from jmsclient.jms.session import Session
-from jmsclient.system.fork import awaited, contained, end_child, forks
+from jmsclient.system.fork import await_contained, call_contained, exit_child, forks
 from jmsclient.transport.capabilities import ReplyRule
 from jmsclient.transport.contract import Peer
 from jmsclient.trigger.declaration.binding import Call, CallWithMessage, is_async, reject_lazy_result, wraps_async
@@ -218,13 +218,13 @@ class HandlerExecutor:
             call.advance(RUNNING)
             result = self._function(item.message)
             if forks.number != fork_count:
-                end_child()
+                exit_child()
             if result is not None and self._call_with_message is not None:
                 self._call_with_message.check(result)
             call.advance(RETURNED)
         except BaseException as error:  # noqa: BLE001  as below
             if forks.number != fork_count:
-                end_child(error)
+                exit_child(error)
             call.fail(error)
 
     def _execute(self, job: Job) -> None:
@@ -250,13 +250,13 @@ class HandlerExecutor:
     def _resolve(self, call: ResolverCall) -> None:
         assert self._declaration.resolver is not None
         try:
-            call.result = contained(self._declaration.resolver, call.request)
+            call.result = call_contained(self._declaration.resolver, call.request)
         except BaseException as error:  # noqa: BLE001  as above
             call.error = error
 
     def _call_and_send(self, call: CallRecord, arguments: Arguments) -> None:
         try:
-            result = contained(self._call, *arguments.values)
+            result = call_contained(self._call, *arguments.values)
             if self._wraps_async and inspect.isawaitable(result):
                 assert self._loop is not None
                 self._loop.run_from_thread(result)
@@ -281,7 +281,7 @@ class HandlerExecutor:
                 return
             try:
                 coroutine = self._call(*arguments.values)
-                await (awaited(coroutine) if self._timeout is None else self._timeout.wait_for(coroutine, job))
+                await (await_contained(coroutine) if self._timeout is None else self._timeout.wait_for(coroutine, job))
             finally:
                 requests = arguments.close()
                 if transaction is not None:
@@ -302,8 +302,8 @@ class HandlerExecutor:
         assert self._declaration.resolver is not None
         try:
             # The pipeline decides at the time limit; a moment later the call ends too, so that it keeps nobody waiting.
-            async with asyncio.timeout(self._declaration.options.resolver_timeout + LAST_MOMENT):
-                call.result = await awaited(self._declaration.resolver(call.request))
+            async with asyncio.timeout(self._declaration.options.resolver_timeout + CLEANUP_TIMEOUT):
+                call.result = await await_contained(self._declaration.resolver(call.request))
         except BaseException as error:  # noqa: BLE001  as above
             call.error = error
 

@@ -15,7 +15,7 @@ from contextlib import suppress
 from traceback import FrameSummary
 from typing import Any
 
-from jmsclient.system.fork import awaited
+from jmsclient.system.fork import await_contained
 from jmsclient.trigger.execution.executor import HandlerExecutor
 from jmsclient.trigger.execution.thread_stacks import thread_stacks
 from jmsclient.trigger.state.call_record import CallRecord
@@ -26,7 +26,7 @@ UNKNOWN_LINE = "an unknown line"
 
 _EXECUTOR_FILE = inspect.getfile(HandlerExecutor)
 """The innermost frame in this file is the handler's caller. A dump of a thread's stack identifies frames only by file and name."""
-_AWAITED_ARGUMENT = awaited.__code__.co_varnames[0]
+_AWAITED_ARGUMENT = await_contained.__code__.co_varnames[0]
 """The variable that holds the handler's coroutine. `awaited` steps it with `send`, so it has no `cr_await` to follow."""
 _LIBRARY_PATH = os.path.join(os.path.dirname(os.path.dirname(os.path.dirname(__file__))), "")
 _INSTALLED_PATHS = (_LIBRARY_PATH, sysconfig.get_path("stdlib"), sysconfig.get_path("purelib"))
@@ -63,7 +63,7 @@ def _task_stacks(tasks: Iterable[asyncio.Task[Any]]) -> dict[asyncio.Task[Any], 
 def _coroutine_frames(coroutine: Any) -> Iterator[FrameSummary]:
     while (frame := getattr(coroutine, "cr_frame", None) or getattr(coroutine, "gi_frame", None)) is not None:
         yield FrameSummary(frame.f_code.co_filename, frame.f_lineno, frame.f_code.co_name, lookup_line=False)
-        is_wrapper = frame.f_code is awaited.__code__
+        is_wrapper = frame.f_code is await_contained.__code__
         coroutine = frame.f_locals.get(_AWAITED_ARGUMENT) if is_wrapper else getattr(coroutine, "cr_await", None)
 
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
-from jmsclient.errors import in_words
+from jmsclient.errors import describe_error
 from jmsclient.events import emit
 from jmsclient.jms.sending.outgoing import overridden
 from jmsclient.trigger.declaration.joins import messages
@@ -107,7 +107,7 @@ class MiddlewareChain:
             record.overrule(result)
         elif record.state in (COMMITTED, RECORDED):
             name, kind = self._declaration.name, type(result).__name__
-            text = f"trigger {name!r}: middleware failed after the commit, so the message stays completed: {in_words(result)}"
+            text = f"trigger {name!r}: middleware failed after the commit, so the message stays completed: {describe_error(result)}"
             emit("trigger", "middleware_failed", text, level=logging.ERROR, exception=result, trigger=name, error_type=kind)
         else:
             record.fail(result)

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 from jmsclient.clock import Clock
-from jmsclient.concurrency.standstill import Standstill, longest
+from jmsclient.concurrency.standstill import Standstill, longest_standstill
 from jmsclient.errors import ConnectionLostError, SendError
 from jmsclient.events import emit
 from jmsclient.jms.sending.send_errors import is_permanent
@@ -40,7 +40,7 @@ class SendWatch:
         """The longest wait for a confirmation."""
         with self._lock:
             self._expire()
-            return longest(wait.standstill for wait in self._waits.values())
+            return longest_standstill(wait.standstill for wait in self._waits.values())
 
     @contextmanager
     def attempt(self, address: str) -> Iterator[None]:

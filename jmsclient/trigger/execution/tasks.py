@@ -19,7 +19,7 @@ from typing import Any
 
 from jmsclient.concurrency.event_loops import ApplicationLoop, PrivateLoop
 from jmsclient.errors import IllegalStateError
-from jmsclient.system.fork import awaited
+from jmsclient.system.fork import await_contained
 from jmsclient.trigger.execution.batch import Job
 from jmsclient.trigger.execution.call_chain import CallChain
 from jmsclient.trigger.state.call_record import CANCELLED, FAILED
@@ -84,7 +84,7 @@ class HandlerLoop:
 
         async def run() -> None:
             try:
-                await (awaited(awaitable) if asyncio.iscoroutine(awaitable) else awaitable)
+                await (await_contained(awaitable) if asyncio.iscoroutine(awaitable) else awaitable)
                 result.set_result(None)
             except BaseException as error:  # noqa: BLE001  raised on the calling thread
                 result.set_exception(error)

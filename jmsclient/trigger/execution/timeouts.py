@@ -22,7 +22,7 @@ from typing import Any
 from jmsclient.clock import Clock
 from jmsclient.errors import HandlerTimeoutError, JmsClientError
 from jmsclient.events import emit
-from jmsclient.system.fork import awaited
+from jmsclient.system.fork import await_contained
 from jmsclient.trigger.execution.batch import HandlerJob, Job
 from jmsclient.trigger.execution.thread_jobs import tracking_thread_jobs
 from jmsclient.trigger.execution.thread_stacks import thread_stacks
@@ -158,7 +158,7 @@ class HandlerTimeout:
         try:
             with tracking_thread_jobs(loop, coroutine) as thread_jobs:
                 async with limit:
-                    await awaited(coroutine)
+                    await await_contained(coroutine)
         except Exception as error:
             if not limit.expired():
                 raise

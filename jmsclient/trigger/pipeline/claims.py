@@ -11,7 +11,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Sequence
 
-from jmsclient.errors import HistoryDataError, IllegalStateError, MessageFormatError, in_words
+from jmsclient.errors import HistoryDataError, IllegalStateError, MessageFormatError, describe_error
 from jmsclient.events import emit
 from jmsclient.history.contract import ParkedMessage, stored_id
 from jmsclient.history.entries import KNOWN, Command, Reply
@@ -125,7 +125,7 @@ class ClaimBatcher:
         except MessageFormatError:
             raise
         except BaseException as error:
-            raise MessageFormatError(f"id_from raised {type(error).__name__}: {in_words(error)}") from error
+            raise MessageFormatError(f"id_from raised {type(error).__name__}: {describe_error(error)}") from error
         if not is_usable_id(key):
             raise MessageFormatError("id_from: the key is a placeholder such as the nil UUID, or is not valid text")
         if self._declaration.join is not None:  # an order and its payment may have the same key

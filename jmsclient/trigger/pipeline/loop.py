@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from jmsclient.concurrency.standstill import Standstill
 from jmsclient.destination import Destination
 from jmsclient.errors import ConnectionLostError
-from jmsclient.events import emit, wanted
+from jmsclient.events import emit, is_event_enabled
 from jmsclient.prefetch.intake import Intake
 from jmsclient.trigger.execution.dead_letters import DeadLetterSender
 from jmsclient.trigger.execution.executor import HandlerExecutor
@@ -271,8 +271,8 @@ class Pipeline:
             self._park_sends()
             raise parts.intake.closed_error or ConnectionLostError("the broker closed the consumer")
         now = self._clock.monotonic()
-        in_flight.has_debug_listeners = wanted("trigger", DETAIL_LEVEL)
-        in_flight.has_info_listeners = in_flight.has_debug_listeners or wanted("trigger", logging.INFO)
+        in_flight.has_debug_listeners = is_event_enabled("trigger", DETAIL_LEVEL)
+        in_flight.has_info_listeners = in_flight.has_debug_listeners or is_event_enabled("trigger", logging.INFO)
         parts.shutdown.tick()
         parts.results.collect_calls()
         self._run_due(now)

@@ -12,7 +12,7 @@ import logging
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
-from jmsclient.concurrency.event_loops import LAST_MOMENT
+from jmsclient.concurrency.event_loops import CLEANUP_TIMEOUT
 from jmsclient.destination import ReadAheadClosePolicy
 from jmsclient.errors import JmsClientError, TransactionRolledBackError
 from jmsclient.events import emit, emit_messages
@@ -200,7 +200,7 @@ class Shutdown:
 
     def deadlines(self) -> list[float]:
         if self._cancelled_at is not None:
-            return [self._cancelled_at + LAST_MOMENT]
+            return [self._cancelled_at + CLEANUP_TIMEOUT]
         if (deadline := self._wind_down_deadline()) is not None:
             return [self._wind_down.ends_at(deadline)]
         return [self._deadline] if self.requested and self._deadline is not None else []
@@ -286,10 +286,10 @@ class Shutdown:
             self._cut_short = bool(self._intake.buffered_taken)
             self._executor.cancel()
         if self._sends:  # another loop iteration parks their messages
-            self._sends.withdraw(force=now >= self._cancelled_at + LAST_MOMENT)
+            self._sends.withdraw(force=now >= self._cancelled_at + CLEANUP_TIMEOUT)
             return False
         waiting = self._executor.cancellable or self._executor.finished
-        return not waiting or now >= self._cancelled_at + LAST_MOMENT
+        return not waiting or now >= self._cancelled_at + CLEANUP_TIMEOUT
 
     def _close_receiver(self) -> None:
         """The grace is over and a handler still runs: the provider gets everything back, the handler goes on."""

@@ -17,9 +17,9 @@ from collections.abc import Callable
 
 from jmsclient.clock import Wakeup
 from jmsclient.concurrency.daemon import call_on_daemon
-from jmsclient.errors import in_words
+from jmsclient.errors import describe_error
 from jmsclient.events import emit
-from jmsclient.system.fork import contained
+from jmsclient.system.fork import call_contained
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.in_flight import InFlight
@@ -174,14 +174,14 @@ class MonitorPoller:
 
     def _call(self) -> bool:
         assert self._function is not None
-        return bool(contained(self._function))
+        return bool(call_contained(self._function))
 
     def _on_error(self, error: BaseException) -> None:
         """Report the error and count it as False, so that the monitor is called again."""
         emit(
             "trigger",
             "monitor_failed",
-            f"trigger {self._name!r}: its monitor failed: {type(error).__name__}: {in_words(error)}",
+            f"trigger {self._name!r}: its monitor failed: {type(error).__name__}: {describe_error(error)}",
             level=logging.WARNING,
             trigger=self._name,
         )

@@ -19,7 +19,7 @@ from jmsclient.errors import (
     JmsClientError,
     MessageFormatError,
     MessageTooLargeError,
-    in_words,
+    describe_error,
 )
 from jmsclient.events import emit
 from jmsclient.history.commands import DEAD_LETTERED, LEGACY_FAILED
@@ -169,7 +169,7 @@ class Disposal:
                     for name, value in self._failure_properties(item, reason, error).items()
                     if name in (REASON, ERROR_TYPE, ERROR_TEXT)
                 }
-                properties[COPY_REFUSED] = in_words(refused, LONGEST_TEXT)
+                properties[COPY_REFUSED] = describe_error(refused, LONGEST_TEXT)
             return (
                 yield from self.park(
                     item, reason.removeprefix(IN_DOUBT) if reason.startswith(IN_DOUBT) else "failed", properties=properties

@@ -16,7 +16,7 @@ from sys import maxsize
 from jmsclient.destination import Destination, Queue
 from jmsclient.errors import (
     TransientError,
-    in_words,
+    describe_error,
 )
 from jmsclient.history.entries import Reply, State
 from jmsclient.jms.sending.send_errors import is_backpressure, is_outage
@@ -283,7 +283,7 @@ class DuplicatePolicy:
         )
         decision = self._resolver_decision(item, pending, call)
         if isinstance(call.error, TransientError) and self._declaration.on_retry_failure == "suspend":
-            self._suspend(in_words(call.error))
+            self._suspend(describe_error(call.error))
             return Redeliver(RELEASE)
         if isinstance(decision, New) and (item.entry is not None or pending.reason == "history_lost"):
             item.resolved = True
@@ -305,7 +305,7 @@ class DuplicatePolicy:
         if call.timed_out:
             return failed("resolver_timed_out", "could not be resolved: the resolver timed out")
         if call.error is not None:
-            text = f"could not be resolved: the resolver raised {type(call.error).__name__}: {in_words(call.error)}"
+            text = f"could not be resolved: the resolver raised {type(call.error).__name__}: {describe_error(call.error)}"
             return failed("resolver_failed", text, call.error)
         if isinstance(call.result, Coroutine):
             call.result.close()  # of a plain function that returned it: nobody will await it
@@ -313,7 +313,7 @@ class DuplicatePolicy:
         try:
             decision = pending.after_resolver(status)
         except BaseException as error:  # noqa: BLE001  IllegalStateError, or what the answer's own repr raises
-            return failed("resolver_failed", f"could not be resolved: {in_words(error)}")
+            return failed("resolver_failed", f"could not be resolved: {describe_error(error)}")
         counter = f"resolver_{status.value}"
         setattr(self._counters, counter, getattr(self._counters, counter) + 1)
         explanation = next((extra for extra in extras if isinstance(extra, str)), None)

@@ -20,11 +20,11 @@ from jmsclient.errors import (
     TransactionInDoubtError,
     TransactionRolledBackError,
     TransientError,
-    in_words,
+    describe_error,
 )
 from jmsclient.events import frames_of, is_library_only
 from jmsclient.history.entries import State
-from jmsclient.options import MAY_PASS
+from jmsclient.options import TRANSIENT_ERRORS
 from jmsclient.transport.contract import RETRY
 from jmsclient.trigger.decision import ROLLED_BACK
 from jmsclient.trigger.execution.transaction import RolledBackError, UnrecordedError
@@ -82,7 +82,7 @@ class FailurePolicy:
         level = (
             DETAIL_LEVEL if is_redelivered and not failure.is_new else logging.ERROR
         )  # what does not come again is named, each by its id
-        text = f"failed: {type(error).__name__}: {in_words(error)}{self._explain_no_retry(item, error)}"
+        text = f"failed: {type(error).__name__}: {describe_error(error)}{self._explain_no_retry(item, error)}"
         traced = error if failure.with_traceback and not _is_invalid_body_error(error) else None
         self._emit("handler_failed", item, level, text, error=error, traceback_of=traced, at=frames_of(error))
         match on_error:
@@ -98,7 +98,7 @@ class FailurePolicy:
     def no_key(self, item: WorkItem, error: BaseException) -> PolicySteps:
         """Dead-letter a message without a business key. `on_error` does not apply, because no handler has seen it."""
         self._counters.failed += 1
-        self._emit("no_key", item, logging.ERROR, f"has no key and is dead-lettered: {in_words(error)}", error=error)
+        self._emit("no_key", item, logging.ERROR, f"has no key and is dead-lettered: {describe_error(error)}", error=error)
         return (yield from self._disposal.dead_letter(item, "no_key", error))
 
     def key_not_computed(self, item: WorkItem) -> PolicySteps:
@@ -132,7 +132,7 @@ class FailurePolicy:
     def _is_retryable(self, error: BaseException) -> bool:
         """Whether a retry makes sense: the work may succeed later, and is known not to have done so this time (TR-57)."""
         retry = self._declaration.retry
-        return not _unlisted_errors(error, MAY_PASS if retry is None else retry.on) and not _is_outcome_unknown(error)
+        return not _unlisted_errors(error, TRANSIENT_ERRORS if retry is None else retry.on) and not _is_outcome_unknown(error)
 
     def _retries_left(self, item: WorkItem) -> int:
         """Retries that the message still has. The history counts its runs, whichever worker they were in."""
@@ -157,7 +157,7 @@ class FailurePolicy:
         retry = declaration.retry
         if retry is None or not self._retries_left(item):
             if not in_flight.stopping:
-                self._suspend(in_words(error))
+                self._suspend(describe_error(error))
             return (yield from self._disposal.postpone(item, error))
         redeliverable = self._is_redeliverable(item)
         if in_flight.stopping and redeliverable:
@@ -168,7 +168,7 @@ class FailurePolicy:
         until = item.arrival.locked_until
         if until is not None and redeliverable and delay > (until - self._clock.monotonic()) / 2:  # RA-15
             text = (
-                f"failed ({in_words(error)}): it will be redelivered in {delay:g} s, because the broker does not "
+                f"failed ({describe_error(error)}): it will be redelivered in {delay:g} s, because the broker does not "
                 "allow holding it that long"
             )
             self._emit("retrying", item, logging.WARNING, text, error=error)
@@ -177,7 +177,7 @@ class FailurePolicy:
         item.renew_until = None
         self._counters.retrying += 1
         level = logging.WARNING if in_flight.failures.record(item.arrival, error).is_new else DETAIL_LEVEL
-        text = f"failed ({in_words(error)}): retry {number} of {retry.times} in {delay:g} s"
+        text = f"failed ({describe_error(error)}): retry {number} of {retry.times} in {delay:g} s"
         self._emit("retrying", item, level, text, error=error)
         store_errors = self._counters.store_errors
         yield from self._disposal.release(item, State.RETRYING, lease=declaration.lease)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 
 from jmsclient.concurrency.standstill import Standstill
-from jmsclient.errors import HistoryDataError, in_words
+from jmsclient.errors import HistoryDataError, describe_error
 from jmsclient.history.entries import Command, Park, State
 from jmsclient.jms.receiving.failure_tracker import MAX_REDELIVERY_DELAY, delay_after_failures
 from jmsclient.transport.contract import RETRY
@@ -52,7 +52,7 @@ class HistoryFailurePolicy:
         the handler has not failed."""
         item.call = CallRecord()  # the dead letter's completion must not carry the refused messages
         self._context.counters.failed += 1
-        text = f"cannot be stored in the history: {in_words(error)}"
+        text = f"cannot be stored in the history: {describe_error(error)}"
         self._in_flight.emit(REASON, item, logging.ERROR, text, error=error)
         if isinstance(command, Park):  # dead-lettering may be what parked it
             return Redeliver(RETRY, delay_after_failures(item.arrival.delivery_count), counted=True)

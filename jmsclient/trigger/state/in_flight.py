@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any
 
 from jmsclient.errors import JmsClientError
-from jmsclient.events import emit, wanted
+from jmsclient.events import emit, is_event_enabled
 from jmsclient.history.contract import DocumentHistory
 from jmsclient.history.entries import Command, Entry, Reply
 from jmsclient.history.owner import is_dead
@@ -101,9 +101,9 @@ class InFlight:
         self.flush = flush
         self.replacing = 0
         """Messages that are being replaced by a copy on their own queue. The copy can arrive before its confirmation."""
-        self.has_debug_listeners = wanted("trigger", DETAIL_LEVEL)
+        self.has_debug_listeners = is_event_enabled("trigger", DETAIL_LEVEL)
         """Somebody listens to what happens to every message; looked at once a turn."""
-        self.has_info_listeners = wanted("trigger", logging.INFO)
+        self.has_info_listeners = is_event_enabled("trigger", logging.INFO)
         self.released_heads: list[Arrival] = []
         """Messages that go back with this turn, to come again: what has to wait behind them must not be run before."""
         self._order_key, self._serial = declaration.order_key, declaration.serial
@@ -379,7 +379,7 @@ class InFlight:
         **fields: Any,
     ) -> None:
         """Emit an event about a message. `text` goes on after "message ID", `fields` are further fields."""
-        if wanted("trigger", level):
+        if is_event_enabled("trigger", level):
             if name in _METRIC_EVENTS and self._context.declaration.join is None:
                 fields["destination"] = self._context.declaration.destination.address
             if name in ("retrying", "handler_failed") and item.started:

@@ -17,7 +17,7 @@ from jmsclient.jms.connection import Connection, connect_to
 from jmsclient.options import ConnectionOptions
 from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT
-from jmsclient.transport.registry import parse_places
+from jmsclient.transport.registry import parse_failover_urls
 from jmsclient_amqp.primitives import NULL, Described, described, text
 from tests.support.amqp.peer import ATTACH, DETACH, DISPOSITION, FLOW, TRANSFER, Conversation, Frame, Link, Peer, credited
 from tests.support.amqp.transport import Client, wait_for
@@ -259,7 +259,7 @@ def test_a_durable_subscription_is_not_ended_with_its_link(silent: Peer, connect
 
 @contextmanager
 def connected(peer: Peer, clock: ManualClock, query: str = "", *, request_timeout: float = 200.0) -> Iterator[Connection]:
-    places = parse_places(f"{peer.url}?idle_timeout=0&initial_reconnect_delay=0.01{query}", clock=clock)
+    places = parse_failover_urls(f"{peer.url}?idle_timeout=0&initial_reconnect_delay=0.01{query}", clock=clock)
     with connect_to(places, start=True, request_timeout=request_timeout, options=ConnectionOptions()) as connection:
         yield connection
         peer.on.clear()  # so that the end is an orderly one
@@ -293,7 +293,7 @@ def another_link(peer: Peer, clock: ManualClock, connection: Connection) -> None
     conversation.wait_for(lambda: conversation.heard(DETACH), "the link was not given up")
     peer.on.clear()
     link = connection._core.transport  # time passes until it is open, be it at the second try
-    while len(conversation.heard(ATTACH)) < 2 or any(one.lacking() for session in link._sessions for one in session.receivers):
+    while len(conversation.heard(ATTACH)) < 2 or any(one.is_missing() for session in link._sessions for one in session.receivers):
         passed(clock, connection._core.transport, 0.01)
         time.sleep(0.002)  # else more time passes than an attach may take, before the peer has read it
 

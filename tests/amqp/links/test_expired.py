@@ -18,7 +18,7 @@ from jmsclient.clock import SystemClock
 from jmsclient.jms.connection import Connection, connect_to
 from jmsclient.options import ConnectionOptions
 from jmsclient.prefetch.buffer import BufferCounters
-from jmsclient.transport.registry import parse_places
+from jmsclient.transport.registry import parse_failover_urls
 from jmsclient.worker.worker import config_of
 from tests.support.waiting import TIMEOUT, wait_until
 
@@ -50,7 +50,7 @@ def queue() -> str:
 @pytest.fixture
 def leaping(url: str, clock: Leaping) -> Iterator[Connection]:
     """A connection by that clock."""
-    places = parse_places(url, clock=clock)
+    places = parse_failover_urls(url, clock=clock)
     with connect_to(places, start=True, request_timeout=TIMEOUT, options=ConnectionOptions()) as one:
         yield one
 

@@ -44,11 +44,11 @@ def test_a_broker_does_what_its_file_says(broker: str, file: str, request_: dict
     expected = json.loads((MEASURED / f"{file}.json").read_text(encoding="utf-8"))["found"]
     assert [one.name for one in report.findings] == [*expected]
     for one in report.findings:
-        again = Finding(name=one.name, question="", measured=one.measured, assumed=expected[one.name], seen=one.seen)
-        careful = one.careful or again.careful  # what happens now and then did not, or did not then
+        again = Finding(name=one.name, question="", measured=one.measured, assumed=expected[one.name], observation=one.observation)
+        careful = one.is_conservative or again.is_conservative  # what happens now and then did not, or did not then
         assert one.measured == expected[one.name] or careful, one
         assert not one.differs, one
-    assert len(report.left) == {"classic": 1, "rabbitmq": 2}.get(broker, 0), report.left
+    assert len(report.leftovers) == {"classic": 1, "rabbitmq": 2}.get(broker, 0), report.leftovers
 
 
 @pytest.mark.slow

@@ -278,7 +278,7 @@ def test_a_process_with_very_many_files_is_served_too(connect: Connect, store: P
 
 
 def test_no_free_file_is_one_event_and_passes(connect: Connect, store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("jmsclient.system.sockets.PAUSE", 0.001)
+    monkeypatch.setattr("jmsclient.system.sockets.ACCEPT_RETRY_DELAY", 0.001)
     refusals, really_admit = 3, server.AttachServer._admit
 
     def admit(self: server.AttachServer, connected: socket.socket) -> None:

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 from jmsclient.destination import Destination, Queue, Topic
 from jmsclient.errors import InvalidDestinationError
 from jmsclient.selector import Selector
-from jmsclient.transport.administration import MessageHolder, MessageInfo, longest_first
+from jmsclient.transport.administration import MessageHolder, MessageInfo, oldest_first
 from jmsclient_amqp.administration.artemis.control import ArtemisControl
 from jmsclient_amqp.administration.artemis.vocabulary import content_of
 from jmsclient_amqp.administration.browser import Browser, info_of
@@ -154,7 +154,7 @@ class ArtemisQueues:
             for entry in self._control.list_all("listConsumers")
             if int(entry["messagesInTransit"]) and (names is None or entry["queue"] in names)
         ]
-        return longest_first(holders)
+        return oldest_first(holders)
 
 
 def _is_selected(queue: ListedQueue, entry: Mapping[str, Any], selection: Selector | None) -> bool:

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 from jmsclient.destination import Destination, Queue, Topic
 from jmsclient.errors import InvalidDestinationError
 from jmsclient.selector import Selector
-from jmsclient.transport.administration import MessageHolder, MessageInfo, longest_first
+from jmsclient.transport.administration import MessageHolder, MessageInfo, oldest_first
 from jmsclient_amqp.administration.broker_j.control import CONNECTION, CONSUMER, EXCHANGE, QUEUE, BrokerJControl, parse_timestamp
 from jmsclient_amqp.administration.browser import Browser, info_of
 from jmsclient_amqp.administration.sent_ids import listed_id
@@ -131,7 +131,7 @@ class BrokerJQueues:
                 for owner, count in counts.items()
                 if owner in connections
             ]
-        return longest_first(holders)
+        return oldest_first(holders)
 
     def _unacknowledged(self, queue: str, *, missing_ok: bool) -> int:
         """How many messages of a queue somebody holds. A subscription's queue that was `missing_ok` may be gone by now, or cannot be
