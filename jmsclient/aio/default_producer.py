@@ -11,7 +11,7 @@ from jmsclient.aio.producer import MessageProducer
 from jmsclient.aio.session_state import SessionState
 from jmsclient.destination import Destination
 from jmsclient.errors import JmsClientError
-from jmsclient.jms.sending.outgoing import mark_as_sent, overridden
+from jmsclient.jms.sending.outgoing import mark_as_sent, with_overrides
 from jmsclient.jms.sending.producer_pool import SendArguments
 from jmsclient.jms.sending.sender_cache import LruSenders
 from jmsclient.message import Message, checked_properties
@@ -63,7 +63,7 @@ def copy_now(body: object, arguments: Mapping[str, Any], send: Callable[[object,
     if copied.get("properties") is not None:
         copied["properties"] = checked_properties(copied["properties"])
     if isinstance(body, Message) and copied.get("kind") is None:
-        copy: object = overridden(body, {}, None, None, None)
+        copy: object = with_overrides(body, {}, None, None, None)
     else:
         copy = body if isinstance(body, str | bytes) else Message(body, kind=copied.pop("kind", None))
 

@@ -32,7 +32,7 @@ def table_rows(tables: TriggerTables, worker: Worker | None) -> Iterator[ConfigR
             elif key not in ("history", "concurrency"):  # these two are shown with the worker's settings
                 yield _row(table_value, name, declared[key] if key in declared else getattr(declared["options"], key))
         for destination in definition.destinations:
-            for key, table_value in tables.destinations.of(destination).items():
+            for key, table_value in tables.destinations.lookup(destination).items():
                 if key in FLAGS:
                     yield _row(table_value, name, getattr(tables.destinations.resolve(destination), FLAGS[key]))
                 elif key not in values:

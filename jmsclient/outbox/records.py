@@ -18,7 +18,7 @@ from jmsclient.history.commands import Outgoing
 from jmsclient.history.contract import MAX_ID_BYTES
 from jmsclient.history.outbox import Row
 from jmsclient.instrumentation import instruments
-from jmsclient.jms.sending.outgoing import outgoing, overridden
+from jmsclient.jms.sending.outgoing import build_content, with_overrides
 from jmsclient.message import Message, MessageKind, PlainContent, PropertyValue
 from jmsclient.message.envelope import EnvelopeContent, decode, encode
 from jmsclient.transport.contract import Peer
@@ -59,9 +59,9 @@ def new_content(destination: Destination, body: object, options: Mapping[str, An
         raise TypeError(f"send() has no argument {unknown}=")
     headers: dict[str, Any] = {name: options.get(name) for name in _HEADERS}
     kind = options.get("kind")
-    message = overridden(body, **headers) if isinstance(body, Message) and kind is None else Message(body, kind=kind, **headers)
+    message = with_overrides(body, **headers) if isinstance(body, Message) and kind is None else Message(body, kind=kind, **headers)
     sending = {name: options[name] for name in _SENDING if options.get(name) is not None}
-    return outgoing(message, destination=destination, message_id=f"ID:{uuid4()}", now=SYSTEM_CLOCK.wall(), **sending)
+    return build_content(message, destination=destination, message_id=f"ID:{uuid4()}", now=SYSTEM_CLOCK.wall(), **sending)
 
 
 def to_record(destination: Destination, content: PlainContent, key: object) -> Outgoing:

@@ -12,7 +12,7 @@ from typing import Any, Protocol, Self
 from jmsclient.clock import SYSTEM_CLOCK, Clock, Wakeup, checked_timeout
 from jmsclient.destination import Destination, parse_destination
 from jmsclient.errors import ConnectionLostError, IllegalStateError
-from jmsclient.jms.sending.outgoing import MessageIds, outgoing, overridden
+from jmsclient.jms.sending.outgoing import MessageIds, build_content, with_overrides
 from jmsclient.message import Message, PropertyValue
 from jmsclient.transport.contract import (
     ACCEPT,
@@ -171,7 +171,7 @@ class TestBroker:
         """
         place = parse_destination(destination)
         if isinstance(body, Message):
-            body = overridden(body, properties, correlation_id, reply_to, type, content_type, content_encoding)
+            body = with_overrides(body, properties, correlation_id, reply_to, type, content_type, content_encoding)
         else:
             body = Message(
                 body,
@@ -182,7 +182,7 @@ class TestBroker:
                 content_type=content_type,
                 content_encoding=content_encoding,
             )
-        content = outgoing(
+        content = build_content(
             body,
             destination=place,
             message_id=self._ids.next(),

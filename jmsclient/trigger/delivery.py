@@ -14,7 +14,7 @@ from jmsclient.destination import Destination, parse_destination
 from jmsclient.errors import IllegalStateError
 from jmsclient.history.contract import HistoryTransaction
 from jmsclient.history.entries import Entry, Status
-from jmsclient.jms.sending.outgoing import MessageIds, SendOptions, outgoing, overridden
+from jmsclient.jms.sending.outgoing import MessageIds, SendOptions, build_content, with_overrides
 from jmsclient.jms.sending.producer_pool import SendArguments
 from jmsclient.jms.sending.replies import prepare_reply
 from jmsclient.jms.session import Session
@@ -116,12 +116,12 @@ class Delivery:
         """A delivery to call a handler with in a test, without a worker. What the handler asks to have sent goes nowhere, and is in
         `sent`. `body` may be a Message."""
         message = (
-            overridden(body, properties, correlation_id, reply_to, None)
+            with_overrides(body, properties, correlation_id, reply_to, None)
             if isinstance(body, Message)
             else Message(body, properties=properties, correlation_id=correlation_id, reply_to=reply_to)
         )
         target = parse_destination(destination)
-        content = outgoing(message, destination=target, message_id=MessageIds().next(), now=SYSTEM_CLOCK.wall())
+        content = build_content(message, destination=target, message_id=MessageIds().next(), now=SYSTEM_CLOCK.wall())
         return cls(
             message=Message.received(content, delivery_count=delivery_count),
             trigger=target.address,
@@ -224,7 +224,7 @@ class Delivery:
         """
         late_sender = self._late_sender() if self._returned else None
         message = (
-            overridden(body, properties, correlation_id, reply_to, type, content_type, content_encoding)
+            with_overrides(body, properties, correlation_id, reply_to, type, content_type, content_encoding)
             if isinstance(body, Message) and kind is None
             else Message(
                 body,
@@ -292,7 +292,7 @@ def _snapshot(message: Message) -> Message:
     """Return a copy that later changes to the message do not affect. Received content is copied on write, so it stays encoded."""
     if message.shares_content:
         return Message.received(message.content, message.delivery_count)
-    return overridden(message, {}, None, None, None)
+    return with_overrides(message, {}, None, None, None)
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

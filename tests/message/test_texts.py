@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from jmsclient.destination import Queue
-from jmsclient.jms.sending.outgoing import MessageIds, SendOptions, batch, contents
+from jmsclient.jms.sending.outgoing import MessageIds, SendOptions, build_batch, build_contents
 from jmsclient.message import Message, PlainContent, Texts
 
 BODIES: list[Any] = ["a", "", "\u00e4\u20ac", "b" * 300, "\ud800"]
@@ -22,7 +22,7 @@ def both(bodies: list[Any], **how: Any) -> tuple[Any, list[PlainContent]]:
     sending = SendOptions(Queue("q"), **how)
     first, second = MessageIds(), MessageIds()
     second.prefix = first.prefix
-    return batch(list(bodies), sending, first, 5.0), contents(bodies, sending, second, 5.0)
+    return build_batch(list(bodies), sending, first, 5.0), build_contents(bodies, sending, second, 5.0)
 
 
 def shown(content: PlainContent) -> list[Any]:

@@ -18,7 +18,7 @@ import jmsclient
 from jmsclient import Message, Worker, WorkerOptions
 from jmsclient.destination import parse_destination
 from jmsclient.history import open_history
-from jmsclient.jms.sending.outgoing import outgoing
+from jmsclient.jms.sending.outgoing import build_content
 from jmsclient.message.envelope import encode
 from jmsclient.trigger.state.parked_sends import with_outgoing
 from jmsclient.web.server import HttpServer
@@ -139,7 +139,7 @@ class Shop(Visitor):
         """Park a message with an unconfirmed outgoing one, which this worker will receive, and return the id of that."""
         queue, onward = parse_destination(self.queue), f"{id_}-onward"
         handled, sent = (
-            outgoing(Message({"item": "tea"}, properties={"uuid": one}), destination=queue, message_id=f"ID:{one}", now=1.0)
+            build_content(Message({"item": "tea"}, properties={"uuid": one}), destination=queue, message_id=f"ID:{one}", now=1.0)
             for one in (id_, onward)
         )
         copy = with_outgoing(encode(handled), "uuid", [(queue, sent)])

@@ -83,7 +83,7 @@ class SendOptions:
         self.delivery_delay = delivery_delay
 
 
-def contents(bodies: Iterable[object], options: SendOptions, ids: MessageIds, now: float) -> list[PlainContent]:
+def build_contents(bodies: Iterable[object], options: SendOptions, ids: MessageIds, now: float) -> list[PlainContent]:
     """The contents to send, in order. `now` is wall-clock seconds. Raises MessageFormatError for a body that no message can carry.
 
     Hot path, so it is long: plain stores are five times as fast as a call with fourteen keywords (0.1 against 0.5 us), and what
@@ -123,10 +123,10 @@ def contents(bodies: Iterable[object], options: SendOptions, ids: MessageIds, no
     return results
 
 
-def batch(bodies: list[object], options: SendOptions, ids: MessageIds, now: float) -> Sequence[PlainContent]:
+def build_batch(bodies: list[object], options: SendOptions, ids: MessageIds, now: float) -> Sequence[PlainContent]:
     """As `contents`; texts that neither expire nor wait for a time are made when somebody looks at them. The list is ours."""
     if options.time_to_live or options.delivery_delay or set(map(type, bodies)) != _ONLY_TEXT:
-        return contents(bodies, options, ids, now)
+        return build_contents(bodies, options, ids, now)
     prefix, number = ids.prefix, ids.number
     return Texts(
         cast(list[str], bodies),
@@ -138,7 +138,7 @@ def batch(bodies: list[object], options: SendOptions, ids: MessageIds, now: floa
     )
 
 
-def outgoing(
+def build_content(
     message: Message,
     *,
     destination: Destination,
@@ -156,7 +156,7 @@ def outgoing(
     return _from_message(message, options, message_id, now)
 
 
-def overridden(
+def with_overrides(
     message: Message,
     properties: Mapping[str, PropertyValue] | None,
     correlation_id: str | None,
@@ -189,7 +189,7 @@ def overridden(
 def with_content_headers(body: object, content_type: str | None, content_encoding: str | None) -> Message:
     """Return a body or message as a message with this content type and encoding. Raises MessageFormatError."""
     if isinstance(body, Message):
-        return overridden(body, None, None, None, None, content_type, content_encoding)
+        return with_overrides(body, None, None, None, None, content_type, content_encoding)
     return Message(body, content_type=content_type, content_encoding=content_encoding)
 
 

@@ -17,7 +17,7 @@ from jmsclient.destination import Destination, Queue, parse_destination
 from jmsclient.errors import ConfigurationError, IllegalStateError, UnsupportedFeatureError
 from jmsclient.instrumentation import MessageTracer, SendSpan, instruments
 from jmsclient.jms.core.session_core import SessionCore
-from jmsclient.jms.sending.outgoing import SendOptions, batch, contents, overridden, with_content_headers
+from jmsclient.jms.sending.outgoing import SendOptions, build_batch, build_contents, with_content_headers, with_overrides
 from jmsclient.jms.sending.pipelined_send import PipelinedSend, ids_of
 from jmsclient.message import DEFAULT_PRIORITY, Message, MessageKind, PlainContent, PropertyValue, checked_properties
 from jmsclient.message.content import metadata_size
@@ -106,10 +106,10 @@ class ProducerCore:
         if kind is not None:
             body = Message(body, kind=kind)
         if has_headers and isinstance(body, Message):
-            body = overridden(body, properties, correlation_id, reply_to, type)
+            body = with_overrides(body, properties, correlation_id, reply_to, type)
             has_headers = False
         now = time.time() if self._clock is SYSTEM_CLOCK else self._clock.wall()  # saves a Python call per message
-        messages = contents((body,), options, self._ids, now)
+        messages = build_contents((body,), options, self._ids, now)
         content = messages[0]
         if has_headers:
             _set_headers(content, properties, correlation_id, reply_to, type)
@@ -137,11 +137,11 @@ class ProducerCore:
         for body in bodies:
             texts.append(body)
             if type(body) is not str or traced:  # a batch of plain texts cannot carry trace properties
-                messages = contents(chain(texts, bodies), self.defaults, self._ids, self._clock.wall())
+                messages = build_contents(chain(texts, bodies), self.defaults, self._ids, self._clock.wall())
                 for content in messages if self._settings.values else ():
                     self._settings.resolve_reply_to(content)
                 return messages
-        return batch(texts, self.defaults, self._ids, self._clock.wall())
+        return build_batch(texts, self.defaults, self._ids, self._clock.wall())
 
     def stamp(self, messages: Sequence[PlainContent], span: SendSpan | None) -> None:
         """Add the trace context to a batch that is about to be sent, and make its times count from now."""

@@ -55,7 +55,7 @@ class DestinationSettings:
         values = read_tables("destinations", _PARSERS, {"physical_name": "name"})
         return cls(value for value in values if value.key != "name" or not in_test())
 
-    def of(self, destination: Destination) -> dict[str, TableValue]:
+    def lookup(self, destination: Destination) -> dict[str, TableValue]:
         """Return a destination's settings by key."""
         if isinstance(destination, TemporaryQueue | TemporaryTopic):
             return {}
@@ -76,16 +76,16 @@ class DestinationSettings:
 
     def prefetch(self, destination: Destination) -> int | None:
         """Return the configured prefetch, if any."""
-        setting = self.of(destination).get("prefetch")
+        setting = self.lookup(destination).get("prefetch")
         return None if setting is None else int(setting.value)
 
     def options(self, destination: Destination, options: ConsumerOptions | None = None) -> ConsumerOptions:
         """Return the given options with the configured buffer sizes."""
-        return with_defaults(options or ConsumerOptions(), self.of(destination))
+        return with_defaults(options or ConsumerOptions(), self.lookup(destination))
 
     def _resolve(self, destination: Destination, _queue_manager: str | None) -> Destination:
         """The queue manager is an argument for the cache, because `==` ignores it."""
-        values, base = self.of(destination), type(destination)(destination.name)
+        values, base = self.lookup(destination), type(destination)(destination.name)
         if (name := values.get("name")) is not None:
             base = parse_destination(name.value if "://" in name.value else f"{destination.scheme}:///{name.value}")
             if base.scheme != destination.scheme:
@@ -102,7 +102,7 @@ class DestinationSettings:
         if "*" in name.pattern:
             raise ConfigurationError(f"{name.origin}: a pattern cannot have a physical name; use one table per destination")
         physical = parse_destination(name.value)
-        second = self.of(physical).get("name")
+        second = self.lookup(physical).get("name")
         if second is None or name.matches(physical.name, physical.address):
             return
         if parse_destination(second.value).name != physical.name:

@@ -15,7 +15,7 @@ from typing import Any
 
 from jmsclient.errors import describe_error
 from jmsclient.events import emit
-from jmsclient.jms.sending.outgoing import overridden
+from jmsclient.jms.sending.outgoing import with_overrides
 from jmsclient.trigger.declaration.joins import messages
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.delivery import PendingMessage
@@ -124,7 +124,7 @@ def with_send_middleware(prepare: Prepare, middleware: Sequence[Middleware]) -> 
     hooks = [layer.around_send for layer in middleware if type(layer).around_send is not Middleware.around_send]
 
     def wrapped(token: str, pending: PendingMessage) -> OutgoingMessage:
-        writable = replace(pending, message=overridden(pending.message, {}, None, None, None))  # a forwarded one is read-only
+        writable = replace(pending, message=with_overrides(pending.message, {}, None, None, None))  # a forwarded one is read-only
         with ExitStack() as stack:
             try:
                 for hook in hooks:

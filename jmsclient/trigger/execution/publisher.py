@@ -18,7 +18,7 @@ from jmsclient.concurrency.backoff import next_delay
 from jmsclient.destination import Destination
 from jmsclient.errors import ConnectionLostError, DestinationPausedError, JmsClientError, SendError, TransactionRolledBackError
 from jmsclient.instrumentation import instruments
-from jmsclient.jms.sending.outgoing import MessageIds, outgoing
+from jmsclient.jms.sending.outgoing import MessageIds, build_content
 from jmsclient.jms.sending.send_errors import is_outage, is_permanent
 from jmsclient.jms.sending.sender_cache import SenderCache
 from jmsclient.jms.sending.session_pool import SessionPool
@@ -90,7 +90,7 @@ class Publisher:
     def prepare(self, token: str, pending: PendingMessage) -> OutgoingMessage:
         """Copy a handler's message and give it an id and headers. Raises MessageFormatError."""
         destination = self._settings.resolve(pending.destination)
-        content = outgoing(
+        content = build_content(
             pending.message,
             destination=destination,
             message_id=self._ids.next(),

@@ -17,7 +17,7 @@ from jmsclient.destination import parse_destination
 from jmsclient.errors import ConfigurationError, IllegalStateError, MessageFormatError
 from jmsclient.history.contract import DocumentHistory, ParkedMessage
 from jmsclient.history.entries import Decide, Entry, State
-from jmsclient.jms.sending.outgoing import outgoing
+from jmsclient.jms.sending.outgoing import build_content
 from jmsclient.message import Message
 from jmsclient.message.envelope import decode, encode
 from jmsclient.trigger.declaration.joins import SET_SOURCE
@@ -88,7 +88,7 @@ def send_again(history: DocumentHistory, parked: ParkedMessage, by: str) -> None
 def _restored(uri: str, envelope: bytes) -> Outgoing:
     """Rebuild a message with its original id and times, so that a consumer can recognize it as a duplicate."""
     destination, stored = parse_destination(uri), decode(envelope)
-    content = outgoing(
+    content = build_content(
         Message.received(stored, 1),
         destination=destination,
         message_id=str(stored.message_id),

@@ -7,7 +7,7 @@ from xml.etree import ElementTree
 import pytest
 
 from jmsclient import Message, MessageFormatError, Queue
-from jmsclient.jms.sending.outgoing import outgoing
+from jmsclient.jms.sending.outgoing import build_content
 from jmsclient.message.copies import faithful_copy
 from jmsclient.message.copy_rules import ORIGINAL_ID, kept_by_forward
 from jmsclient.message.text_codec import as_bytes
@@ -147,7 +147,7 @@ def test_other_names_are_refused(name):
 
 def test_a_parked_send_keeps_what_a_forward_drops():
     queue, properties = Queue("orders"), {"uuid": "a", "_AMQ_DUPL_ID": "b"}
-    sent = outgoing(Message("tea", properties=properties), destination=queue, message_id="ID:a", now=1.0)
+    sent = build_content(Message("tea", properties=properties), destination=queue, message_id="ID:a", now=1.0)
     parked = SimpleNamespace(source="uuid", envelope=with_outgoing(envelope_of(sent), "uuid", [(queue, sent)]))
     ((_, restored),) = outgoing_of(parked)
     assert restored.properties() == properties

@@ -9,7 +9,7 @@ import pytest
 import jmsclient
 from jmsclient import Delivery, Message, MessageFormatError, aio
 from jmsclient.cli.message_format import format_message
-from jmsclient.jms.sending.outgoing import overridden
+from jmsclient.jms.sending.outgoing import with_overrides
 from jmsclient.message import text_codec
 from jmsclient.message.unreadable import UNREADABLE
 from jmsclient.operations.browse import fields_of
@@ -104,7 +104,7 @@ def test_a_nested_body_can_be_read_parked_and_forwarded():
     inner = encode_map([text("$bytes"), binary(b"\xff"), long(1), described(7, timestamp(5))])
     message = receive(section(0x74, {"not-java": long(1)}) + described(0x77, encode_map([text("items"), encode_list([inner])])))
     message.body["items"].clear()
-    sent_on = receive(send(overridden(message, {"step": 2}, None, None, None)))
+    sent_on = receive(send(with_overrides(message, {"step": 2}, None, None, None)))
     assert message.body == park(message.content).body() == sent_on.body == {"items": [{"$bytes": b"\xff", "1": 5}]}
     assert (sent_on.properties["not-java"], sent_on.properties["step"]) == (1, 2)
 

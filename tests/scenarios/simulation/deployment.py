@@ -10,7 +10,7 @@ from jmsclient import Message, Queue
 from jmsclient.destination import Destination
 from jmsclient.errors import IllegalStateError
 from jmsclient.events import Event
-from jmsclient.jms.sending.outgoing import MessageIds, outgoing
+from jmsclient.jms.sending.outgoing import MessageIds, build_content
 from jmsclient.message import PlainContent
 from jmsclient.transport.registry import register
 from jmsclient.trigger.execution.dead_letters import REASON
@@ -72,7 +72,7 @@ class Deployment:
         properties = {"order": order.name, "source": source.name, "customer": order.customer, "JMSXGroupID": order.customer}
         message = Message(order.name, properties=properties if self.application.drawn.id_from else {**properties, "uuid": uuid})
         now = self.world.servers.wall_ahead
-        return outgoing(message, destination=source, message_id=self._ids.next(), now=now, persistent=order.persistent)
+        return build_content(message, destination=source, message_id=self._ids.next(), now=now, persistent=order.persistent)
 
     def decide_parked(self) -> None:
         """The operator decides about all that is In Doubt (TR-34)."""

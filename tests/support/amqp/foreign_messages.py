@@ -2,7 +2,7 @@
 
 from jmsclient import Message
 from jmsclient.destination import Queue
-from jmsclient.jms.sending.outgoing import outgoing
+from jmsclient.jms.sending.outgoing import build_content
 from jmsclient.message import envelope
 from jmsclient.message.copies import faithful_copy
 from jmsclient.message.unreadable import envelope_of
@@ -34,7 +34,7 @@ def data(body):
 
 def send(message, rabbitmq=False):
     return encode(
-        outgoing(message, destination=Queue("q"), message_id="ID:2", now=1.0), "q", GENERIC.address_format, rabbitmq=rabbitmq
+        build_content(message, destination=Queue("q"), message_id="ID:2", now=1.0), "q", GENERIC.address_format, rabbitmq=rabbitmq
     )
 
 
