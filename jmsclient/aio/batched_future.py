@@ -1,7 +1,7 @@
-"""Futures that end together, and take one callback of the loop for all of them.
+"""Futures that complete together and run all their callbacks in a single callback of the event loop.
 
-`gather` adds a callback to each future, and to schedule these one by one costs asyncio a third of what it takes to send the
-messages. This module must not know what the futures stand for. For the loop's thread.
+`gather` adds a callback to each future. Scheduling those callbacks one by one would cost a third as much as sending the messages.
+Use this module only on the loop's thread.
 """
 
 from __future__ import annotations
@@ -15,8 +15,11 @@ T = TypeVar("T")
 
 
 class BatchedFuture(asyncio.Future[T]):
-    """Keeps its last callback from asyncio, unless that comes with a context, as the one that wakes a task does. Whoever makes one
-    sets `held` to None, and whoever gives it a result or an error then schedules `run_held_callbacks`."""
+    """A future that holds its last done callback itself, instead of passing it to asyncio.
+
+    A callback that comes with a context, such as the one that wakes a task, goes to asyncio as usual. The creator must set
+    `_held_callback` to None. The code that sets the result or exception must then schedule `run_held_callbacks`.
+    """
 
     __slots__ = ("_held_callback", "_held_context")
 
@@ -48,7 +51,7 @@ class BatchedFuture(asyncio.Future[T]):
 
 
 def run_held_callbacks(futures: Iterator[BatchedFuture[Any]]) -> None:
-    """Call the callbacks that these futures hold. Where one raises, the loop reports it, and the rest follow in its next turn."""
+    """Run the held callback of each future. If a callback raises, the loop reports it and runs the rest in its next iteration."""
     try:
         for future in futures:
             held, future._held_callback = future._held_callback, None

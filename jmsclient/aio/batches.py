@@ -1,6 +1,7 @@
-"""One round trip for many tasks: what they ask for in one turn of the loop, or while a batch is under way, goes out together.
+"""Combines the requests of many tasks into one round trip to the broker (IF-43).
 
-There is no timer, so a task that is alone waits for nobody. This module must not know what is asked for. Rule IF-43.
+A batch holds the requests made during one loop iteration, or while the previous batch is in progress. There is no timer, so a
+single request is not delayed.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ F = TypeVar("F", bound=asyncio.Future[Any])
 
 
 class Batcher(ABC, Generic[F]):
-    """Gathers futures, and has one call made for each batch of them. For the loop's thread."""
+    """Collects futures into batches and makes one call for each batch. Use it only on the loop's thread."""
 
     def __init__(self, calls: OrderedCalls) -> None:
         self.calls = calls
@@ -27,14 +28,14 @@ class Batcher(ABC, Generic[F]):
         self._in_progress: deque[list[F]] = deque()
 
     def add(self, future: F) -> None:
-        """Put a future into the next batch; one that is cancelled before that begins is left out."""
+        """Add a future to the next batch. The future is skipped if it is cancelled before the batch starts."""
         if not self._queued and not self._in_progress:
             self.calls.loop.call_soon(self.start_batch)
             self._on_busy()
         self._queued.append(future)
 
     def start_batch(self) -> None:
-        """Begin the next batch now, so that it comes before the calls that are begun later."""
+        """Start the next batch now, so that it runs before any call that is started later."""
         batch, self._queued = [future for future in self._queued if not future.done()], []
         if batch:
             self._in_progress.append(batch)
@@ -44,7 +45,7 @@ class Batcher(ABC, Generic[F]):
 
     @property
     def pending_futures(self) -> list[F]:
-        """The futures that are neither answered nor cancelled."""
+        """The futures that are neither completed nor cancelled."""
         return [future for future in chain(*self._in_progress, self._queued) if not future.done()]
 
     def _on_call_done(self, _: object, error: Exception | None) -> None:
@@ -55,28 +56,28 @@ class Batcher(ABC, Generic[F]):
 
     @abstractmethod
     def _steps_for(self, batch: list[F]) -> WaitSteps[object]:
-        """A batch begins: the steps of its call."""
+        """Return the steps of the call for a batch that is starting."""
 
     @abstractmethod
     def _complete(self, batch: list[F], error: Exception | None) -> None:
-        """The call for a batch has returned, or raised `error`."""
+        """Complete the futures of a batch whose call has returned or raised `error`."""
 
     def _on_busy(self) -> None:
-        """Something is gathered, after nothing was gathered or under way."""
+        """Handle the first future added to an idle batcher. Subclasses may override this hook."""
 
     def _on_idle(self) -> None:
-        """Nothing is gathered or under way any more."""
+        """Handle the end of the last batch, when no future is queued. Subclasses may override this hook."""
 
 
 class SharedCall(Batcher[asyncio.Future[None]]):
-    """A call of which one serves all tasks that asked before it began, such as a flush."""
+    """A call, such as a flush, that runs once for all the tasks that requested it before it started."""
 
     def __init__(self, calls: OrderedCalls, call: Callable[[], object]) -> None:
         super().__init__(calls)
         self._call = call
 
     def run(self) -> asyncio.Future[None]:
-        """Ask for the call; the future has what it raises."""
+        """Request the call, and return a future that completes when the call returns or raises."""
         future = self.calls.loop.create_future()
         self.add(future)
         return future

@@ -1,4 +1,4 @@
-"""QueueBrowser for asyncio: `async for` over what waits on a queue, with one call a page. Rules RA-7, IF-41."""
+"""The asyncio `QueueBrowser`, which reads a queue's messages one page at a time. Rules RA-7, IF-41."""
 
 from __future__ import annotations
 

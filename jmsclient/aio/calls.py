@@ -1,7 +1,7 @@
-"""Calls that wait for the provider's answer, as tasks await them: side by side, or in order.
+"""Runs calls that wait for the broker on behalf of asyncio tasks, either concurrently or in order.
 
-A call runs to its end whatever becomes of the task that asked for it, for a drain, a commit or a close that is cut short leaves
-nobody knowing how things stand. This module must not know what the calls do. Rule IF-44; decision 58. For the loop's thread.
+A call always runs to its end, even if its task is cancelled, because an interrupted drain, commit or close would leave the state
+unknown. Use this module only on the loop's thread. Rule IF-44.
 """
 
 from __future__ import annotations
@@ -22,11 +22,13 @@ from jmsclient.events import emit
 
 T = TypeVar("T")
 CallCompletion: TypeAlias = concurrent.futures.Future[None]
-"""Done when a call has ended. Never holds the result, which would keep alive what the application has forgotten (RA-25)."""
+"""A future that is done when a call has ended. It never holds the result, because that would keep alive objects that the
+application has dropped (RA-25).
+"""
 
 
 def resolve(future: asyncio.Future[T], result: T, error: Exception | None) -> None:
-    """Tell whoever awaits `future` how a call ended; where they were cancelled meanwhile, an error goes to the log."""
+    """Complete `future` with a call's result or error. If the future was already cancelled, log the error instead."""
     if future.done():
         if error is not None:
             text = f"a call continued after its task was cancelled, and raised {type(error).__name__}: {error}"
@@ -38,7 +40,7 @@ def resolve(future: asyncio.Future[T], result: T, error: Exception | None) -> No
 
 
 class ProviderCalls:
-    """Calls that are made side by side, for the tasks of the running loop; `pool` is for the steps that can only block."""
+    """Runs calls concurrently for the tasks of the running loop. Steps that can only block run in `pool`."""
 
     def __init__(self, pool: ThreadPool) -> None:
         self.loop = asyncio.get_running_loop()
@@ -46,7 +48,10 @@ class ProviderCalls:
         self._pool = pool
 
     def check_loop(self) -> None:
-        """Raise IllegalStateError anywhere but on our loop. Once a send: `get_running_loop` makes a system call in 3.11."""
+        """Raise IllegalStateError unless the caller runs on the loop that created this object.
+
+        Every send calls this, so it avoids `get_running_loop`, which makes a system call in Python 3.11.
+        """
         if get_ident() != self._thread or not self.loop.is_running():
             raise IllegalStateError(
                 "called on another event loop or thread than the one that connected: "
@@ -54,36 +59,36 @@ class ProviderCalls:
             )
 
     def run(self, call: Callable[[], T]) -> asyncio.Future[T]:
-        """Begin a call; the future has what it returns or raises."""
+        """Start a call, and return a future of its result."""
         return self.run_steps(as_steps(call))
 
     def run_steps(self, steps: WaitSteps[T]) -> asyncio.Future[T]:
-        """As `run`, given the steps of the call."""
+        """Start a call that is given as steps, and return a future of its result."""
         self.check_loop()
         future: asyncio.Future[T] = self.loop.create_future()
         self.start(steps, partial(resolve, future))
         return future
 
     def start(self, steps: WaitSteps[Any], on_done: DoneCallback) -> None:
-        """Begin a call; `on_done` hears how it ended, in a later turn of the loop."""
+        """Start a call. `on_done` receives its result or error in a later loop iteration."""
         SteppedCall(self.loop, self._pool, steps, on_done).resume()
 
     def stop_idle_threads(self) -> None:
-        """Have the pool's threads end as soon as they are idle; a later call gets a new one."""
+        """Make the pool's threads exit as soon as they are idle. A later call starts a new thread."""
         self._pool.shutdown(0.0)
 
     def create_ordered(self) -> OrderedCalls:
-        """Calls with the same pool, of which each waits for the one before."""
+        """Return an `OrderedCalls` that shares this object's thread pool."""
         return OrderedCalls(self._pool)
 
 
 class OrderedCalls(ProviderCalls):
-    """Calls that are made one after the other, as by one thread."""
+    """Runs calls one after another, in the order in which they were started."""
 
     def __init__(self, pool: ThreadPool) -> None:
         super().__init__(pool)
         self.last_completion: CallCompletion = CallCompletion()
-        """The end of the call that was begun last; other threads may wait for it."""
+        """The completion of the most recently started call. Other threads may wait for it."""
         self.last_completion.set_result(None)
 
     def start(self, steps: WaitSteps[Any], on_done: DoneCallback) -> None:

@@ -96,7 +96,7 @@ class Connection:
         self._replies_lock = asyncio.Lock()
         self._calls = ProviderCalls(ThreadPool("jmsclient-aio-call"))
         self._send_calls = ProviderCalls(ThreadPool("jmsclient-aio-send"))
-        self._start_stop_calls = self._calls.create_ordered()  # and stops: the last one holds
+        self._start_stop_calls = self._calls.create_ordered()  # in order, so that the last start or stop wins
         self._sessions: weakref.WeakSet[SessionState] = weakref.WeakSet()
         self._exception_listener: Callable[[Exception], object] | None = None
 
@@ -277,7 +277,7 @@ class Connection:
 
     async def _close(self, timeout: Timeout, *, failed: bool) -> None:
         closing = OrderlyClose(self._calls, timeout)
-        self._core.transport.closing()  # no send waits for a lost link any longer
+        self._core.transport.closing()  # makes sends stop waiting for a reconnect
         for session in tuple(self._sessions):
             session.begin_close(closing, failed=failed)
         await closing.run(self._core.close)

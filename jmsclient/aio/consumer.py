@@ -1,7 +1,7 @@
-"""MessageConsumer for asyncio: `await receive()`, `async for`, close; for any number of tasks of one loop.
+"""The asyncio `MessageConsumer`, from which any number of tasks on one loop may receive.
 
-Owns what people call. `receive` is a plain function that returns a coroutine, so that it knows the task that asks, also where
-`wait_for` runs it in another. Rules IF-1, IF-39, IF-41, IF-42.
+`receive` is a plain function that returns a coroutine. This lets it identify the calling task even if `wait_for` runs the coroutine
+in another task. Rules IF-1, IF-39, IF-41, IF-42.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ MessageCheck = Callable[[Message], object]
 
 
 class AsyncReceiver:
-    """The one way from a task to a message, for `receive` and for `async for`."""
+    """Gets the next message for a task. `receive` and `async for` both use it."""
 
     def __init__(self, core: ConsumerCore, session: SessionState, *, release_when_idle: bool) -> None:
         self.core = core
@@ -43,7 +43,7 @@ class AsyncReceiver:
     async def next(
         self, task: asyncio.Task[Any], timeout: float | None, slot: LoopSlot | None = None, check: MessageCheck | None = None
     ) -> Message | None:
-        """The next message for `task`; `slot` and `check` as `PolledReader.poll` has them."""
+        """Return the next message for `task`, or None after a timeout or a close. `slot` and `check` go to `PolledReader.poll`."""
         waiters = self.waiters
         may_poll = (waiters.poll_budget or waiters.renew_poll_budget()) and not self.session.pauses
         if may_poll and (message := self._poll(task, slot, check)) is not None:
@@ -67,7 +67,11 @@ class AsyncReceiver:
 
 
 class MessageIterator(AsyncIterator[Message]):
-    """One `async for`. No generator, for the end of that is only heard some turns of the loop after the `async for` was left."""
+    """The iterator of one `async for` loop.
+
+    This is not an async generator, because asyncio finalizes a generator only several loop iterations after the `async for` has
+    exited.
+    """
 
     def __init__(self, receiver: AsyncReceiver, task: asyncio.Task[Any]) -> None:
         self._receiver = receiver
@@ -80,13 +84,13 @@ class MessageIterator(AsyncIterator[Message]):
         self._slot.looping = True
 
     def __aiter__(self) -> MessageIterator:
-        """Another task that loops over this iterator gets one of its own, so that it acknowledges no message but its own."""
+        """Return this iterator, or a new one if another task calls, so that each task acknowledges only its own messages."""
         task = self._receiver.tasks.current()
         return self if task is self._task else MessageIterator(self._receiver, task)
 
     async def __anext__(self) -> Message:
         receiver = self._receiver
-        if not self._slot.looping:  # the task that began the loop has ended, and another goes on with it
+        if not self._slot.looping:  # the task that started the loop has ended, and another task continues it
             self._begin(receiver.tasks.current())
         reader, slot, waiters = receiver.reader, self._slot, receiver.waiters
         if waiters.poll_budget and not receiver.session.pauses and (message := reader.settle_and_poll(slot)) is not None:
@@ -99,7 +103,11 @@ class MessageIterator(AsyncIterator[Message]):
         return message
 
     def __del__(self) -> None:
-        """The loop is left. Where a cancellation does that, such as that of `asyncio.timeout`, its body has not finished."""
+        """Record that the loop has exited.
+
+        If a cancellation, such as one from `asyncio.timeout`, ended the loop, its body did not finish and the message is
+        redelivered.
+        """
         slot = self._slot
         slot.looping = False
         if slot.arrival is not None and self._task.cancelling() > self._cancelling:
@@ -162,7 +170,8 @@ class MessageConsumer:
         return self.receive(0.0)
 
     @coroutine_function
-    def receive_body(self, type: type[B], timeout: float | None = None) -> Coroutine[Any, Any, B | None]:  # noqa: A002  as in JMS
+    # The parameter has this name in JMS.
+    def receive_body(self, type: type[B], timeout: float | None = None) -> Coroutine[Any, Any, B | None]:  # noqa: A002
         """Receive the next message and convert its body, as `Message.get_body` does.
 
         Args:
@@ -191,8 +200,11 @@ class MessageConsumer:
         return self._receiver.tasks.current()
 
     def __aiter__(self) -> AsyncIterator[Message]:
-        """Every message, until the consumer is closed. In AUTO each is acknowledged when its task asks for the next, closes the
-        consumer or returns; it comes again where the task is cancelled or raises before that."""
+        """Iterate over messages until the consumer is closed.
+
+        In AUTO mode, a message is acknowledged when its task requests the next one, closes the consumer or returns. The message is
+        redelivered if the task is cancelled or raises before that.
+        """
         return MessageIterator(self._receiver, self._receiver.tasks.current())
 
     async def quiesce(self) -> int:

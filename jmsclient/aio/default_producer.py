@@ -40,7 +40,8 @@ class DefaultProducer:
             if self._opening is None:
                 self._opening = asyncio.create_task(open_session())
                 self._opening.add_done_callback(self._opened)
-            self._session = await asyncio.shield(self._opening)  # all senders share one attempt, which none may cancel
+            # All sends share one attempt to open the session, so none may cancel it.
+            self._session = await asyncio.shield(self._opening)
         producer = self._producers.get(destination, self._open_producer)
         return await producer.send(body, destination=destination, **arguments)
 

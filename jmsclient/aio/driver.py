@@ -17,17 +17,21 @@ from jmsclient.concurrency.waits import WaitForWakeup, WaitSteps, on_event_loop
 from jmsclient.errors import IllegalStateError
 
 DoneCallback: TypeAlias = Callable[[Any, Exception | None], object]
-"""Called on the loop with what a call returned, or with None and what it raised."""
+"""A callback that runs on the loop with a call's result and None, or with None and the call's exception."""
 
 
 def call_on_loop(loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *arguments: object) -> None:
-    """Have the loop make a call soon; from any thread. Nothing happens on a closed loop, where nobody waits any more."""
+    """Schedule a callback on the loop from any thread. Do nothing if the loop is closed, because then no task is waiting."""
     with suppress(RuntimeError):
         loop.call_soon_threadsafe(callback, *arguments)
 
 
 class LoopWakeup(Wakeup):
-    """Has the loop call its `listeners`, once for all rings until it comes round; without any, a ring costs the loop nothing."""
+    """A wakeup that calls its `listeners` on the event loop. Any thread may call `wake`.
+
+    Several wakeups that arrive before the loop responds cause only one round of calls. Without listeners, `wake` does not disturb
+    the loop.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.listeners: set[Callable[[], None]] = set()
@@ -40,7 +44,9 @@ class LoopWakeup(Wakeup):
             call_on_loop(self._loop, self._notify_listeners)
 
     def _notify_listeners(self) -> None:
-        self._scheduled = False  # before anybody looks: whoever rings from here on is heard again
+        # Clear the flag before the listeners check their state. Otherwise another thread could change that state after a check,
+        # find the flag still set and schedule nothing, and its wakeup would be lost.
+        self._scheduled = False
         for listener in tuple(self.listeners):
             listener()
 
@@ -49,7 +55,10 @@ class LoopWakeup(Wakeup):
 
 
 class SteppedCall:
-    """One call. `on_done` hears how it ended, in a later turn of the loop; a step that can only block is left to `pool`."""
+    """Runs the steps of one call on the event loop.
+
+    Steps that can only block run in `pool`. `on_done` receives the result or error in a later loop iteration.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, pool: ThreadPool, steps: WaitSteps[Any], on_done: DoneCallback) -> None:
         self._loop = loop
@@ -62,20 +71,24 @@ class SteppedCall:
         self._timer: asyncio.TimerHandle | None = None
 
     def resume(self, result: object = None, error: Exception | None = None) -> None:
-        """Take steps until one has to wait; the last one came to `result` or `error`."""
+        """Pass the previous step's `result` or `error` to the generator, and run steps until one has to wait."""
         try:
             step = self._steps.send(result) if error is None else self._steps.throw(error)
             while step is on_event_loop or self._install_wakeup(step):
                 step = self._steps.send(True)
         except StopIteration as stop:
             self._finish(stop.value, None)
-        except Exception as raised:  # noqa: BLE001  raised again in the task
+        except Exception as raised:  # noqa: BLE001  # re-raised in the awaiting task
             self._finish(None, raised)
         else:
             self._wait(step)
 
     def _install_wakeup(self, step: object) -> bool:
-        """Put our bell in the place of a thread's, which may have been rung already: the steps have to look again."""
+        """Replace the thread wakeup that a step waits for with this call's loop wakeup. Return whether it was replaced.
+
+        Another thread may already have signalled the old wakeup. So after a replacement, the generator must check its condition
+        again before it waits.
+        """
         if not isinstance(step, WaitForWakeup) or step.wakeup is self._wakeup:
             return False
         step.wakeup = self._wakeup
@@ -89,7 +102,7 @@ class SteppedCall:
             self._pool.submit(partial(self._run_blocking, step))
 
     def _on_wakeup(self, woken: bool = True) -> None:
-        if self._waiting:  # else the ring is a late one, for a wait that is over
+        if self._waiting:  # ignore a late wakeup for a wait that has already ended
             self._waiting = False
             if self._timer is not None:
                 self._timer.cancel()
@@ -98,7 +111,7 @@ class SteppedCall:
     def _run_blocking(self, step: Callable[[], object]) -> None:
         try:
             result = step()
-        except Exception as error:  # noqa: BLE001  raised again in the steps
+        except Exception as error:  # noqa: BLE001  # re-raised inside the generator
             call_on_loop(self._loop, self.resume, None, error)
         else:
             call_on_loop(self._loop, self.resume, result)

@@ -1,4 +1,4 @@
-"""A message whose acknowledge is awaited; all else is `jmsclient.message`."""
+"""The asyncio `Message`, which differs from `jmsclient.Message` only in that `acknowledge` is awaited."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ class Message(model.Message):
 
     __slots__ = ()
 
-    async def acknowledge(self) -> None:  # type: ignore[override]  # the one difference
+    async def acknowledge(self) -> None:  # type: ignore[override]  # async, unlike in the base class
         """Acknowledge this message in INDIVIDUAL mode, or all of the session's in CLIENT mode. Other modes ignore the call.
 
         Raises:

@@ -1,4 +1,4 @@
-"""`await connect(…)` or `async with connect(…) as connection`: both forms for everything that is opened."""
+"""Lets a function that opens a resource support both `await connect(…)` and `async with connect(…)`."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class Opening(Coroutine[Any, Any, T]):
 
 
 def opens(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Opening[T]]:
-    """Have an `async def` function return an `Opening`."""
+    """Decorate an `async def` function so that it returns an `Opening`."""
 
     @wraps(function)
     def opening(*arguments: P.args, **keywords: P.kwargs) -> Opening[T]:

@@ -1,7 +1,7 @@
-"""The reader for an event loop: `poll` never waits, and everything that does wait is a separate call in steps.
+"""The consumer reader for an event loop. `poll` never blocks, and each operation that waits returns steps for the loop to run.
 
-Messages come from the same `ConsumerFeed` as on a thread, but several loops may iterate at once, each with its own current message.
-Rules IF-11, IF-39, IF-42.
+Messages come from the same `ConsumerFeed` as on a thread. However, several `async for` loops may run at once, each with its own
+current message. Rules IF-11, IF-39, IF-42.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class LoopSlot:
     looping = False
     """Whether the task is inside its loop."""
     interrupted = False
-    """Whether a cancellation has left the body of the loop."""
+    """Whether a cancellation interrupted the body of the loop."""
 
 
 class PolledReader(ConsumerReader):
@@ -46,9 +46,10 @@ class PolledReader(ConsumerReader):
     # -- delivering -------------------------------------------------------------------------------------------------
 
     def poll(self, slot: LoopSlot | None = None, check: Callable[[Message], object] | None = None) -> Message | None:
-        """Return the first buffered message, or None if there is none, it had expired, or it must be announced first.
+        """Return the first buffered message. Return None if there is none, it has expired, or its delivery must be announced first.
 
-        In AUTO and DUPS_OK modes, the message stays unacknowledged in `slot`, if given. If `check` raises, it stays in the buffer.
+        In AUTO and DUPS_OK modes, the message stays unacknowledged in `slot`, if one is given. If `check` raises, the message stays
+        in the buffer.
         """
         feed = self.feed
         if feed.pending is not None:
@@ -60,7 +61,7 @@ class PolledReader(ConsumerReader):
             return None
         message: Any
         if slot is not None and self._uses_slots:
-            self.settle_slot(slot)  # empty, unless its task has requested two messages at once
+            self.settle_slot(slot)  # the slot is empty unless its task requested two messages at once
             message = feed.build_message(arrival.content, arrival.delivery_count, None, arrival)
             feed.buffer.delivered += 1
             slot.arrival = arrival
@@ -69,12 +70,14 @@ class PolledReader(ConsumerReader):
             if check is not None:
                 self._check(feed.build_message(arrival.content, arrival.delivery_count, feed.acknowledge, arrival), check)
             message = feed.deliver(arrival)
-        return message  # type: ignore[no-any-return]  # `build_message` creates our class; a cast would cost a call per message
+        # `build_message` returns an `aio.Message`; a cast would cost a call per message.
+        return message  # type: ignore[no-any-return]
 
     def settle_and_poll(self, slot: LoopSlot) -> Message | None:
-        """Do `settle` and `poll` in one call for an ordinary message in AUTO mode. Return None if the caller must use those.
+        """Acknowledge the slot's message and return the next one, in the common case of AUTO mode.
 
-        This hot path raises the rate of `async for` on the embedded broker from 0.65 of that of `for` to 0.8.
+        Return None if the caller must use `settle_slot` and `poll` instead. On the embedded broker, this fast path raises the rate
+        of `async for` from 0.65 to 0.8 times the rate of a synchronous `for`.
         """
         feed, previous = self.feed, slot.arrival
         if previous is None or slot.interrupted or feed.batcher is not None or feed.pending is not None or feed.closing:
@@ -152,7 +155,7 @@ class PolledReader(ConsumerReader):
 
     @property
     def awaiting_delivery(self) -> bool:
-        """Whether messages are requested and nothing has happened since, so that a waiting task need not wake."""
+        """Whether requested messages are still outstanding and the consumer's state is unchanged, so that no task needs waking."""
         feed = self.feed
         return feed.buffer.granted > 0 and not (feed.queue or feed.closing or feed.demand.quiesced or feed.intake.ended)
 
@@ -172,7 +175,10 @@ class PolledReader(ConsumerReader):
         return not self.feed.queue
 
     def withdraw(self, *, release: bool) -> WaitSteps[None]:
-        """Cancel the demand because no task is waiting. With `release`, also release kept messages unless one waits by then."""
+        """Cancel the demand because no task is waiting.
+
+        With `release`, also release the kept messages, unless a task has started to wait during the drain.
+        """
         self.feed.recorder.retract()
         try:
             yield from as_steps(self.feed.demand.drain)

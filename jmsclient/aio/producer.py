@@ -1,7 +1,7 @@
-"""MessageProducer for asyncio: any number of tasks send at once, and their messages go out in batches, in the order of the calls.
+"""The asyncio `MessageProducer`. Any number of tasks may send at once, and their messages are batched in call order.
 
-A message is made in the task that sends it, so that what is wrong with it is raised there, and nothing that the task changes
-afterwards is sent. Each destination has its own batches: one that is full holds up no other. Rules IF-30, IF-43.
+A message is built in the task that sends it. So validation errors are raised in that task, and later changes to the body are not
+sent. Each destination has its own batches, so a full destination does not delay the others. Rules IF-30, IF-43.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ from jmsclient.message import Message, MessageKind, PlainContent, PropertyValue
 ContentBatches = Iterable[Sequence[PlainContent]]
 TIMESTAMP_RESOLUTION = 0.001
 """Seconds within which messages share a timestamp. JMS has no finer resolution, and AMQP then encodes them at half the cost."""
-_UNSENT = SendFate.UNSENT  # looked up once, not once a send
+_UNSENT = SendFate.UNSENT  # saves an enum lookup per send
 
 
 class SendBatcher(Batcher[Sending]):
-    """What one producer sends to one destination. In a transaction it is sent in order with the commit."""
+    """Batches one producer's sends to one destination. In a TRANSACTED session, the batches are ordered with the commit."""
 
     def __init__(self, producer: ProducerCore, session: SessionState, destination: Destination) -> None:
         super().__init__(session.ordered if session.core.transacted else session.send_calls.create_ordered())
@@ -112,7 +112,7 @@ class MessageProducer:
         properties: Mapping[str, PropertyValue] | None = None,
         correlation_id: str | None = None,
         reply_to: str | Destination | None = None,
-        type: str | None = None,  # noqa: A002  the JMS header is called so
+        type: str | None = None,  # noqa: A002  # the name of the JMS header
         content_type: str | None = None,
         content_encoding: str | None = None,
         persistent: bool | None = None,
@@ -153,7 +153,7 @@ class MessageProducer:
         has_headers = kind is not None or properties is not None
         has_headers |= not (correlation_id is reply_to is type is content_type is content_encoding is None)
         if core.closing or core.closed or has_headers or options is not core.defaults or isinstance(body, Message):
-            core.check_open()  # a plain send saves these calls, because its batch checks the session
+            core.check_open()  # a plain send skips this check for speed, because its batch checks the session
         now = content.timestamp or 0.0
         if 0.0 <= now - self._timestamp < TIMESTAMP_RESOLUTION:
             content.timestamp = self._timestamp

@@ -1,7 +1,8 @@
-"""The tasks that receive from one consumer, and what becomes of their messages when they end or the consumer does.
+"""Tracks the tasks that receive from one consumer, and settles their messages when a task ends or the consumer closes.
 
-A thread that stops receiving is noticed after `idle_timeout`; a task says when it ends, and how. Neither a task nor a timer keeps
-the consumer alive through this module (RA-25). Rules IF-39, IF-42. For the loop's thread.
+A thread that stops receiving is noticed only after `idle_timeout`, but a task reports when and how it ends. The task and timer
+callbacks hold weak references, so they do not keep the consumer alive (RA-25). Use this module only on the loop's thread. Rules
+IF-39, IF-42.
 """
 
 from __future__ import annotations
@@ -16,11 +17,11 @@ from jmsclient.aio.session_state import SessionState, task_failed
 from jmsclient.aio.waiters import Waiters
 
 RELEASE_DELAY = 0.5
-"""Seconds that a consumer keeps its buffer for the next task, after one has ended or its receive was cancelled."""
+"""Seconds that a consumer keeps its buffered messages for another task after a task ends or a receive is cancelled."""
 
 
 def _weak_callback(method: Callable[[Any], None]) -> Callable[[Any], None]:
-    """A callback that does nothing once the object of `method` is forgotten."""
+    """Return a callback that calls `method` through a weak reference, and does nothing once its object is collected."""
     reference = weakref.WeakMethod(method)
 
     def callback(argument: Any) -> None:
@@ -31,7 +32,10 @@ def _weak_callback(method: Callable[[Any], None]) -> Callable[[Any], None]:
 
 
 class ReceivingTasks:
-    """See the module. Without `release_when_idle`, the application wants its buffer kept however long nobody receives."""
+    """The tasks that receive from one consumer.
+
+    If `release_when_idle` is False, the consumer keeps its buffered messages even while no task receives.
+    """
 
     def __init__(self, reader: PolledReader, session: SessionState, waiters: Waiters, *, release_when_idle: bool) -> None:
         self._reader = reader
@@ -43,7 +47,7 @@ class ReceivingTasks:
         self._timer: asyncio.TimerHandle | None = None
 
     def current(self) -> asyncio.Task[Any]:
-        """The task that calls, which is watched from now on."""
+        """Return the calling task, and arrange to settle its message when it ends."""
         task = asyncio.current_task()
         if task is None:
             raise RuntimeError("receiving needs an asyncio task: call this inside an `async def` function")
@@ -61,13 +65,13 @@ class ReceivingTasks:
             self.schedule_release()
 
     def loop_interrupted(self, slot: LoopSlot) -> None:
-        """A cancellation has left a loop, whose task may live on: its message comes again."""
+        """Have the message of a loop redelivered after a cancellation ended the loop. The task itself may still be running."""
         if slot.interrupted:
             self._reader.settle_slot(slot)
             self.schedule_release()
 
     def schedule_release(self) -> None:
-        """A task receives no more: unless another one does soon, others are to have what the consumer holds."""
+        """Release the buffered messages to other consumers after `RELEASE_DELAY`, unless a task receives before then."""
         if self._timer is not None:
             self._timer.cancel()
         if self._release_when_idle:
@@ -77,12 +81,16 @@ class ReceivingTasks:
     def _release_if_idle(self, delivered: int) -> None:
         intake = self._reader.feed.intake
         if intake.buffer.delivered == delivered and intake.holds_messages:
-            # Where a release counts as a delivery, a task for each message would soon have the others dead-lettered unseen.
+            # Release only if the broker does not count that as a delivery. Otherwise, an application that starts one task per
+            # message would soon get the buffered messages dead-lettered without ever seeing them.
             self._waiters.withdraw(release=self._session.core.context.capabilities.release_without_count)
 
     def close(self, *, failed: bool) -> None:
-        """The consumer begins to close, where `failed` because of an exception: settle what is in hand, but for the messages that
-        the loops of other tasks still work on."""
+        """Begin closing the consumer, and settle each task's current message.
+
+        A message that another task's loop is still processing is left to the session. If `failed` is true, an exception caused the
+        close, and the settled messages are redelivered.
+        """
         reader, closing_task = self._reader, asyncio.current_task()
         reader.feed.mark_closing()
         for task, slot in tuple(reader.slots.items()):

@@ -1,7 +1,7 @@
-"""One send under way, and what became of it, also where its task was cancelled. Rules IF-30, IF-43.
+"""Tracks the outcome of each asyncio send, even if its task is cancelled. Rules IF-30, IF-43.
 
-A send is a future, because `gather` would make a task of each coroutine, which costs more than to send the message. This module
-must not know how messages travel.
+A send is a future and not a plain coroutine, because `gather` wraps each coroutine in a task, which costs more than sending the
+message.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from jmsclient.message import PlainContent
 if TYPE_CHECKING:
 
     class _SendFuture(BatchedFuture[str], Coroutine[Any, Any, str]):
-        """At run time a coroutine is known by its methods, and an abstract base class would only slow each send down."""
+        """The base class for type checkers. At run time, the methods alone make a coroutine, and an ABC would slow every send."""
 
 else:
     _SendFuture = BatchedFuture
 
 Transmit = Callable[[Sequence[PlainContent]], WaitSteps[Sequence[str]]]
-"""Sends messages, waits until they are confirmed, and returns their ids; raises as `Sender.send`."""
+"""A function that sends messages, waits for their confirmation and returns their ids. It raises as `Sender.send` does."""
 
 
 class SendFate(StrEnum):
@@ -50,14 +50,15 @@ class Sending(_SendFuture):
     Cancelling it, or the task that awaits it, prevents a send that has not started. A started send continues; see `fate`.
     """
 
-    __slots__ = ("_batch_done", "_content", "_error", "fate")  # filled by `send`: an `__init__` would cost each send a call more
+    # `MessageProducer.send` sets these directly, because an `__init__` would cost a call per send.
+    __slots__ = ("_batch_done", "_content", "_error", "fate")
 
     fate: SendFate
     """The current state of the send."""
     _content: PlainContent
-    _error: Exception | None  # why it is not confirmed
-    _batch_done: asyncio.Event | None  # once it is on its way
-    _on_task: Callable[[Sending], None] | None = None  # called in the task that `create_task` has made of it
+    _error: Exception | None  # the reason why the send was not confirmed
+    _batch_done: asyncio.Event | None  # set to an event when the send's batch starts
+    _on_task: Callable[[Sending], None] | None = None  # called inside the task if `create_task` wraps this future
 
     @property
     def message_id(self) -> str:
@@ -79,7 +80,7 @@ class Sending(_SendFuture):
         return self.fate
 
     def _trace(self, span: SendSpan) -> None:
-        """Have the message carry the context of `span`, which ends with this future (not for applications)."""
+        """Add the context of `span` to the message, and end the span when this future completes."""
         span.inject((self._content,))
         self.add_done_callback(lambda _: span.end(asyncio.CancelledError() if self.cancelled() else self._error))
 
@@ -97,10 +98,11 @@ class Sending(_SendFuture):
 
 
 def send_batch(batch: list[Sending], transmit: Transmit) -> WaitSteps[None]:
-    """Send the messages of several tasks together, and note the fate of each.
+    """Send the messages of several tasks together, and record the outcome of each.
 
-    A provider refuses a whole batch where one message is too large or cannot be encoded, and that is no fault of the others: they
-    are then sent one by one, but for those that are no smaller than one for which there was no room."""
+    A broker refuses the whole batch if one message is too large or cannot be encoded. The messages are then retried one by one, so
+    that the valid ones succeed. After a message is refused for lack of capacity, messages at least as large are not retried.
+    """
     if (yield from _send_together(batch, transmit)) or len(batch) == 1:
         return
     too_large = inf
@@ -113,7 +115,10 @@ def send_batch(batch: list[Sending], transmit: Transmit) -> WaitSteps[None]:
 
 
 def _send_together(batch: list[Sending], transmit: Transmit) -> WaitSteps[bool]:
-    """Whether all are confirmed. The fates of the others stay IN_DOUBT: a message that was refused may be tried once more."""
+    """Send one batch, and return whether all its messages were confirmed.
+
+    An unconfirmed send stays IN_DOUBT for now, because the caller may retry it.
+    """
     try:
         ids = yield from transmit([sending._content for sending in batch])
     except JmsClientError as error:
@@ -132,7 +137,7 @@ def _send_together(batch: list[Sending], transmit: Transmit) -> WaitSteps[bool]:
 
 
 def _error_for_message(error: JmsClientError, message_id: str, *, in_doubt: bool) -> JmsClientError:
-    """What the error of a batch means for one message, as if that had been sent alone."""
+    """Return the error that one message of a failed batch would have caused if it had been sent alone."""
     message_error: JmsClientError
     if not isinstance(error, SendError):
         message_error = copy(error)
@@ -147,7 +152,10 @@ def _error_for_message(error: JmsClientError, message_id: str, *, in_doubt: bool
 
 
 def complete_batch(batch: list[Sending], unexpected: Exception | None) -> None:
-    """Tell each task what `send_batch` has noted. Where that raised, what is not confirmed stays in doubt."""
+    """Complete each future with the outcome that `send_batch` recorded.
+
+    If `send_batch` itself raised `unexpected`, the unconfirmed sends stay in doubt.
+    """
     confirmed = SendFate.CONFIRMED
     for sending in batch:
         error = None if sending.fate is confirmed else unexpected or sending._error

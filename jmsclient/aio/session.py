@@ -1,7 +1,7 @@
-"""Session for asyncio: what it makes, and acknowledge, recover, commit, rollback, close; for the tasks of one loop.
+"""The asyncio `Session`, which the tasks of one loop may share. `SessionCore` implements its behaviour.
 
-Owns what people call; each call is decided by the `SessionCore` behind it. `commit` and `rollback` are plain functions that
-return a coroutine, so that they know the task that asks, also where `wait_for` runs them in another. Rules IF-28, IF-41 to IF-44.
+`commit` and `rollback` are plain functions that return a coroutine. This lets them identify the calling task even if `wait_for`
+runs the coroutine in another task. Rules IF-28, IF-41 to IF-44.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class Session:
     def redelivery_delay(self, value: float) -> None:
         self._core.resources.redelivery_delay = value
 
-    # -- what it makes ----------------------------------------------------------------------------------------------
+    # -- consumers, producers and temporary destinations ------------------------------------------------------------
 
     @opens
     async def create_consumer(
@@ -217,7 +217,7 @@ class Session:
 
         try:
             core = await self._state.call(open_with_cleanup)
-        except asyncio.CancelledError:  # close it before the next opening, which may want the same subscription
+        except asyncio.CancelledError:  # close the consumer first, because the next call may open the same subscription
             self._state.ordered.run(cleanup.close).cancel()
             raise
         return MessageConsumer(AsyncReceiver(core, self._state, release_when_idle=options is None or options.idle_timeout > 0))
@@ -320,7 +320,7 @@ class Session:
         name = await self._state.call(partial(self._core.create_temporary, "topic"))
         return TemporaryTopic(name, weakref.ref(self._core.context))
 
-    # -- what it has handed over ------------------------------------------------------------------------------------
+    # -- settling ---------------------------------------------------------------------------------------------------
 
     async def acknowledge(self) -> None:
         """Acknowledge all messages that the session has delivered. Only CLIENT and INDIVIDUAL modes are affected.
@@ -375,14 +375,14 @@ class Session:
         await state.run_paused(self._commit(unobserved) if commit else self._core.transaction.rollback_in_steps())
 
     def _commit(self, unobserved: list[Sending]) -> WaitSteps[None]:
-        """Commit after the sends whose outcome the application did not know when it asked for the commit."""
+        """Commit, or roll back if one of the `unobserved` sends failed. The application has not seen the outcome of those sends."""
         for sending in unobserved:
             if sending.fate is not SendFate.CONFIRMED:
                 yield from self._core.transaction.rollback_in_steps()
                 raise TransactionRolledBackError(f"a send of this transaction failed: {sending._error}") from sending._error
         yield from self._core.transaction.commit_in_steps()
 
-    # -- the end ----------------------------------------------------------------------------------------------------
+    # -- closing ----------------------------------------------------------------------------------------------------
 
     async def close(self, timeout: Timeout = PER_CALL) -> None:
         """Close the session and its consumers, requeue unacknowledged messages and roll back uncommitted work. Idempotent.

@@ -1,8 +1,7 @@
-"""What the tasks of one session have in common: the order of its calls, whose transaction is open, and who waits for messages.
+"""The state that the tasks of one session share: the order of calls, the owner of the transaction and the pending sends.
 
-The synchronous session serves one thread at a time. So its calls are made one after the other, and while one of them moves
-messages (commit, rollback, recover), the loop hands over and acknowledges none. This module must not know consumers or producers.
-Rules IF-41, IF-43, IF-44. For the loop's thread.
+`SessionCore` serves one caller at a time, so its calls run one after another. During a commit, rollback or recover, the loop
+delivers and acknowledges no messages. Use this module only on the loop's thread. Rules IF-41, IF-43, IF-44.
 """
 
 from __future__ import annotations
@@ -30,18 +29,22 @@ T = TypeVar("T")
 
 
 async def wait_for_connection(context: Context, calls: ProviderCalls) -> None:
-    """Wait for the end of an outage before something is opened, for the opening takes a thread and the wait takes none."""
+    """Wait until the transport is connected. Call this before opening anything, which would occupy a thread during an outage."""
     await calls.run_steps(as_steps(context.transport.ready, context.clock.deadline(context.request_timeout)))
 
 
 class ClosableConsumer(Protocol):
-    """What has to be settled on the loop before a session is closed."""
+    """A consumer that must settle its current messages on the loop before its session closes."""
 
     def close(self, *, failed: bool) -> None: ...
 
 
 class SessionState:
-    """See the module. `send_calls` have their own pool: where sends do take a thread, they may wait for room that others make."""
+    """The asyncio state of one session.
+
+    `send_calls` has its own thread pool. A blocking send may wait for capacity that only other calls can free, so it must not use
+    up their threads.
+    """
 
     def __init__(self, core: SessionCore, calls: ProviderCalls, send_calls: ProviderCalls) -> None:
         self.core = core
@@ -52,17 +55,18 @@ class SessionState:
         self.consumers: weakref.WeakSet[ClosableConsumer] = weakref.WeakSet()
         self.producers: weakref.WeakSet[ProducerCore] = weakref.WeakSet()
         self.send_batchers: set[Batcher[Sending]] = set()
-        """The sends that are gathered or under way, by producer and destination."""
+        """The batchers that have queued or running sends. Each serves one producer and one destination."""
         self.pauses: set[asyncio.Future[None]] = set()
-        """The calls that move messages and have not ended."""
+        """The futures of unfinished commits, rollbacks and recovers. Delivery is paused while there are any."""
         self.owner: asyncio.Task[Any] | None = None
-        """TRANSACTED: the task that has sent or received in the open transaction."""
-        self._unconfirmed: dict[Sending, asyncio.Future[Any]] = {}  # and where the application would find the error of each
+        """The task that has sent or received in the open transaction of a TRANSACTED session."""
+        # Maps each unconfirmed send to the future or task from which the application would retrieve its error.
+        self._unconfirmed: dict[Sending, asyncio.Future[Any]] = {}
         self._resumed = asyncio.Event()
         self._confirm_call = SharedCall(calls.create_ordered(), core.acknowledger.confirm)
 
     async def call(self, call: Callable[[], T]) -> T:
-        """Make a call of the synchronous session that needs a link, after those that were begun before."""
+        """Run a `SessionCore` call once the transport is connected and the session's earlier calls have finished."""
         self.core.guard.check_open()
         await wait_for_connection(self.core.context, self.calls)
         return await self.ordered.run(call)
@@ -72,7 +76,7 @@ class SessionState:
         return ProducerCore(self.core, destination, **settings)
 
     def run_paused(self, steps: WaitSteps[None]) -> asyncio.Future[None]:
-        """Begin a call that moves messages."""
+        """Start a commit, rollback or recover, and pause delivery until it ends."""
         self.calls.check_loop()
         future = self.calls.loop.create_future()
         self.pauses.add(future)
@@ -88,39 +92,47 @@ class SessionState:
             self.wakeup.wake()
 
     async def wait_until_resumed(self) -> None:
-        """Wait until no call moves messages."""
+        """Wait until no commit, rollback or recover is running."""
         while self.pauses:
             await self._resumed.wait()
 
     async def acknowledge(self, message: Message | None) -> None:
-        """What `message.acknowledge()` does, or (None) `session.acknowledge()`."""
+        """Implement `message.acknowledge()`, or `session.acknowledge()` if `message` is None."""
         self.calls.check_loop()
         await self.wait_until_resumed()
         if self.core.acknowledger.accept(None if message is None else message.arrival):
             await self._confirm_call.run()
 
     def enlist(self, sending: Sending) -> None:
-        """TRANSACTED: remember a send until it is confirmed, or the transaction ends."""
+        """Track a transacted send until it is confirmed or the transaction ends."""
         self._unconfirmed[sending] = sending
         sending._on_task = self._follow_task
         sending.add_done_callback(lambda _: self._unconfirmed.pop(sending, None) if sending._error is None else None)
 
     def _follow_task(self, sending: Sending) -> None:
-        """`create_task(producer.send(…))` retrieves the error of the send, but the application may never look at that task."""
+        """Track the task that wraps a send instead of the send itself.
+
+        With `create_task(producer.send(…))`, the task retrieves the send's error, but the application may never check the task.
+        """
         if sending in self._unconfirmed:
             self._unconfirmed[sending] = asyncio.current_task() or sending
 
     def begin_sends(self) -> list[Sending]:
-        """The transaction ends: have what is gathered go out before the calls that are begun later. Returns the sends whose outcome
-        the application does not know."""
+        """Start all queued sends, so that they precede the commit or rollback.
+
+        Return the sends whose outcome the application has not seen.
+        """
         for batcher in tuple(self.send_batchers):
             batcher.start_batch()
         unconfirmed, self._unconfirmed = self._unconfirmed, {}
         return [sending for sending, outcome in unconfirmed.items() if _is_unobserved(outcome)]
 
     def check_owner(self, task: asyncio.Task[Any] | None, *, for_rollback: bool = False) -> None:
-        """Raise IllegalStateError where the open transaction is another task's. That of a task which has ended well passes on; that
-        of one which was cancelled or has raised may be half done, and is only for `for_rollback` (IF-43)."""
+        """Raise IllegalStateError if the open transaction belongs to another task (IF-43).
+
+        If the owner has returned normally, any task may continue the transaction. If the owner was cancelled or raised, the
+        transaction may be incomplete, so only a rollback is allowed.
+        """
         owner = self.owner
         if owner is None or owner is task:
             return
@@ -134,7 +146,10 @@ class SessionState:
             )
 
     def begin_close(self, closing: OrderlyClose, *, failed: bool) -> None:
-        """Take and hand over no more, and have the close wait for what was begun. `failed`: an exception leaves an `async with`."""
+        """Stop delivering and refuse new sends, and make `closing` wait for the calls that have started.
+
+        `failed` means that an exception is leaving an `async with` block.
+        """
         for consumer in tuple(self.consumers):
             consumer.close(failed=failed)
         for producer in self.producers:
@@ -144,11 +159,14 @@ class SessionState:
 
 
 def _is_unobserved(future: asyncio.Future[Any]) -> bool:
-    """Whether a future is pending, or has an error that nobody has retrieved; asyncio has no public way to ask for that."""
+    """Return whether a future is pending or has an exception that was never retrieved. asyncio has no public API for the latter."""
     return not future.done() or future._log_traceback
 
 
 def task_failed(task: asyncio.Task[Any]) -> bool:
-    """Whether a task that is done was cancelled or has raised. Only one that raised has a stack; to ask for its `exception()` would
-    keep asyncio from logging an error that nobody else retrieves."""
+    """Return whether a finished task was cancelled or raised an exception.
+
+    A finished task has a stack only if it raised. Calling `exception()` instead would mark the error as retrieved, and asyncio
+    would no longer log it.
+    """
     return task.cancelled() or bool(task.get_stack(limit=1))

@@ -18,7 +18,10 @@ CLOSE_GRACE = 1.0
 
 
 class OrderlyClose:
-    """One close. Raises ValueError for what is no `timeout`, and IllegalStateError on another loop."""
+    """Runs one close after earlier calls have finished.
+
+    The constructor raises ValueError for an invalid `timeout`, and IllegalStateError on another loop.
+    """
 
     def __init__(self, calls: ProviderCalls, timeout: Timeout) -> None:
         calls.check_loop()
@@ -28,19 +31,23 @@ class OrderlyClose:
         self._awaited = False
 
     def wait_for_call(self, completion: CallCompletion, *, awaited: bool) -> None:
-        """Wait for a call first: within the close's timeout where a task awaits it, otherwise for CLOSE_GRACE."""
+        """Make the close wait for a call: up to the close's timeout if a task awaits the call, and otherwise up to
+        `CLOSE_GRACE`.
+        """
         if not completion.done():
             self._completions.append(completion)
             self._awaited |= awaited
 
     def wait_for_batches(self, batchers: Iterable[Batcher[Any]]) -> None:
-        """Have what is gathered go out, and wait for it first."""
+        """Start the queued batches, and make the close wait for them."""
         for batcher in tuple(batchers):
             batcher.start_batch()
             self.wait_for_call(batcher.calls.last_completion, awaited=bool(batcher.pending_futures))
 
     def run(self, close: Callable[[Timeout], None]) -> asyncio.Future[None]:
-        """Have `close` called with the time that is left, whether or not the future is cancelled meanwhile."""
+        """Call `close` with the remaining timeout after the earlier calls. Cancelling the returned future does not prevent the
+        call.
+        """
         calls = self._calls
         closed: asyncio.Future[None] = calls.loop.create_future()
         started = False

@@ -1,4 +1,4 @@
-"""Temporary destinations whose `delete` is awaited; all else is `jmsclient.destination`."""
+"""The asyncio temporary destinations, which differ from the synchronous ones only in that `delete` is awaited."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from jmsclient import destination
 
 
 class TemporaryQueue(destination.TemporaryQueue):
-    """A `jmsclient.TemporaryQueue`, made by `Session.create_temporary_queue`."""
+    """A `jmsclient.TemporaryQueue` for asyncio. Get one from `Session.create_temporary_queue`."""
 
     __slots__ = ()
 
-    async def delete(self) -> None:  # type: ignore[override]  # the one difference
+    async def delete(self) -> None:  # type: ignore[override]  # async, unlike in the base class
         """Delete the queue and its messages.
 
         Raises:
@@ -22,11 +22,11 @@ class TemporaryQueue(destination.TemporaryQueue):
 
 
 class TemporaryTopic(destination.TemporaryTopic):
-    """A `jmsclient.TemporaryTopic`, made by `Session.create_temporary_topic`."""
+    """A `jmsclient.TemporaryTopic` for asyncio. Get one from `Session.create_temporary_topic`."""
 
     __slots__ = ()
 
-    async def delete(self) -> None:  # type: ignore[override]  # the one difference
+    async def delete(self) -> None:  # type: ignore[override]  # async, unlike in the base class
         """Delete the topic.
 
         Raises:

@@ -1,8 +1,9 @@
-"""The tasks that wait for the messages of one consumer, first come first served, and the demand that is there for them.
+"""Queues the tasks that wait for one consumer's messages, in order of arrival, and requests messages for them.
 
-A task is only ever woken to look: it takes its message itself, after its last `await`. So a cancellation finds the message still at
-the head of the buffer, and there is nothing to undo but the demand. No thread waits for a message. This module must not know what
-becomes of one that was handed over. Rules RA-13, IF-4, IF-17, IF-18, IF-42. For the loop's thread.
+A wakeup never carries a message. The woken task takes its message from the buffer itself, after its last `await`. So if the task is
+cancelled, the message is still at the head of the buffer, and only the demand has to be withdrawn. No thread waits for a message.
+
+Use this module only on the loop's thread. Rules RA-13, IF-4, IF-17, IF-18, IF-42.
 """
 
 from __future__ import annotations
@@ -25,20 +26,20 @@ from jmsclient.jms.receiving.consumer_demand import DRAIN_TIMEOUT
 from jmsclient.jms.receiving.consumer_feed import SKIP_EXPIRED_TIMEOUT
 
 TIME_SLICE = 0.005
-"""Seconds for which a task takes messages from a full buffer before the loop's other tasks get a turn, as threads do."""
+"""Seconds for which a task may take buffered messages before it yields to the loop's other tasks."""
 POLLS_PER_CLOCK_CHECK = 64
-"""Messages between two looks at the clock."""
+"""The number of messages that a task takes before it checks whether its time slice has ended."""
 
 
 class WaitingReceive:
-    """One receive that waits; `deadline` is monotonic."""
+    """A receive that is waiting for a message. `deadline` is a monotonic time."""
 
     def __init__(self, deadline: float) -> None:
         self.deadline = deadline
         self.timed_out = False
-        """The provider was asked after the deadline, and had nothing."""
+        """Whether the deadline has passed and a final drain found no message."""
         self.error: Exception | None = None
-        """What a call raised that was made for this receive."""
+        """The error of a broker call that was made for this receive."""
         self._wake_future: asyncio.Future[None] | None = None
 
     def wake(self) -> None:
@@ -46,7 +47,7 @@ class WaitingReceive:
             self._wake_future.set_result(None)
 
     async def sleep(self, seconds: float = inf) -> None:
-        """Wait until somebody wakes this receive, or for so long."""
+        """Wait until `wake` is called or `seconds` have passed."""
         loop = asyncio.get_running_loop()
         self._wake_future = loop.create_future()
         timer = None if seconds == inf else loop.call_later(seconds, self.wake)
@@ -58,33 +59,37 @@ class WaitingReceive:
 
 
 class Waiters:
-    """See the module."""
+    """The queue of receives that are waiting for one consumer's messages."""
 
     def __init__(self, consumer: ConsumerCore, reader: PolledReader, session: SessionState) -> None:
         self.poll_budget = POLLS_PER_CLOCK_CHECK
-        """How many messages may be polled for without `wait`; 0 while others wait, or a call for the consumer is under way."""
+        """The number of messages that a task may still poll without calling `wait`.
+
+        It is 0 while other tasks are waiting or a broker call for the consumer is running.
+        """
         self._consumer = consumer
         self._reader = reader
         self._session = session
         self._waiters: dict[WaitingReceive, None] = {}
         self._call_running = False
-        self._pending_release: bool | None = None  # a withdrawal waits for the call under way
+        # The `release` argument of a withdrawal that is postponed until the running call ends, or None.
+        self._pending_release: bool | None = None
         self._last_call_end = -inf
         self._time_slice_end = -inf
 
     def renew_poll_budget(self) -> int:
-        """`poll_budget` is used up: allow more, unless the task has had its time or has to wait; returns `poll_budget`."""
+        """Refill and return `poll_budget`. It stays 0 if the time slice has ended, other tasks are waiting or a call is running."""
         if not (self._waiters or self._call_running) and monotonic() < self._time_slice_end:
             self.poll_budget = POLLS_PER_CLOCK_CHECK
         return self.poll_budget
 
     async def wait(self, poll: Callable[[], Message | None], timeout: float | None) -> Message | None:
-        """Wait until `poll` gives a message; None after `timeout` seconds, or when the consumer is closed."""
+        """Wait until `poll` returns a message. Return None after `timeout` seconds, or when the consumer is closed."""
         self._session.calls.check_loop()
         timeout = self._reader.feed.demand.wait_time(timeout)
         waiter = WaitingReceive(inf if timeout is None else monotonic() + timeout)
         must_yield = not self.poll_budget
-        self._enter(waiter)  # before the first look: what happens after that wakes somebody
+        self._enter(waiter)  # register before the first check, so that a message that arrives after it wakes a task
         try:
             if must_yield:
                 await asyncio.sleep(0)
@@ -112,13 +117,13 @@ class Waiters:
                 return message
             elif (head := reader.feed.recorder.unannounced()) is not None:
                 self._call(reader.feed.recorder.announce(head), [waiter])
-            elif monotonic() > waiter.deadline + SKIP_EXPIRED_TIMEOUT:  # all that comes has expired
+            elif monotonic() > waiter.deadline + SKIP_EXPIRED_TIMEOUT:  # the broker keeps sending expired messages
                 return None
             else:
                 await asyncio.sleep(0)
 
     async def _request_and_wait(self, waiter: WaitingReceive) -> None:
-        """Ask for messages and wait for a change; past the deadline, have the provider say whether it has any (IF-18)."""
+        """Request messages and wait for a change. After the deadline, drain to learn whether the broker has a message (IF-18)."""
         reader, now, started = self._reader, monotonic(), self._session.core.context.started
         demand_unknown = started and self._consumer.intake.demand_unknown
         if demand_unknown and now >= self._last_call_end + DRAIN_TIMEOUT:
@@ -135,7 +140,7 @@ class Waiters:
             waiter.timed_out = True
 
     def withdraw(self, release: bool) -> None:
-        """Take the demand back, and with `release` what is kept, unless a task waits (IF-4)."""
+        """Cancel the demand unless a task is waiting (IF-4). With `release`, also release the kept messages."""
         if self._waiters or self._consumer.intake.ended:
             return
         if self._call_running:
@@ -144,7 +149,7 @@ class Waiters:
             self._call(self._reader.withdraw(release=release), [])
 
     def _call(self, steps: WaitSteps[bool | None], waiters: list[WaitingReceive]) -> None:
-        """Begin a call during which nobody asks or polls. Where it returns True, the time of those it was made for is over."""
+        """Start a broker call, during which no task requests or polls messages. If the call returns True, `waiters` time out."""
         self._call_running, self.poll_budget = True, 0
         self._session.calls.start(steps, partial(self._on_call_done, waiters))
 
@@ -154,7 +159,7 @@ class Waiters:
             waiter.timed_out, waiter.error = bool(timed_out), error
         if error is not None and not waiters and not self._consumer.intake.ended:
             emit("consumer", "drain_failed", f"{self._consumer!r}: {error}", level=logging.WARNING)
-        for waiter in self._waiters:  # each sets its timer again
+        for waiter in self._waiters:  # each waiter must restart its timer
             waiter.wake()
         release, self._pending_release = self._pending_release, None
         if release is not None:
@@ -168,7 +173,9 @@ class Waiters:
     def _leave(self, waiter: WaitingReceive) -> None:
         del self._waiters[waiter]
         if self._waiters:
-            self._wake_first()  # for the next message, to ask for one, or in the place of a task that was woken and cancelled
+            # The next task takes the next message or requests one. This also passes on the wakeup of a task that was woken and then
+            # cancelled.
+            self._wake_first()
         else:
             self._reader.has_waiters, self.poll_budget = False, 0 if self._call_running else POLLS_PER_CLOCK_CHECK
             self._time_slice_end = monotonic() + TIME_SLICE

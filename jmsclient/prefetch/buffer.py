@@ -20,7 +20,7 @@ from jmsclient.deprecated import forward_deprecated_members
 from jmsclient.transport.contract import Arrival
 
 ASSUMED_MESSAGE_SIZE = 65536
-"""Bytes a message is taken to have before the first one arrived: bounds what the first request can flood."""
+"""The message size in bytes that is assumed until a message arrives. It limits the size of the first request."""
 _size, _persistent = attrgetter("size"), attrgetter("persistent")
 
 
@@ -54,12 +54,19 @@ class BufferCounters:
 
 
 GAUGE_NAMES = ("buffered", "buffered_taken", "buffered_bytes", "held", "granted")
-"""Counters that say how it is at the moment; the others only rise."""
+"""The counters that report a current level. All other counters only increase."""
 
 
 @forward_deprecated_members
 class Buffer:
-    """One consumer's or trigger's buffer (RA-8). `window` in messages, `window_bytes` in bytes, `refill` in percent."""
+    """The message buffer of one consumer or trigger (RA-8).
+
+    Args:
+        window: The limit on requested and buffered messages.
+        window_bytes: The same limit in bytes.
+        refill: The percentage of the window at or below which more messages are requested. "empty" means 0.
+        counts_unsettled: Whether messages that `take` has returned count against the window until they are settled.
+    """
 
     __slots__ = (
         "_batch_times",
@@ -91,16 +98,17 @@ class Buffer:
         refill_percent = 0 if refill == "empty" else refill
         self.queue: deque[Arrival] = deque()
         self.granted = 0
-        """Requested and not yet arrived."""
+        """The number of requested messages that have not arrived yet."""
         self.checked_out: dict[int, Arrival] = {}
-        """Handed out by `take` and not settled, by identity."""
+        """The messages that `take` has returned and that are not settled yet, keyed by `id()`."""
         self.may_overflow = False
-        """The last batch may have been too large for the window in bytes, or what is asked for is: worth to be looked at."""
+        """Whether the buffered and requested messages could exceed the byte window, judging by the last batch's largest message."""
         self.refill_mark = -1
-        """While more messages than this are buffered, `plan` would ask for none."""
+        """The queue length above which `plan_request` would request nothing, so that callers can skip it."""
         self.fetched = self.delivered = self.released = self.discarded = self.expired = self.purged = self.refused = 0
         self.requests_sent = self.taken = 0
-        self._batch_times: deque[tuple[int, float]] = deque()  # of each batch: `fetched` after it, and when it came
+        # For each batch: the value of `fetched` after it, and its arrival time.
+        self._batch_times: deque[tuple[int, float]] = deque()
         self._refill_percent = refill_percent
         self._window_bytes = window_bytes
         self._refill_threshold_bytes = window_bytes * refill_percent // 100
@@ -109,18 +117,21 @@ class Buffer:
         self.set_window(window)
 
     def set_window(self, window: int) -> None:
-        """Set the window in messages; before anything was requested."""
+        """Set the window in messages. Call this before the first request."""
         self.window = window
         self.max_prefetched = window
-        """How many messages of the window may wait in the buffer or be on their way."""
+        """The limit on buffered and requested messages. A trigger may set it lower than the window."""
         self._refill_threshold = min(window - 1, window * self._refill_percent // 100)
         self._update_refill_mark()
 
     # -- demand -----------------------------------------------------------------------------------------------------
 
     def plan_request(self) -> int:
-        """How many to request now, counted as granted; 0 while more than the refill share is left. One answer above 0 for
-        each crossing of that share (RA-10), and never more than fits into the window (IF-17)."""
+        """Return the number of messages to request now, and count them as granted.
+
+        The result is 0 until the buffer falls to its refill threshold, so each crossing of the threshold causes one request
+        (RA-10). It never exceeds the free part of the window (IF-17).
+        """
         prefetched = self.granted + len(self.queue)
         used = prefetched + (len(self.checked_out) if self._counts_unsettled else 0)
         count = max(0, min(self.window - used, self.max_prefetched - prefetched)) if used <= self._refill_threshold else 0
@@ -133,7 +144,7 @@ class Buffer:
                 count = 0
             else:
                 count = max(min(count, (self._window_bytes - used_bytes) // size), 0 if used else 1)
-            if not count:  # not each message that leaves is worth a new sum, only as many as the bytes that are too many
+            if not count:  # Summing the sizes is slow, so lower the mark until enough messages have left to free the excess bytes.
                 excess = max(1, -(-(used_bytes - self._refill_threshold_bytes) // size))
                 byte_mark = max(len(buffered) - excess, -self.granted)
         if count > 0:
@@ -145,7 +156,10 @@ class Buffer:
         return count
 
     def plan_single_request(self) -> bool:
-        """Without a window: ask for one message, unless one is asked for or here already (IF-17)."""
+        """Count one message as granted and return True, unless one is already requested or buffered.
+
+        A consumer without a window uses this instead of `plan_request` (IF-17).
+        """
         if self.granted > 0 or self.queue:
             return False
         self.granted += 1
@@ -154,14 +168,19 @@ class Buffer:
 
     @property
     def over_requested(self) -> bool:
-        """Messages turned out so large that what is granted is twice what the window in bytes allows. Twice, so that a small
-        difference in size costs nothing."""
+        """Whether the requested messages, at the recent message size, would fill the byte window more than twice.
+
+        The factor of two prevents small variations in size from causing a withdrawal.
+        """
         return self.granted * self._recent_size > 2 * self._window_bytes
 
     def remove_surplus(self, count: int) -> list[Arrival]:
-        """Take out those of the last `count` messages for which the window in bytes has no room, from the first that does not fit
-        on, as if they had not come. One always fits where nothing else waits (RA-9)."""
-        buffered = self.queue.copy()  # some may leave at the head meanwhile
+        """Remove and return those of the last `count` messages that exceed the byte window (RA-9).
+
+        The surplus starts at the first message that does not fit, and no longer counts as fetched. The head of the queue always
+        fits.
+        """
+        buffered = self.queue.copy()  # the receiving thread may pop from the head meanwhile
         remaining_bytes, fitting = self._window_bytes, 0
         for arrival in buffered:
             remaining_bytes -= arrival.size
@@ -178,7 +197,7 @@ class Buffer:
         return list(surplus)
 
     def restore(self, surplus: list[Arrival]) -> None:
-        """What was cut has to stay."""
+        """Append the messages that `remove_surplus` returned, because the broker would not take them back."""
         self.queue.extend(surplus)
         self._adjust_fetched(len(surplus))
 
@@ -187,12 +206,12 @@ class Buffer:
         self._batch_times[-1] = (self.fetched, self._batch_times[-1][1])
 
     def record_withdrawal(self, count: int) -> None:
-        """The provider has taken back the demand for `count` messages: so many fewer are expected."""
+        """Record that the demand for `count` messages was withdrawn."""
         self.granted -= min(count, self.granted)
         self._update_refill_mark()
 
     def record_drain(self) -> None:
-        """All demand was taken back."""
+        """Record that a drain has cancelled all outstanding demand."""
         self.granted = 0
         self._update_refill_mark()
 
@@ -202,14 +221,17 @@ class Buffer:
     # -- messages ---------------------------------------------------------------------------------------------------
 
     def add(self, batch: list[Arrival], now: float) -> bool:
-        """A batch behind all others, at `now` (monotonic). True where a receiver may be waiting: nothing older was left."""
+        """Append a batch that arrived at the monotonic time `now`.
+
+        Return True if no older message is buffered, in which case the consumer may be waiting and must be woken.
+        """
         count = len(batch)
         largest = max(map(_size, batch)) or 1
         self._recent_size = max(largest, (7 * self._recent_size + largest) // 8)
-        requested = min(count, self.granted)  # others were on their way when demand was taken back
+        requested = min(count, self.granted)  # any others were already in transit when the demand was withdrawn
         try:
             self.queue.extend(batch)
-        finally:  # plain stores: an exception from a signal handler that strikes after `extend` still finds them done
+        finally:  # These lines make no calls, so they all run even if a signal handler raises right after `extend`.
             self.fetched += count
             self.granted -= requested
             self.refill_mark += requested
@@ -221,7 +243,10 @@ class Buffer:
         return len(self.queue) <= count
 
     def take(self, limit: int, wall: float) -> tuple[list[Arrival], list[Arrival]]:
-        """Up to `limit` from the head, and those that had expired by `wall` (seconds since 1970; RA-11)."""
+        """Pop up to `limit` valid messages from the head. Return them, and the expired messages that were skipped (RA-11).
+
+        `wall` is the current time in seconds since the epoch.
+        """
         taken: list[Arrival] = []
         expired: list[Arrival] = []
         queue, checked_out = self.queue, self.checked_out
@@ -238,7 +263,7 @@ class Buffer:
         return taken, expired
 
     def take_selected(self, chosen: Iterable[Arrival], wall: float) -> tuple[list[Arrival], list[Arrival]]:
-        """As `take`, but only these, wherever they wait; the others stay in order."""
+        """Remove the `chosen` messages from any position in the queue, and return the valid ones and the expired ones."""
         identities = set(map(id, chosen))
         taken: list[Arrival] = []
         expired: list[Arrival] = []
@@ -251,7 +276,7 @@ class Buffer:
         return taken, expired
 
     def put_back(self, arrivals: Iterable[Arrival]) -> None:
-        """Put arrivals back at the head, in the order given, as if nobody had seen them."""
+        """Return messages to the head of the queue in the given order, and count them as undelivered."""
         for arrival in reversed(list(arrivals)):
             checked_out = self.checked_out.pop(id(arrival), None)
             if checked_out is not None and arrival.handed_over:
@@ -261,7 +286,7 @@ class Buffer:
         self._update_refill_mark()
 
     def remove(self, predicate: Callable[[Arrival], bool]) -> list[Arrival]:
-        """Take out those that `which` names, in order; the others stay in order."""
+        """Remove and return the messages that match `predicate`. Both they and the remaining messages keep their order."""
         removed: list[Arrival] = []
         remaining: list[Arrival] = []
         try:
@@ -276,7 +301,7 @@ class Buffer:
         return removed
 
     def release(self, predicate: Callable[[Arrival], bool]) -> list[Arrival]:
-        """Remove the messages that `predicate` selects, and count them as released."""
+        """Remove and return the messages that match `predicate`, and count them as released."""
         released = self.remove(predicate)
         self.released += len(released)
         return released
@@ -295,8 +320,11 @@ class Buffer:
         return discarded, interrupted
 
     def older_than(self, now: float, min_age: float) -> dict[int, float]:
-        """Seconds that each message at the head has waited which waited at least `least`, by identity (RA-11). By batches; where
-        messages left from the middle, some are found later than they could be, never earlier."""
+        """Return the age in seconds of each message that has been buffered for at least `min_age`, keyed by `id()` (RA-11).
+
+        Arrival times are recorded per batch. If messages were removed from the middle of the queue, an age can be too low, but
+        never too high.
+        """
         buffered = list(self.queue.copy())
         ages: dict[int, float] = {}
         position = 0
@@ -310,7 +338,7 @@ class Buffer:
         return ages
 
     def forget(self, arrivals: Iterable[Arrival]) -> tuple[int, int]:
-        """Forget arrivals that are settled. Returns how many of them were out, and how many of those nobody had seen."""
+        """Remove settled messages from `checked_out`. Return how many were removed, and how many of those were never delivered."""
         known = unseen = 0
         for arrival in arrivals:
             if self.checked_out.pop(id(arrival), None) is not None:
@@ -319,15 +347,18 @@ class Buffer:
         self._update_refill_mark()
         return known, unseen
 
-    # -- figures ----------------------------------------------------------------------------------------------------
+    # -- statistics -------------------------------------------------------------------------------------------------
 
     @property
     def bytes(self) -> int:
-        """Bytes of the messages that wait in the buffer."""
+        """The total size of the buffered messages in bytes."""
         return sum(map(_size, self.queue.copy()))
 
     def oldest_age(self, now: float) -> float:
-        """Seconds that the head has waited; 0.0 where nothing waits. By batches, so it may name the batch before."""
+        """Return the seconds that the first message has been buffered, or 0.0 if the buffer is empty.
+
+        Arrival times are recorded per batch, so the result may be the age of an adjacent batch.
+        """
         buffered = len(self.queue)
         removed = self.fetched - buffered
         return (
@@ -337,7 +368,7 @@ class Buffer:
         )
 
     def counters(self) -> BufferCounters:
-        """All counters at this moment (RA-26)."""
+        """Return a snapshot of all counters (RA-26)."""
         buffered = self.queue.copy()
         return BufferCounters(
             fetched=self.fetched,

@@ -1,11 +1,11 @@
 """Connects a receiver to its `Buffer`: requests messages, wakes the consumer, and settles, releases or discards messages.
 
-`Intake` decides under its lock and acts outside it. It holds two callbacks but no reference to its consumer or trigger, so an
-abandoned consumer can be garbage collected. `take`, `put_back` and the lock-free pop of `queue` are for one thread at a time;
-the rest is thread-safe. `LossReporter` reports the messages that it discards or finds expired.
+`Intake` decides under its lock and acts outside it. It holds callbacks but no reference to its consumer or trigger, so an abandoned
+consumer can be garbage collected. Only one thread at a time may use `take`, `put_back` and the lock-free pop of `queue`. The rest
+is thread-safe. `LossReporter` reports the messages that are discarded or have expired.
 
-`unsure` means that a signal handler raised while demand was changing, so the outstanding demand is unknown. The next wait
-resolves it with a drain. Rules RA-5, RA-10 to RA-16, RA-26, IF-9, IF-16 to IF-18, IF-27.
+`demand_unknown` means that a request or a drain did not finish, for example because a signal handler raised. The next wait resolves
+this with a drain. Rules RA-5, RA-10 to RA-16, RA-26, IF-9, IF-16 to IF-18, IF-27.
 """
 
 from __future__ import annotations
@@ -48,19 +48,26 @@ def _ignore(*_: object) -> None:
 
 
 class Intake:
-    """See the module. `window` in messages (0: demand only through `request_one`), `window_bytes` in bytes, `refill` in percent.
+    """The sink of one receiver. It buffers the arriving messages and controls the demand for more.
 
-    `take_on_arrival`: non-persistent arrivals are settled ACCEPT on arrival, one call a batch.
-    `counts_unsettled`: the window bounds what
-    is granted, buffered and taken out but unsettled (triggers, IF-17); otherwise what is granted and buffered.
-    `records_hand_over`: the capability of that name. `sent_settled`: the provider may settle when it sends, whatever the message,
-    so that a persistent one can be lost like any other. `on_demand`: nothing is asked for before
-    `asked`. `wake_on_every_batch`: messages may be taken past others that wait, so `on_arrival` is called for every batch;
-    else after a batch
-    that a waiter may be waiting for. That is on the backend's thread, and must be cheap. `on_closed` is called when the receiver is
-    gone without our doing; `on_discard` with the ids of messages that nobody will handle, and why:
-    `unread` (taken ones, at the end),
-    `failed` (taken ones) or `expired`.
+    Args:
+        window: The limit on requested and buffered messages. With 0, only `request_one` requests messages.
+        window_bytes: The same limit in bytes.
+        refill: The percentage of the window at or below which more messages are requested.
+        take_on_arrival: Accept non-persistent messages as they arrive, with one call per batch.
+        counts_unsettled: Count messages from `take` against the window until they are settled, as triggers do (IF-17).
+        records_hand_over: The broker's capability of that name.
+        sent_settled: The broker may settle any message as it sends it, so persistent messages can be lost too.
+        on_demand: Request nothing until `request_window` or `request_one` is called.
+        wake_on_every_batch: Call `on_arrival` even if older messages are buffered, because the owner may take messages out of
+            order.
+        clock: The source of arrival and expiry times.
+        on_arrival: Wakes the owner. It runs on the backend's thread and must be fast.
+        on_closed: Called when the broker or a failure closes the receiver.
+        on_discard: Called with a reason and the ids of lost messages. The reason is "expired", "unread" (taken, and still buffered
+            at the close) or "failed" (taken, and the listener raised).
+        on_lost: Called with the kept messages of a lost connection, if the broker may count them as delivered.
+        on_batch: Called with each batch before it is buffered.
     """
 
     def __init__(
@@ -87,15 +94,15 @@ class Intake:
         self.demand_unknown = False
         self.closed_error: Exception | None = None
         self.idle = on_demand
-        """The application does not ask for messages: there is no demand until it does (RA-13)."""
+        """Whether the application has stopped receiving. No messages are requested until it receives again (RA-13)."""
         self.demand_suspended = False
-        """Messages are going back: nothing is asked for, even if another thread calls `start` meanwhile."""
+        """Whether messages are being released. No messages are requested meanwhile, even if another thread calls `start`."""
         self.ended = False
-        """No message will arrive any more: closed by us, by the peer, or lost."""
+        """Whether no more messages will arrive, because the client or the broker closed the receiver, or it was lost."""
         self.take_on_arrival = take_on_arrival
-        """Non-persistent arrivals are acknowledged when they come."""
+        """Whether non-persistent messages are acknowledged as they arrive."""
         self.records_hand_over = records_hand_over
-        """The present provider has to be told before the application sees a persistent message (IF-11)."""
+        """Whether the current broker must be notified before the application gets a persistent message (IF-11)."""
         self._get_records_hand_over: Callable[[], bool] | None = None
         self._sent_settled = sent_settled
         self._wake_on_every_batch = wake_on_every_batch
@@ -104,28 +111,31 @@ class Intake:
         self._on_closed = on_closed
         self.losses = LossReporter(on_discard)
         self._on_lost = on_lost
-        """Called with what was kept here when its link was lost, where the provider may count what it sent; on the backend's
-        thread."""
+        """The callback for the kept messages of a lost connection. It runs on the backend's thread."""
         self._on_batch = on_batch
-        """Called with each batch before it is buffered; on the backend's thread."""
+        """The callback for each batch that is about to be buffered. It runs on the backend's thread."""
         self._receiver: Receiver | None = None
-        self._current_receiver: Receiver | None = None  # of that, the one to ask; None during an outage
-        self._reconnects = False  # it outlives links
+        self._current_receiver: Receiver | None = None  # The receiver on the current connection, or None during an outage.
+        self._reconnects = False  # whether `_receiver` survives a reconnect
         self._running = False
-        self._active_drains = 0  # drains that run: a receive's and the background executor's may overlap
-        self._lock = threading.Lock()  # guards the buffer's figures and all but the left end of its queue; no call out under it
+        self._active_drains = 0  # a receive and the background executor may drain at the same time
+        # Guards the buffer's counters and its queue, except for pops from the head. Never call the receiver or a callback while
+        # holding it.
+        self._lock = threading.Lock()
 
     # -- demand -----------------------------------------------------------------------------------------------------
 
     def set_window(self, window: int, *, take_on_arrival: bool) -> None:
-        """Decide anew how much to ask for and whether to take, once the receiver said what the provider's default is (RA-1);
-        before `start`."""
+        """Change the window and `take_on_arrival` before `start`, once the broker's read ahead default is known (RA-1)."""
         self.buffer.set_window(window)
         self.take_on_arrival = take_on_arrival
 
     def attach(self, receiver: Receiver, records_hand_over: Callable[[], bool] | None = None) -> None:
-        """The receiver to ask and to settle on; no demand yet. `records_hand_over` is asked again after each outage, for the next
-        link may be to another product; it must not keep a session or a connection alive."""
+        """Set the receiver on which messages are requested and settled. This does not request any yet.
+
+        `records_hand_over` is called after each reconnect, because the new broker may be a different product. It must not keep a
+        session or a connection alive.
+        """
         with self._lock:
             self._get_records_hand_over = records_hand_over
             self._receiver = receiver
@@ -133,8 +143,11 @@ class Intake:
             self._reconnects = self._current_receiver is not receiver
 
     def renewed(self) -> None:
-        """See `RenewableSink`: what was asked for will not come, and what is kept has gone back with its link. What was taken stays,
-        for the provider has it no more. The window is asked for where there is a link."""
+        """Adapt to a lost or restored connection, as the receiver's sink.
+
+        The old connection's demand is void, and the broker has requeued its kept messages. Taken messages stay buffered, because
+        the broker no longer has them. If there is a new connection, this requests the window again.
+        """
         with self._lock:
             current = None if self._receiver is None else self._receiver.present
             if current is self._current_receiver or self.ended:
@@ -157,13 +170,12 @@ class Intake:
         self.top_up()
 
     def stop(self) -> None:
-        """Request nothing more; what was granted may still arrive (RA-12)."""
+        """Stop requesting messages. Those already requested may still arrive (RA-12)."""
         self._running = False
 
     @waits
     def stop_and_drain(self, deadline: float | None) -> WaitSteps[None]:
-        """Stop demand and take back what is granted, having received what was on its way. A provider that does not answer in time
-        is told as an event."""
+        """Stop requesting messages, and drain the outstanding demand. If the drain fails, emit an event instead of raising."""
         self.stop()
         try:
             yield from as_steps(self.drain, deadline)
@@ -174,31 +186,35 @@ class Intake:
         return self._running and not self._active_drains and not self.ended and not self.idle and not self.demand_suspended
 
     def top_up(self) -> None:
-        """Request what the window has room for, if the refill share is reached (RA-10)."""
+        """Request enough messages to fill the window, if the buffer has fallen to its refill threshold (RA-10)."""
         try:
             while self._may_request():
-                with self._lock:  # who is asked for what is decided at once: a lost receiver owes nothing
+                # Choose the receiver and the count under one lock. Otherwise a reconnect in between could leave the count granted
+                # on a lost receiver, which never delivers.
+                with self._lock:
                     receiver = self._current_receiver
                     count = 0 if receiver is None else self.buffer.plan_request()
                 if not count or receiver is None:
                     return
                 receiver.request(count)
-                if len(self.queue) > self.buffer.refill_mark:  # what came at once is enough: no second plan
+                if len(self.queue) > self.buffer.refill_mark:  # the messages that arrived during the request are enough
                     return
         except BaseException:
             self.demand_unknown = True
             raise
 
     def request_window(self) -> None:
-        """The application asks for messages: the window, from now on (RA-13)."""
+        """Leave the idle state and keep the window filled, because the application is receiving (RA-13)."""
         self.idle = False
         if len(self.queue) <= self.buffer.refill_mark:
             self.top_up()
 
     @waits
     def end_demand(self, deadline: float | None) -> WaitSteps[None]:
-        """The application asks no more: take all demand back, having received what was on its way, until it asks again (RA-13,
-        IF-18). Where the provider cannot drain, demand is lowered, and something may come yet. Raises as `drain`."""
+        """Drain the outstanding demand, and request nothing until the application receives again (RA-13, IF-18).
+
+        If the broker cannot drain, the demand is only withdrawn, so messages may still arrive. Raises as `drain` does.
+        """
         self.idle = True
         if (self.buffer.granted or self.demand_unknown) and not (yield from as_steps(self.drain, deadline)):
             receiver = self._current_receiver
@@ -206,35 +222,43 @@ class Intake:
             with self._lock:
                 if receiver is self._current_receiver:
                     self.buffer.record_withdrawal(count)
-            self.top_up()  # asked for meanwhile
+            self.top_up()  # the application may have started to receive again meanwhile
 
     @property
     def running(self) -> bool:
-        """Demand is allowed: `start` was called, and no `stop` since."""
+        """Whether requests are allowed, which is the case between `start` and `stop`."""
         return self._running
 
     @property
     def holds_messages(self) -> bool:
-        """Others may miss something: kept messages wait here, or some are asked for."""
+        """Whether kept messages are buffered or messages are requested, so that other consumers may be deprived of them."""
         return not self.ended and (self.buffer.granted > 0 or not all(map(_settled, self.queue.copy())))
 
     def release_idle(self, deadline: float | None) -> int | None:
-        """The application takes nothing: take demand back and release what is kept; taken ones stay (RA-13). How many went back;
-        None where nothing was to be taken back. In the background. Raises as `drain`."""
+        """Cancel the demand and release the kept messages of an idle application. Taken messages stay buffered (RA-13).
+
+        Return the number released, or None if no messages were kept or requested. Runs in the background, and raises as `drain`
+        does.
+        """
         if not self.holds_messages:
             return None
         try:
             self.end_demand(deadline)
         finally:
             released = self.release_buffered()
-            self.top_up()  # asked for meanwhile
+            self.top_up()  # the application may have started to receive again meanwhile
             self._on_arrival()
         return released
 
     def purge(self, age: float, *, releasable: bool) -> list[tuple[Arrival, float, bool]]:
-        """Take out what has waited `age` seconds or longer: taken ones are dropped, kept ones released where the provider can do
-        that without counting it; with the seconds that each has waited and whether it was
-        kept (RA-11). Asks for nothing: the next receive does."""
+        """Remove the messages that have been buffered for at least `age` seconds (RA-11).
+
+        Taken messages are dropped. Kept messages are released only if `releasable`, which means that the broker does not count a
+        release as a delivery. The buffer is not refilled until the next receive.
+
+        Returns:
+            For each removed message: the message, its age in seconds, and whether it was kept.
+        """
         now = self._clock.monotonic()
         with self._lock:
             ages = self.buffer.older_than(now, age)
@@ -248,8 +272,10 @@ class Intake:
         return purged
 
     def release_held(self, age: float) -> list[Arrival]:
-        """Give back every kept message that has waited `age` seconds or longer, before its provider's limit ends the hold (RA-15);
-        which they are. Asks for nothing: the next receive does."""
+        """Release and return the kept messages that have been buffered for at least `age` seconds.
+
+        This prevents them from reaching the broker's hold limit (RA-15). The buffer is not refilled until the next receive.
+        """
         now = self._clock.monotonic()
         with self._lock:
             ages = self.buffer.older_than(now, age)
@@ -261,8 +287,8 @@ class Intake:
         return held
 
     def request_one(self) -> None:
-        """Demand for one message, while a receive waits or a listener is idle, where there is no window (IF-17)."""
-        self.idle = False  # the application asks again (RA-13)
+        """Request one message for a waiting receive or an idle listener, if the consumer has no window (IF-17)."""
+        self.idle = False  # the application is receiving again (RA-13)
         try:
             if self._may_request():
                 with self._lock:
@@ -276,11 +302,16 @@ class Intake:
 
     @waits
     def drain(self, deadline: float | None) -> WaitSteps[bool]:
-        """Take all demand back, having received what was on its way (IF-18); then ask for the window again, however this ended,
-        where there is one and the application asks for messages.
+        """Receive the messages in transit and cancel the remaining demand (IF-18). Only one thread at a time may call this.
 
-        False where the provider cannot drain; what was granted then stays granted. Raises RequestTimeoutError, and
-        ConnectionLostError where the link is not tried again. For one thread at a time.
+        Afterwards, even after an error, the window is requested again unless the intake is stopped or idle.
+
+        Returns:
+            False if the broker cannot drain. The demand then stays outstanding.
+
+        Raises:
+            RequestTimeoutError: The broker did not respond by the deadline.
+            ConnectionLostError: The connection was lost, and the receiver does not reconnect.
         """
         receiver = self._current_receiver
         if receiver is None or self.ended:
@@ -294,26 +325,31 @@ class Intake:
         except ConnectionLostError:
             if not self._reconnects:
                 raise
-            self._record_drain(receiver)  # a lost link owes nothing
+            self._record_drain(receiver)  # the demand ended with the connection
         except UnsupportedFeatureError:
             self.demand_unknown = False
             return False
         finally:
             with self._lock:
                 self._active_drains -= 1
-            self.top_up()  # late too: nothing was asked for meanwhile, not even of a link that took its place
+            # Refill even after a timeout, because all requests were suppressed during the drain, including those on a new
+            # connection.
+            self.top_up()
         return True
 
     def _record_drain(self, receiver: Receiver) -> None:
         with self._lock:
-            if receiver is self._current_receiver:  # else what is asked for since is another's
+            if receiver is self._current_receiver:  # after a reconnect, the granted count belongs to the new receiver
                 self.buffer.record_drain()
         self.demand_unknown = False
 
-    # -- what a receiver pushes -------------------------------------------------------------------------------------
+    # -- receiver callbacks -----------------------------------------------------------------------------------------
 
     def delivered(self, batch: list[Arrival]) -> None:
-        """See `Sink`. Appended first and settled then: a message is never in neither place."""
+        """Buffer a batch from the receiver.
+
+        Messages are buffered before they are accepted, so that the broker or the buffer has each message at all times.
+        """
         if self._on_batch is not None:
             self._on_batch(batch)
         now = self._clock.monotonic()
@@ -330,24 +366,30 @@ class Intake:
         if self.take_on_arrival:
             taken = [arrival for arrival in batch if not (arrival.persistent or arrival.settled)]
             if taken:
-                taken[0].receiver.settle(taken, ACCEPT)  # a batch comes from one
+                taken[0].receiver.settle(taken, ACCEPT)  # all messages of a batch have the same receiver
                 self.buffer.taken += len(taken)
         if wake or self._wake_on_every_batch:
             self._on_arrival()
 
     def _is_obsolete(self, receiver: Receiver) -> bool:
-        """Nothing of it is wanted: this has ended, or its link was lost. Under the lock."""
+        """Return whether to refuse this receiver's messages, because the intake has ended or their connection was lost.
+
+        The caller holds the lock.
+        """
         return self.ended or (self._reconnects and receiver is not self._current_receiver)
 
     def _release_late_arrivals(self, late: list[Arrival]) -> None:
-        """Nobody wants these any more. One that the provider settled when it sent it cannot go back, and is gone."""
+        """Release messages that arrived after a close or a lost connection. Report pre-settled messages as lost."""
         lost = [arrival for arrival in late if arrival.settled]
         settle_all(late, RELEASE)
         self.losses.report("unread", lost)
 
     def _enforce_byte_window(self, receiver: Receiver, surplus: list[Arrival]) -> None:
-        """Messages may be larger than the demand was meant for (RA-9): what does not fit goes back, where the provider takes it as
-        if it had never come; else the demand that is not on its way yet is taken back. Then ask by their size."""
+        """Reduce the demand after messages turned out to be larger than expected (RA-9).
+
+        The surplus goes back to the broker if the broker can treat it as never sent. Otherwise it stays buffered, and excessive
+        demand is withdrawn. The next request is based on the new message size.
+        """
         count = receiver.refuse(surplus) if surplus else None
         if count is None:
             if surplus:
@@ -361,17 +403,17 @@ class Intake:
         self.top_up()
 
     def _restore_surplus(self, receiver: Receiver, surplus: list[Arrival]) -> None:
-        """The provider does not take it back."""
+        """Put the surplus back into the buffer, because the broker would not take it back."""
         with self._lock:
             obsolete = self._is_obsolete(receiver)
             if not obsolete:
                 self.buffer.restore(surplus)
         if obsolete:
             self._release_late_arrivals(surplus)
-        self._on_arrival()  # whoever found the buffer empty meanwhile may be waiting
+        self._on_arrival()  # the consumer may have found the buffer empty while the surplus was out, and started to wait
 
     def closed(self, error: Exception | None) -> None:
-        """See `Sink`: the peer closed the receiver. What waits and was not taken has gone back with it."""
+        """Handle the broker's close of the receiver. The kept messages leave the buffer, because the broker has requeued them."""
         with self._lock:
             if self.ended:
                 return
@@ -383,15 +425,15 @@ class Intake:
         self._on_arrival()
 
     def recall(self) -> None:
-        """See `Sink`: what is kept and buffered goes back; the window is asked for again, so that it comes when it may."""
+        """Release the kept messages at the broker's request, and request the window again so that delivery can resume later."""
         self.release_buffered()
         self.top_up()
         self._on_arrival()
 
-    # -- taking, for the thread that uses it ------------------------------------------------------------------------
+    # -- taking messages, on the owner's thread -----------------------------------------------------------------------
 
     def take(self, limit: int) -> list[Arrival]:
-        """Up to `limit` arrivals from the head; expired ones are settled and counted instead (RA-11)."""
+        """Return up to `limit` messages from the head of the buffer. Expired messages are settled and skipped (RA-11)."""
         if not self.queue:
             return []
         with self._lock:
@@ -400,7 +442,7 @@ class Intake:
         return arrivals
 
     def take_selected(self, chosen: Sequence[Arrival]) -> list[Arrival]:
-        """As `take`, but only these, wherever they wait; without those that are gone meanwhile."""
+        """Take the `chosen` messages from any position in the buffer. Skip those that have expired or are no longer buffered."""
         with self._lock:
             arrivals, expired = self.buffer.take_selected(chosen, self._clock.wall())
         self._finish_take(expired)
@@ -414,14 +456,16 @@ class Intake:
             self.top_up()
 
     def put_back(self, arrivals: Sequence[Arrival]) -> None:
-        """What was taken and not used, at the head, order kept."""
+        """Return unused messages from `take` to the head of the buffer, in order."""
         with self._lock:
             self.buffer.put_back(arrivals)
         self._on_arrival()
 
     def redeliver_taken(self, arrival: Arrival) -> None:
-        """One that was taken and handed over is to come again: the provider has it no more, so it waits at the head, as if it had
-        arrived a second time, counted (IF-39). Any thread."""
+        """Put a delivered read-ahead message back at the head of the buffer, because the broker no longer has it (IF-39).
+
+        The message counts as fetched again, and its delivery count increases. Any thread may call this.
+        """
         if arrival.delivery_count > 0:
             arrival.delivery_count += 1
         arrival.handed_over = False
@@ -431,28 +475,31 @@ class Intake:
         self._on_arrival()
 
     def drop_lost(self) -> bool:
-        """One that a lock-free pop took could not be handed over, for its link is lost: True where it comes again, and counts as
-        given back; False where no link will come."""
+        """Count a popped message as released, because its connection was lost before it could be delivered.
+
+        Return True if the broker will redeliver it after a reconnect. Return False, and count nothing, if the receiver does not
+        reconnect.
+        """
         if self._reconnects:
             with self._lock:
                 self.buffer.released += 1
         return self._reconnects
 
     def drop_expired(self, arrival: Arrival) -> None:
-        """One that a lock-free pop found expired: settled and counted, and named with others before the next wait."""
+        """Settle and count a popped message that has expired. It is reported with other losses before the next wait."""
         with self._lock:
             self.buffer.expired += 1
         settle_all([arrival], EXPIRE)
         self.losses.add("expired", arrival)
 
     def handing_over(self, arrivals: Sequence[Arrival]) -> None:
-        """The application is about to see these (IF-11)."""
+        """Record that these messages are about to be delivered, and notify the broker if it tracks that (IF-11)."""
         if self.records_hand_over:
             persistent = [arrival for arrival in arrivals if arrival.persistent and not arrival.settled]
             for receiver, group in group_by_receiver(persistent):
                 try:
                     receiver.handing_over(group)
-                except ConnectionLostError:  # they come again; whoever asked decides what to do with these copies
+                except ConnectionLostError:  # the broker redelivers them, and the caller decides what to do with these copies
                     if not self._reconnects:
                         raise
         newly_delivered = 0
@@ -466,7 +513,7 @@ class Intake:
     # -- settling ---------------------------------------------------------------------------------------------------
 
     def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
-        """Settle these with one outcome, wherever they came from; settling twice does nothing. Any thread."""
+        """Settle messages with one outcome, each on its own receiver. Idempotent and thread-safe."""
         if not arrivals:
             return
         settle_all(arrivals, outcome)
@@ -484,8 +531,10 @@ class Intake:
         return not capabilities.release_without_count or (self._receiver is not None and self._receiver.release_counts)
 
     def release_buffered(self, predicate: Callable[[Arrival], bool] | None = None) -> int:
-        """Give back every kept message that waits, or only those that `predicate` names, their counts unchanged (RA-14); taken ones
-        stay. Returns how many."""
+        """Release the kept messages, or only those that match `predicate`, and return their number (RA-14).
+
+        Their delivery counts do not change. Taken messages stay buffered.
+        """
         excluded = set() if predicate is None else {id(arrival) for arrival in self.queue.copy() if not predicate(arrival)}
         with self._lock:
             kept = self.buffer.release(lambda arrival: not arrival.settled and id(arrival) not in excluded)
@@ -501,12 +550,18 @@ class Intake:
         self.losses.report("unread", discarded)
         return len(discarded)
 
-    # -- the end ----------------------------------------------------------------------------------------------------
+    # -- closing ----------------------------------------------------------------------------------------------------
 
     def close(self, deadline: float | None, *, discard_taken: bool = True, keep_receiver: bool = False) -> CloseReport:
-        """Stop demand, drain (bounded by `deadline`), release what is kept, drop what is taken unless told not to, close the
-        receiver unless told to keep it for what the session still has to settle (IF-27). Idempotent. A provider that does not
-        answer in time does not keep it from ending; what happened is told as an event."""
+        """Drain until `deadline`, release the kept messages, discard the taken ones and close the receiver. Idempotent.
+
+        If the drain fails, this emits an event and continues.
+
+        Args:
+            deadline: The monotonic time at which to stop waiting for the broker.
+            discard_taken: If False, taken messages stay buffered.
+            keep_receiver: Leave the receiver open, because the session still has messages to settle on it (IF-27).
+        """
         self._running = False
         try:
             self.drain(deadline)
@@ -522,7 +577,7 @@ class Intake:
         return CloseReport(released=released, discarded=discarded)
 
     def close_receiver(self, deadline: float | None) -> None:
-        """Detach. Idempotent; errors of a dead link are told as an event, for there is nothing left to close."""
+        """Close the receiver. Idempotent. An error is only emitted as an event, because a broken receiver needs no closing."""
         receiver = self._receiver
         if receiver is not None:
             try:
@@ -530,37 +585,39 @@ class Intake:
             except JmsClientError as error:
                 emit("intake", "close_failed", f"the receiver could not be closed: {error}", level=logging.WARNING)
 
-    # -- figures ----------------------------------------------------------------------------------------------------
+    # -- statistics -------------------------------------------------------------------------------------------------
 
     @property
     def read_ahead_note(self) -> str:
-        """See `Receiver.read_ahead_note`."""
+        """The backend's additional explanation for `ReadAhead.explain`, or an empty string."""
         receiver = self._current_receiver or self._receiver
         return "" if receiver is None else receiver.read_ahead_note
 
     @property
     def buffered(self) -> int:
-        """How many messages wait in the buffer, kept and taken."""
+        """The number of buffered messages, both kept and taken."""
         return len(self.queue)
 
     @property
     def buffered_taken(self) -> int:
-        """How many messages wait in the buffer that the provider does not have any more."""
+        """The number of buffered messages that are already acknowledged, so that the broker no longer has them."""
         return sum(arrival.settled for arrival in self.queue.copy())
 
     @property
     def hold_limit(self) -> float | None:
-        """The current receiver's `hold_limit`."""
+        """Seconds for which the broker lets the current receiver hold an unsettled message, or None if the receiver reports no
+        limit.
+        """
         receiver = self._current_receiver
         return None if receiver is None else receiver.hold_limit
 
     @property
     def oldest_age(self) -> float:
-        """Seconds that the message at the head has waited."""
+        """Seconds that the oldest message has been buffered."""
         return self.buffer.oldest_age(self._clock.monotonic())
 
     @property
     def counters(self) -> BufferCounters:
-        """The counters of RA-26 at this moment."""
+        """A snapshot of the buffer's counters (RA-26)."""
         with self._lock:
             return self.buffer.counters()

@@ -15,12 +15,20 @@ from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.capabilities import Capabilities
 
 MIN_CHECK_INTERVAL = 0.001
-"""Seconds between two checks at least, so that rounding cannot cause a busy loop."""
+"""The minimum seconds between two checks, so that rounding cannot cause a busy loop."""
 
 
 class OverdueReleaser:
-    """Of one buffer. `limits` in seconds are what its owner looks after, 0 for never; `area` and `fields` are those of the events,
-    and `owner` says whose buffer it is. It keeps nothing alive but the intake."""
+    """Releases one buffer's overdue messages. It refers to the intake but not to the buffer's owner, which can be collected.
+
+    Args:
+        intake: The intake whose messages are released.
+        capabilities: Returns the current broker's capabilities.
+        *limits: Message ages in seconds that the owner enforces itself. They determine the check times. 0 means no limit.
+        area: The area of the emitted events.
+        owner: The description of the consumer or trigger in event texts.
+        fields: Additional fields of the events.
+    """
 
     def __init__(
         self,
@@ -39,7 +47,7 @@ class OverdueReleaser:
         self._limits = limits
         active_limits = [limit for limit in (*limits, self.max_hold_time) if limit]
         self.interval = min(active_limits) / 4 if active_limits else 0.0
-        """The most seconds between two checks; 0 if there is no limit."""
+        """The maximum seconds between two checks, or 0 if there is no limit."""
 
     def next_check(self, now: float) -> float:
         """Return when to check again: after `interval`, or as soon as the oldest message reaches a limit."""
@@ -49,13 +57,15 @@ class OverdueReleaser:
 
     @property
     def max_hold_time(self) -> float:
-        """Seconds that a message may wait: half of what the present provider allows, which after a failover may be another one. 0:
-        as long as it likes."""
+        """Seconds that a message may stay buffered: half of the broker's hold limit, or 0 for no limit.
+
+        A failover can change it.
+        """
         limit = self._capabilities().hold_limit
         return 0.0 if limit is None else (self._intake.hold_limit or limit) / 2
 
     def release_held(self) -> None:
-        """Give back what has waited as long as it may, before the provider takes it back (RA-15)."""
+        """Release the messages that have been buffered for `max_hold_time`, before the broker's own limit expires (RA-15)."""
         max_hold_time = self.max_hold_time
         released = len(self._intake.release_held(max_hold_time)) if max_hold_time else 0
         if released:
@@ -67,7 +77,7 @@ class OverdueReleaser:
             )
 
     def release_all(self, deadline: float | None, reason: str, *, name: str = "idle") -> None:
-        """Nobody will take what is here in time: demand and all that is kept go back (RA-13). `name` is the event's."""
+        """Cancel the demand and release all kept messages, because the owner has stalled (RA-13). Emit the event `name`."""
         try:
             released = self._intake.release_idle(deadline)
         except JmsClientError as error:
