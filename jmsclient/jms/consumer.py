@@ -102,7 +102,8 @@ class MessageConsumer:
         """
         return self.receive(0.0)
 
-    def receive_body(self, type: type[B], timeout: float | None = None) -> B | None:  # noqa: A002  JMS calls it so
+    # The parameter has this name in JMS.
+    def receive_body(self, type: type[B], timeout: float | None = None) -> B | None:  # noqa: A002
         """Receive the next message and convert its body, as `Message.get_body` does.
 
         Args:

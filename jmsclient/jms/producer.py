@@ -69,7 +69,7 @@ class MessageProducer:
         properties: Mapping[str, PropertyValue] | None = None,
         correlation_id: str | None = None,
         reply_to: str | Destination | None = None,
-        type: str | None = None,  # noqa: A002  the JMS header is called so
+        type: str | None = None,  # noqa: A002  # the name of the JMS header
         content_type: str | None = None,
         content_encoding: str | None = None,
         persistent: bool | None = None,

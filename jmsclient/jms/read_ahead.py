@@ -1,4 +1,4 @@
-"""Whether a consumer reads ahead: one pure function of who has a say, with the reason in words; and the view people get of it.
+"""Decides whether a consumer reads ahead, and provides `ReadAhead`, the public view of that decision and of the buffer.
 
 Rules RA-1, RA-3, RA-4, RA-26, IF-16.
 """
@@ -17,7 +17,11 @@ if TYPE_CHECKING:
 
 
 class ReadAheadStatus(IntEnum):
-    """RA-26. NO: not asked for; DISABLED: forbidden by the provider; INHIBITED: asked for and not possible here."""
+    """The state of read ahead for a consumer (RA-26).
+
+    NO means that it was not requested, and YES that it is in use. DISABLED means that the broker forbids it. INHIBITED means that
+    it was requested but is not possible for this consumer. BACKLOG means that taken messages are waiting for an idle application.
+    """
 
     NO = 0
     YES = 1
@@ -28,7 +32,10 @@ class ReadAheadStatus(IntEnum):
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ReadAheadDecision:
-    """The status, who decided it (destination, provider, session, acknowledge mode, consumer or transport), and why."""
+    """A read ahead status with its reason.
+
+    `decided_by` is "destination", "provider", "session", "acknowledge mode", "consumer" or "transport".
+    """
 
     status: ReadAheadStatus
     decided_by: str
@@ -36,7 +43,7 @@ class ReadAheadDecision:
 
     @property
     def used(self) -> bool:
-        """Non-persistent messages are taken."""
+        """Whether read ahead is on, so that non-persistent messages are acknowledged on arrival."""
         return self.status is ReadAheadStatus.YES
 
 
@@ -52,14 +59,22 @@ def decide(
     prefetch: int | None,
     capable: bool,
 ) -> ReadAheadDecision:
-    """RA-1 and RA-3: `allowed` is what the destination says, `default` the provider (DEFREADA), `capable` whether the transport
-    can settle on arrival, `prefetch` what the caller gave."""
+    """Decide whether a consumer reads ahead (RA-1, RA-3).
+
+    Args:
+        allowed: The destination's `readAheadAllowed` flag.
+        default: The broker's default (DEFREADA).
+        mode: The session's acknowledge mode.
+        read_ahead_messages: The size of the read ahead buffer.
+        prefetch: The prefetch that the application specified, if any.
+        capable: Whether the transport can settle messages on arrival.
+    """
     requested = _decide_from_settings(allowed, default)
     return requested if not requested.used else _find_inhibitor(mode, read_ahead_messages, prefetch, capable) or requested
 
 
 def _decide_from_settings(allowed: ReadAheadAllowed, default: DefaultReadAhead) -> ReadAheadDecision:
-    """The table of rules.md: five of its fifteen cells are on."""
+    """Combine the destination's flag and the broker's default according to the table in RA-1."""
     status = ReadAheadStatus
     if allowed is ReadAheadAllowed.NO:
         return _decision(status.NO, "destination", "the destination sets readAheadAllowed=NO")
@@ -112,7 +127,7 @@ class ReadAhead:
 
     @property
     def reason(self) -> str:
-        """Why read ahead is on or off."""
+        """The reason why read ahead is on or off."""
         return self._decision.reason
 
     def explain(self) -> str:

@@ -31,7 +31,7 @@ class Session:
 
     _core: SessionCore
 
-    # Only deprecated members use these three and `_connection`.
+    # These three attributes and `_connection` exist only as targets of deprecated names in `jmsclient.deprecated`.
     _consumer_type = MessageConsumer
     _producer_type = MessageProducer
     _close_in_thread = staticmethod(close_in_thread)

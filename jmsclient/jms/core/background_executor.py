@@ -1,10 +1,11 @@
-"""A connection's background executor: the thread that does what must not be interrupted, and what a signal handler or finalizer
-only notes.
+"""A connection's background thread. It runs work that must not be interrupted, and work posted by signal handlers and finalizers.
 
-Exceptions from signal handlers strike in the main thread between any two bytecodes (IF-40). So whatever changes several things at
-once (open, drain, close) runs here when the main thread asks for it, and the main thread only waits; struck while it waits, it
-leaves, and the work is done all the same. Notes are appended to a deque and need no lock. Nothing here waits for application
-code, for that may wait for the background executor.
+Python runs signal handlers on the main thread, where their exceptions can interrupt almost any code (IF-40). So when the main
+thread starts an operation with several steps, such as an open, drain or close, the operation runs here and the main thread only
+waits. If a signal handler raises during that wait, the operation still completes.
+
+Posting appends to a deque and needs no lock. A task must never wait for application code, because that code may itself be waiting
+for the executor.
 """
 
 from __future__ import annotations
@@ -23,14 +24,14 @@ from jmsclient.events import emit
 
 T = TypeVar("T")
 LIVENESS_CHECK_INTERVAL = 1.0
-"""Seconds between two looks whether the thread still lives."""
+"""Seconds between a waiting caller's checks that the background thread is still alive."""
 
 
 def _run(call: Callable[[], Any], future: SignalSafeFuture[Any] | None) -> None:
-    """Make one call, and tell whoever waits what came of it."""
+    """Run a call and pass its result or error to `future`. Without a future, emit an error as an event."""
     try:
         result = call()
-    except BaseException as error:  # noqa: BLE001  told to whoever waits, or as an event
+    except BaseException as error:  # noqa: BLE001  # passed to the future, or emitted as an event
         if future is None:
             emit("background", "note_failed", f"{type(error).__name__}: {error}", level=logging.ERROR)
         else:
@@ -41,11 +42,12 @@ def _run(call: Callable[[], Any], future: SignalSafeFuture[Any] | None) -> None:
 
 
 class BackgroundExecutor:
-    """See the module. Thread-safe."""
+    """Runs tasks one at a time on a daemon thread, in the order of submission. Thread-safe."""
 
     def __init__(self, name: str, clock: Clock = SYSTEM_CLOCK) -> None:
-        self._tasks: deque[tuple[Callable[[], Any], SignalSafeFuture[Any] | None]] = deque()  # with whoever waits for it
-        self._scheduled: list[tuple[float, int, Callable[[], object]]] = []  # a heap, touched in the background only
+        # Each entry is a call and the future of its waiting caller, if any.
+        self._tasks: deque[tuple[Callable[[], Any], SignalSafeFuture[Any] | None]] = deque()
+        self._scheduled: list[tuple[float, int, Callable[[], object]]] = []  # a heap that only the background thread uses
         self._sequence = 0
         self._clock = clock
         self._wakeup = clock.wakeup()
@@ -54,13 +56,15 @@ class BackgroundExecutor:
         self._thread.start()
 
     def post(self, call: Callable[[], Any]) -> None:
-        """Have a call made soon. From anywhere, signal handlers and finalizers included; never blocks."""
+        """Queue a call without waiting for it. This never blocks, and is safe in signal handlers and finalizers."""
         self._tasks.append((call, None))
         self._wakeup.wake()
 
     def post_at(self, due: float, call: Callable[[], object]) -> None:
-        """Have a call made at `due` (monotonic) or soon after; never where the background executor ends before. From anywhere;
-        never blocks."""
+        """Schedule a call for the monotonic time `due`. The call is dropped if the executor stops before then.
+
+        Like `post`, this never blocks, and is safe in signal handlers and finalizers.
+        """
         self.post(lambda: self._schedule(due, call))
 
     def _schedule(self, due: float, call: Callable[[], object]) -> None:
@@ -68,8 +72,11 @@ class BackgroundExecutor:
         heapq.heappush(self._scheduled, (due, self._sequence, call))
 
     def call(self, call: Callable[[], T], timeout: float | None = None) -> T:
-        """Have it done in the background and wait for what it returns or raises. One call after the other. RequestTimeoutError
-        where it is not done within `timeout` seconds (None: no limit), for others are; it is done all the same."""
+        """Run a call on the background thread after the queued tasks, and return its result or raise its exception.
+
+        Raises:
+            RequestTimeoutError: The call did not finish within `timeout` seconds. It still runs later.
+        """
         if threading.get_ident() == self._thread.ident:
             return call()
         future: SignalSafeFuture[T] = SignalSafeFuture(SYSTEM_CLOCK)
@@ -78,22 +85,24 @@ class BackgroundExecutor:
         deadline = SYSTEM_CLOCK.deadline(timeout)
         while not future.wait_until(earlier(deadline, SYSTEM_CLOCK.deadline(LIVENESS_CHECK_INTERVAL))):
             if not self._thread.is_alive():
-                return call()  # the background executor ended in between (a closed connection): do it here
+                return call()  # the connection closed and stopped the executor meanwhile, so run the call here
             if SYSTEM_CLOCK.remaining(deadline) == 0.0:
                 raise RequestTimeoutError("an earlier request is still pending because the broker is not responding")
         return future.wait(None)
 
     def call_shielded(self, call: Callable[[], T]) -> T:
-        """Make a call that no exception from a signal handler may strike: from the main thread by `call`, from any other at once
-        and here."""
+        """Run a call where no signal handler can interrupt it.
+
+        The main thread passes the call to the background thread. Any other thread runs it directly.
+        """
         return self.call(call) if self.on_main_thread() else call()
 
     def on_main_thread(self) -> bool:
-        """Whether an exception from a signal handler can strike the calling thread."""
+        """Return whether the caller is the main thread, which is the only thread that signal handlers interrupt."""
         return threading.get_ident() == threading.main_thread().ident
 
     def stop(self) -> None:
-        """End the thread after the notes that are there; waits for it unless it is the caller."""
+        """Stop the thread after the queued tasks, and wait for it unless it is the calling thread."""
         self._stopping = True
         self._wakeup.wake()
         if threading.get_ident() != self._thread.ident:
@@ -109,7 +118,7 @@ class BackgroundExecutor:
                 self._wait_or_run_due()
                 continue
             _run(call, future)
-            del call, future  # it would keep alive what it names
+            del call, future  # otherwise the idle thread would keep the objects that they refer to alive
 
     def _wait_or_run_due(self) -> None:
         scheduled = self._scheduled

@@ -15,7 +15,7 @@ POLL_INTERVAL = 0.002
 CLOSE_SLACK = 0.5
 """Seconds past its timeout that a close waits for the background executor."""
 PER_CALL_TIMEOUT = 30.0
-"""Seconds that a close gives one call of a listener, where its caller gave no timeout."""
+"""Seconds that a close without a timeout waits for each listener call."""
 
 
 class PerCall:
@@ -26,24 +26,31 @@ class PerCall:
 
 
 PER_CALL = PerCall()
-"""The `timeout` of a close that was given none: it waits for as long as the listener gets on (RA-19)."""
+"""The default `timeout` of a close, which keeps waiting for as long as the listener makes progress (RA-19)."""
 Timeout = float | PerCall | None
 
 
 class CloseLimit:
-    """Until when a close waits. `timeout` seconds bound all of it (None: no limit); with PER_CALL each step of it, and each call of
-    a listener, has CALL_TIME. Raises ValueError for what is no timeout."""
+    """The deadline of one close.
+
+    A numeric `timeout` limits the whole close, and None means no limit. With `PER_CALL`, each step of the close and each listener
+    call gets `PER_CALL_TIMEOUT`. The constructor raises ValueError for an invalid timeout.
+    """
 
     def __init__(self, clock: Clock, timeout: Timeout) -> None:
         self._clock = clock
         self._per_call = isinstance(timeout, PerCall)
         self.deadline = clock.deadline(PER_CALL_TIMEOUT if isinstance(timeout, PerCall) else checked_timeout(timeout))
-        """Monotonic; None: no limit."""
+        """The monotonic time at which the close gives up, or None for no limit."""
         self._delivered = -1
 
     def has_expired(self, delivered: Callable[[], int]) -> bool:
-        """Whether to wait for listeners no longer. `delivered` says how many messages they were given: whoever gets another has
-        finished the one before. It is asked after the clock, so that no message between the two looks is missed."""
+        """Return whether to stop waiting for listeners.
+
+        `delivered` returns the number of messages passed to listeners so far. An increase shows that a listener has finished a
+        message, which counts as progress. The count is read after the clock. In the opposite order, a message finished between the
+        two reads would be missed, and the close would time out despite that progress.
+        """
         expired = self._clock.remaining(self.deadline) == 0.0
         count = delivered()
         if count != self._delivered:
@@ -53,18 +60,21 @@ class CloseLimit:
         return expired
 
     def record_progress(self) -> None:
-        """A step is done, or the listener has finished a message."""
+        """Restart a `PER_CALL` deadline, because a step of the close or a listener call has finished."""
         if self._per_call:
             self.deadline = self._clock.deadline(PER_CALL_TIMEOUT)
 
     @property
     def remaining(self) -> Timeout:
-        """The `timeout` for closing something that is a part of what closes here."""
+        """The `timeout` to pass to a nested close, such as that of a session's consumer."""
         return PER_CALL if self._per_call else self._clock.remaining(self.deadline)
 
 
 def close_in_thread(call: Callable[[], object]) -> None:
-    """Run a close that a signal handler requested. A close may wait, so neither the handler nor the background executor can."""
+    """Run a close that a signal handler requested on a new thread.
+
+    A close may wait for application code, so it can run neither in the signal handler nor on the background executor.
+    """
     threading.Thread(target=_close_and_log, args=(call,), name="jmsclient-closer", daemon=True).start()
 
 

@@ -47,10 +47,10 @@ EXIT_TIMEOUT = 2.0
 """Seconds that closing one connection may take when the process exits."""
 EMBEDDED_SEND_TIMEOUT = 0.01
 MAX_SESSIONS = 16
-"""The most sessions that `send` opens, because brokers limit the sessions per connection."""
+"""The maximum number of sessions that `send` opens, because brokers limit the sessions per connection."""
 _close_at_exit: weakref.WeakSet[ConnectionCore] = weakref.WeakSet()
 _all_connections: weakref.WeakSet[ConnectionCore] = weakref.WeakSet()
-"""Also includes the connections that borrow a worker's transport, because a fork invalidates them too."""
+"""Every connection of this process, so that a fork can invalidate them, including those that borrow a worker's transport."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -62,7 +62,7 @@ class ConnectionMetadata:
 
 
 def default_url() -> str:
-    """Return the setting `url`. Without one, warn and return the in-memory broker, which no other process can reach."""
+    """Return the configured `url` setting. If it is unset, log a warning and return the URL of the in-memory broker."""
     url: str | None = read_settings()["url"]
     if not url:
         logger_of("connection").warning(
@@ -287,7 +287,8 @@ class ConnectionCore(Context):
         sessions = self.sessions
         if any(session.guard.is_dispatcher(thread) for session in sessions):
             raise IllegalStateError("a listener cannot close its own connection; close it from another thread")
-        if interrupted := [session for session in sessions if session.guard.active_thread == thread]:  # this is a signal handler
+        # Only a signal handler can call `close` while its own thread is inside a session call.
+        if interrupted := [session for session in sessions if session.guard.active_thread == thread]:
             for session in interrupted:
                 session.close()  # only schedules the close, and lets a waiting receive return
             self.background.post(lambda: close_in_thread(lambda: self.close(timeout)))

@@ -20,11 +20,11 @@ from jmsclient.transport.contract import Transport
 
 
 class Context(ABC):
-    """A connection as its sessions see it. Thread-safe."""
+    """The interface through which sessions use their connection. Thread-safe."""
 
     clock: Clock
     background: BackgroundExecutor
-    """Runs, one at a time, the work that a signal handler must not interrupt."""
+    """The executor for work that a signal handler must not interrupt."""
     transport: Transport
     options: ConnectionOptions
     destination_settings = DestinationSettings()
@@ -38,7 +38,7 @@ class Context(ABC):
     failure: JmsClientError | None
     """The error with which the connection failed permanently, or None."""
     client_id: str | None
-    """Identifies the client for durable subscriptions."""
+    """The id that identifies the client for durable subscriptions."""
 
     @property
     def capabilities(self) -> Capabilities:

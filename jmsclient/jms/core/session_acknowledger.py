@@ -18,7 +18,7 @@ from jmsclient.transport.contract import ACCEPT, RETRY, Arrival, Outcome, Verb
 
 
 class SessionAcknowledger:
-    """Implements `acknowledge` and `recover` for threads, and `acknowledge` in two halves for an event loop."""
+    """Implements `acknowledge` and `recover`. For an event loop, `acknowledge` is split into `accept` and `confirm`."""
 
     def __init__(self, session: SessionResources, consumers: SessionConsumers) -> None:
         self._session = session
@@ -57,10 +57,10 @@ class SessionAcknowledger:
     # -- acknowledging on an event loop -----------------------------------------------------------------------------
 
     def accept(self, arrival: Arrival | None) -> bool:
-        """Settle the messages that acknowledging `arrival`, or the session for None, covers. Return whether to `confirm`.
+        """Accept the messages that acknowledging `arrival` covers, or all of the session's messages if it is None.
 
-        This never waits, so it covers no message that is delivered later. Neither half takes the try-lock, so a send that waits
-        for credit delays no acknowledgement.
+        Return whether the caller must then call `confirm`. This never waits, so it cannot include a message that is delivered
+        later. Neither method takes the session's try-lock, so a send that waits for credit does not delay an acknowledgement.
         """
         session = self._session
         if session.acknowledge_mode not in MANUAL_ACKNOWLEDGE_MODES:
@@ -108,12 +108,12 @@ class SessionAcknowledger:
             else:
                 settle_by_receiver(arrivals, Outcome(verb=Verb.RETRY, delay=delay) if delay else RETRY)
             session.unacknowledged.forget(arrivals)
-            consumers.release_buffered()  # last, because some brokers redeliver in the order of release
+            consumers.release_buffered()  # release these last, because some brokers redeliver in the order of release
             session.wait_for_requeue()
         session.close_lingering()
 
     def _hold_back(self, arrivals: list[Arrival], delay: float) -> None:
-        """Have each open consumer hold its own messages, because the broker would redeliver them at once."""
+        """Have each open consumer hold its messages for `delay` seconds, because the broker would redeliver them at once."""
         delay = self._consumers.limit_hold_time(delay)
         for consumer in self._consumers:
             receiver = consumer.receiver.present
@@ -125,7 +125,7 @@ class SessionAcknowledger:
     # -- shared steps -----------------------------------------------------------------------------------------------
 
     def _scope_of(self, arrival: Arrival) -> Literal["ignore", "message", "session"]:
-        """Return what acknowledging this message covers. Raises IllegalStateError if the session is closed."""
+        """Return the scope of this message's acknowledgement. Raises IllegalStateError if the session is closed."""
         session = self._session
         closed = session.guard.closed or session.guard.closing
         settled = arrival.settled or id(arrival) in session.held_back

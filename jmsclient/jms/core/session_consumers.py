@@ -12,11 +12,14 @@ from jmsclient.jms.receiving.consumer_core import ConsumerCore
 
 
 class SessionConsumers:
-    """Holds a session's consumers weakly, so that one that the application drops is closed (RA-25). Any thread may iterate."""
+    """A session's open consumers. Any thread may iterate over them.
+
+    The references are weak, so a consumer that the application drops is collected and closed (RA-25).
+    """
 
     def __init__(self, session: SessionResources) -> None:
         self._session = session
-        self._references: tuple[weakref.ref[ConsumerCore], ...] = ()  # replaced whole, in the background only
+        self._references: tuple[weakref.ref[ConsumerCore], ...] = ()  # replaced as a whole, only by the background executor
 
     def __iter__(self) -> Iterator[ConsumerCore]:
         return iter([consumer for reference in self._references if (consumer := reference()) is not None])
@@ -35,7 +38,7 @@ class SessionConsumers:
         self._references = tuple(reference for reference in self._references if reference() not in (None, consumer))
 
     def limit_hold_time(self, delay: float) -> float:
-        """Limit a redelivery delay that the client implements to half the time that the broker lets it hold a message (RA-15)."""
+        """Cap a client-side redelivery delay at half of the broker's time limit for unacknowledged messages (RA-15)."""
         limit = self._session.context.capabilities.hold_limit
         if limit is None:
             return delay
@@ -43,7 +46,7 @@ class SessionConsumers:
 
     @contextmanager
     def demand_suspended(self) -> Iterator[None]:
-        """Request no messages inside the block, because those that it releases would return at once and out of order."""
+        """Request no messages inside the block, because messages released in it would come back at once and out of order."""
         consumers = self.snapshot
         try:
             for consumer in consumers:

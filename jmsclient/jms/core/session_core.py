@@ -33,7 +33,7 @@ T = TypeVar("T")
 
 
 class SessionProducer(Protocol):
-    """A producer as its session sees it. The session only closes it."""
+    """The interface through which a session closes its producers."""
 
     @property
     def closed(self) -> bool: ...
@@ -42,7 +42,9 @@ class SessionProducer(Protocol):
 
 
 class SessionCore(ConsumerOwner):
-    """One session. A connection starts, stops and closes it, and its consumers and producers register with it."""
+    """The implementation of a session. Its connection starts, stops and closes it, and its consumers and producers register with
+    it.
+    """
 
     context: Context
     guard: SessionGuard
@@ -65,15 +67,17 @@ class SessionCore(ConsumerOwner):
         self.transaction = TransactionController(resources, self.consumers)
         self._dispatcher = SessionDispatcher(resources, self.consumers)
         self._background = context.background
-        self._producers: tuple[SessionProducer, ...] = ()  # replaced whole, in the background only
-        self._listening: tuple[ConsumerCore, ...] = ()  # keeps these alive even if the application drops them
-        self._pending_closes: tuple[ConsumerCore, ...] = ()  # closed by another consumer's listener, which is still running
+        self._producers: tuple[SessionProducer, ...] = ()  # replaced as a whole, only by the background executor
+        # Strong references, so that consumers with a listener stay open even if the application drops them.
+        self._listening: tuple[ConsumerCore, ...] = ()
+        # Consumers that another consumer's listener has closed. Their close finishes when that listener returns.
+        self._pending_closes: tuple[ConsumerCore, ...] = ()
         self._opened = True
 
     def run_shielded(self, call: Callable[[], T]) -> T:
-        """Run `call` with the try-lock held, where no signal handler can interrupt it.
+        """Run `call` with the session's try-lock held, on a thread that signal handlers cannot interrupt.
 
-        An outage is waited out first, and that wait can be interrupted.
+        During an outage, this first waits for the reconnect. A signal handler can interrupt that wait.
         """
 
         def when_connected() -> T:
@@ -162,7 +166,7 @@ class SessionCore(ConsumerOwner):
 
     def stopped(self, deadline: float | None) -> None:
         """Stop fetching and wait for the running listener, because the connection has stopped (Jakarta Messaging 6.1.4)."""
-        # Delivery has stopped even after a timeout, and fetching stops when the background executor gets to it.
+        # A timeout is harmless here. Delivery has already stopped, and the background executor stops the fetching later.
         with suppress(RequestTimeoutError):
             self._background.call(self._update_delivery, self.context.clock.remaining(deadline))
         self._dispatcher.wait_for_listener(deadline)

@@ -34,7 +34,7 @@ class SessionDispatcher:
         if guard.dispatcher is None and not guard.closed:
             self._session.wakeup.listening = wakeup = self._session.clock.wakeup()
             thread = threading.Thread(target=self._run, args=(wakeup, core), name=f"jmsclient-listener-{id(core):x}", daemon=True)
-            guard.dispatcher = thread  # before it starts, because a listener may call `is_dispatcher` at once
+            guard.dispatcher = thread  # set before the thread starts, because a listener may call `is_dispatcher` at once
             thread.start()
 
     def set_ownership(self, *, owns: bool) -> None:
@@ -43,7 +43,8 @@ class SessionDispatcher:
         guard.owner = guard.dispatcher.ident or 0 if owns and guard.dispatcher is not None else 0
         self._session.wakeup.wake()
         pause = SystemWakeup()
-        while guard.dispatcher_taking and not guard.owner:  # the application must not find the try-lock held
+        # Wait until the dispatcher releases the try-lock. Otherwise the application's next call could find it held and raise.
+        while guard.dispatcher_taking and not guard.owner:
             pause.wait(POLL_INTERVAL)
 
     def wait_for_listener(self, deadline: float | None) -> None:
@@ -67,7 +68,7 @@ class SessionDispatcher:
         while not guard.closed:
             if not context.started or guard.owner != thread_id:
                 wakeup.wait()
-            elif guard.active_thread:  # a call that began before the listener was set
+            elif guard.active_thread:  # the application is still in a call that began before the listener was set
                 pause.wait(POLL_INTERVAL)
             else:
                 try:
@@ -85,8 +86,9 @@ class SessionDispatcher:
         empty = [consumer for consumer in listening if not consumer.dispatch()]
         if len(empty) < len(listening):
             for consumer in empty:
-                if consumer.feed.starved:  # the others may keep the dispatcher busy for a long time
+                if consumer.feed.starved:  # request now, because other consumers may keep the dispatcher busy for a long time
                     consumer.listener_delivery.request_messages()
             return True
-        buffered = [consumer.listener_delivery.request_messages() for consumer in listening]  # a list, so that all request
+        # Build a list first, because `any` on a generator would skip the requests after the first True.
+        buffered = [consumer.listener_delivery.request_messages() for consumer in listening]
         return any(buffered)

@@ -1,8 +1,9 @@
 """Decides whether a call may enter a session: the session must be open, and only one thread may use it at a time.
 
-`active_thread` is a try-lock; a second thread gets IllegalStateError. It is tested, set and cleared with no call in between.
-CPython switches threads and runs signal handlers only after calls and at backward jumps, so an exception from a signal handler
-cannot leave it held (IF-40). The hot paths of consumers and producers repeat the steps of `SessionGuard.run` inline.
+`active_thread` is a try-lock: a second thread gets IllegalStateError instead of waiting. CPython switches threads and runs signal
+handlers only after calls and at backward jumps. The code makes no call between testing the lock, setting it and entering the `try`
+that clears it. So two threads cannot both acquire it, and an exception from a signal handler cannot leave it held (IF-40). The hot
+paths of consumers and producers repeat the steps of `SessionGuard.run` inline.
 
 Without the GIL, two threads can both pass the test, which is why `jmsclient.system.gil` warns.
 """

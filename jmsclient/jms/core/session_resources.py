@@ -32,7 +32,7 @@ class SessionWakeup(Wakeup):
     def __init__(self, clock: Clock) -> None:
         self._receiving = clock.wakeup()
         self.listening: Wakeup | None = None
-        """The wakeup of the dispatcher, once there is one, or of the tasks of `jmsclient.aio`."""
+        """The wakeup of the dispatcher thread or of the `jmsclient.aio` tasks, or None if there is neither."""
 
     def wake(self) -> None:
         self._receiving.wake()
@@ -86,11 +86,12 @@ class SessionResources:
 
     def wait_for_requeue(self) -> None:
         """Wait until the broker has requeued the released messages, because messages requested earlier could overtake them."""
-        with suppress(JmsClientError):  # only the order is lost
+        with suppress(JmsClientError):  # a failed flush can only affect the order of redelivery
             self.transport_session.flush(self.request_deadline())
 
     def close_lingering(self) -> None:
-        """Close the lingering receivers that are no longer needed. Runs in the background or on the dispatcher.
+        """Close the receivers of closed consumers that have no unsettled messages left. Runs in the background or on the
+        dispatcher.
 
         A TRANSACTED session calls this only after its transaction has ended.
         """

@@ -93,7 +93,7 @@ class TransactionController:
             self._notify_consumers()
 
     def _send_commit(self) -> WaitSteps[None]:
-        """Start the timeout at the first step, which may have had to wait for the background executor."""
+        """Send the commit. As a generator, this computes the deadline only when the background executor starts to run it."""
         yield from as_steps(self._session.transport_session.commit, self._session.request_deadline())
 
     def _needs_rollback(self) -> bool:
@@ -108,7 +108,8 @@ class TransactionController:
         session, consumers = self._session, self._consumers
         with consumers.demand_suspended():
             yield from consumers.cancel_demand()
-            consumers.release_buffered()  # first, because a broker's rollback may take back every message of the session
+            # Release these first, because a broker's rollback may take back every message of the session.
+            consumers.release_buffered()
             can_delay = session.context.capabilities.delayed_release  # may have changed in a failover
             delay = session.redelivery_delay if can_delay else 0.0
             yield from as_steps(session.transport_session.rollback, redelivery_delay=delay, deadline=session.request_deadline())

@@ -13,17 +13,23 @@ from jmsclient.jms.receiving.acknowledgement import settle_by_receiver
 from jmsclient.transport.contract import ACCEPT, Arrival
 
 MAX_BATCH_DELAY = 0.05
-"""Seconds that DUPS_OK gathers acknowledges at most (IF-39)."""
+"""The maximum seconds that a DUPS_OK session delays an acknowledgement (IF-39)."""
 
 
 class AckBatcher:
-    """DUPS_OK: acknowledges of one consumer that wait to go out together (IF-39). `limit` in messages. `later(due, call)` is how
-    the background executor is asked to flush what is due.
+    """Collects one consumer's DUPS_OK acknowledgements and sends them in batches (IF-39).
 
-    One thread adds, any thread flushes, one at a time: two would settle the same messages twice, and the provider would take the
-    second for one that comes too late. A flush moves the messages to `_batch` with no call in between, so no signal handler runs
-    halfway; what an interrupted flush leaves there goes out with the next one. `_arrivals` is never replaced, because without the
-    GIL another thread could still append to the old list.
+    One thread adds, and any thread may flush. A lock serialises the flushes, because two concurrent flushes would settle the same
+    messages twice, and the backend would treat the second settlement as too late.
+
+    A flush moves the messages to `_batch` without making a call, so a signal handler cannot interrupt the move. If a signal handler
+    raises later in the flush, the next flush sends `_batch`. `_arrivals` is never replaced, because without the GIL another thread
+    could still append to the old list.
+
+    Args:
+        limit: The number of messages that causes an immediate flush.
+        clock: The source of the flush times.
+        schedule: Runs a call in the background at a monotonic time.
     """
 
     __slots__ = ("__weakref__", "_arrivals", "_batch", "_clock", "_flush_lock", "_flush_scheduled", "_limit", "_schedule")
@@ -35,23 +41,26 @@ class AckBatcher:
         self._arrivals: list[Arrival] = []
         self._batch: list[Arrival] = []
         self._flush_scheduled = False
-        self._flush_lock = threading.RLock()  # guards `_batch`; a signal handler may flush while its thread does
+        # Guards `_batch`. It is reentrant because a signal handler may flush while its own thread is flushing.
+        self._flush_lock = threading.RLock()
 
     def add(self, arrival: Arrival) -> None:
-        """Acknowledge it soon: at once where the limit is reached, else within `MAX_BATCH_DELAY`."""
+        """Add a message to the batch, which is sent when it reaches the limit or within `MAX_BATCH_DELAY`."""
         self._arrivals.append(arrival)
         if len(self._arrivals) >= self._limit:
             self.flush()
         elif not self._flush_scheduled:
             self._schedule(self._clock.monotonic() + MAX_BATCH_DELAY, self._flush_on_timer)
-            self._flush_scheduled = True  # after the call: struck in between, it is asked for twice, which does no harm
+            # Set this last. If a signal handler raises just before, the next `add` schedules a second flush, which is harmless. In
+            # the opposite order, no flush might be scheduled.
+            self._flush_scheduled = True
 
     def _flush_on_timer(self) -> None:
         self._flush_scheduled = False
         self.flush()
 
     def flush(self) -> None:
-        """Hand every acknowledge over to the provider."""
+        """Pass all batched acknowledgements to the transport."""
         with self._flush_lock:
             self._flush()
 

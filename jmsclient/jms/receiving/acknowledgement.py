@@ -1,7 +1,7 @@
-"""What each acknowledge mode means, and what a session has handed over without an acknowledge (IF-39).
+"""Defines what each acknowledge mode acknowledges, and tracks a session's unacknowledged messages (IF-39).
 
-Knows no threads: a session guards it. An exception from a signal handler may strike between any two steps here; every order of
-steps is such that repeating the whole call completes it, because settling twice does nothing.
+This module has no locks, because the session's guard protects it. A signal handler may raise between any two steps. The steps are
+ordered so that repeating the call completes the work, and settling a message twice has no effect.
 """
 
 from __future__ import annotations
@@ -14,14 +14,18 @@ from jmsclient.options import AcknowledgeMode
 from jmsclient.transport.contract import Arrival, Outcome, Receiver
 
 MANUAL_ACKNOWLEDGE_MODES = (AcknowledgeMode.CLIENT, AcknowledgeMode.INDIVIDUAL)
-"""The modes in which a message stays unacknowledged until the application says so."""
+"""The modes in which the application must acknowledge messages itself."""
 PRUNE_THRESHOLD = 256
-"""With fewer remembered messages, the acknowledged ones among them are not looked for."""
+"""The minimum length of the unacknowledged list at which settled messages are pruned from it."""
 
 
 def checked_mode(mode: AcknowledgeMode, *, transactions: bool) -> AcknowledgeMode:
-    """Refuse what is no mode (ConfigurationError), and TRANSACTED where the provider has no `transactions`
-    (UnsupportedFeatureError)."""
+    """Validate and return an acknowledge mode.
+
+    Raises:
+        ConfigurationError: `mode` is not an `AcknowledgeMode`.
+        UnsupportedFeatureError: The mode is TRANSACTED, and the broker has no transactions.
+    """
     if not isinstance(mode, AcknowledgeMode):
         raise ConfigurationError(f"acknowledge={mode!r}: expected one of {', '.join(map(str, AcknowledgeMode))}")
     if mode is AcknowledgeMode.TRANSACTED and not transactions:
@@ -30,9 +34,15 @@ def checked_mode(mode: AcknowledgeMode, *, transactions: bool) -> AcknowledgeMod
 
 
 def acknowledge_scope(mode: AcknowledgeMode, *, closed: bool, settled: bool) -> Literal["ignore", "message", "session"]:
-    """What `message.acknowledge()` does: in CLIENT it acknowledges all that its session has delivered, unless this message is
-    settled already (acknowledged before, or taken back by recover), for then its redelivery is another delivery; in INDIVIDUAL
-    that message only; in the other modes nothing (JM 3.6). Raises IllegalStateError where the session is closed (JM 6.2.15)."""
+    """Return the scope of `message.acknowledge()` (Jakarta Messaging 3.6).
+
+    In CLIENT mode it covers all messages that the session has delivered, and in INDIVIDUAL mode only this message. Other modes
+    ignore the call. It is also ignored if the message was already acknowledged or recovered, because a redelivery is a separate
+    delivery.
+
+    Raises:
+        IllegalStateError: The session is closed (Jakarta Messaging 6.2.15).
+    """
     if mode not in MANUAL_ACKNOWLEDGE_MODES:
         return "ignore"
     if closed:
@@ -43,10 +53,11 @@ def acknowledge_scope(mode: AcknowledgeMode, *, closed: bool, settled: bool) -> 
 
 
 class UnacknowledgedMessages:
-    """What a session handed over and nobody has acknowledged, oldest first.
+    """The messages that a session has delivered and the application has not acknowledged, oldest first.
 
-    In INDIVIDUAL any thread acknowledges; that only settles an arrival, and the session's own thread forgets it here later: only
-    that thread changes the list."""
+    Only the session's own thread changes the list. In INDIVIDUAL mode any thread may acknowledge, but that only marks the message
+    as settled, and the session's thread removes it later.
+    """
 
     __slots__ = ("_prune_at", "arrivals")
 
@@ -55,23 +66,23 @@ class UnacknowledgedMessages:
         self._prune_at = PRUNE_THRESHOLD
 
     def append(self, arrival: Arrival) -> None:
-        """Remember a message that is about to be handed over."""
+        """Add a message that is about to be delivered."""
         if len(self.arrivals) >= self._prune_at:
             self.forget(())
             self._prune_at = max(PRUNE_THRESHOLD, 2 * len(self.arrivals))
         self.arrivals.append(arrival)
 
     def undo(self, arrival: Arrival) -> None:
-        """Forget the last message again: the application did not get it after all."""
+        """Remove `arrival` if it was the last one added, because its delivery was interrupted."""
         if self.arrivals and self.arrivals[-1] is arrival:
             self.arrivals.pop()
 
     def all(self) -> list[Arrival]:
-        """A copy, to be settled before `forget`; without those that are settled already."""
+        """Return a new list of the unsettled messages. The caller settles them and then calls `forget`."""
         return [arrival for arrival in self.arrivals if not arrival.settled]
 
     def forget(self, arrivals: Iterable[Arrival]) -> None:
-        """Forget messages that are settled: the given ones, and whichever say so themselves, which is nearly always all of them."""
+        """Remove the given messages and all settled ones. Usually the given messages are settled too, so one pass is enough."""
         remaining = [arrival for arrival in self.arrivals if not arrival.settled]
         if remaining:
             forgotten = {id(arrival) for arrival in arrivals}
@@ -79,7 +90,7 @@ class UnacknowledgedMessages:
         self.arrivals = remaining
 
     def has_unsettled_from(self, receiver: object) -> bool:
-        """Whether a receiver is still needed for settling."""
+        """Return whether any message from `receiver` is unsettled, in which case the receiver must stay open."""
         return any(arrival.receiver is receiver and not arrival.settled for arrival in self.arrivals)
 
     def __len__(self) -> int:
@@ -87,13 +98,13 @@ class UnacknowledgedMessages:
 
 
 def settle_by_receiver(arrivals: Iterable[Arrival], outcome: Outcome) -> None:
-    """Settle all of them with one outcome, by one call for each receiver that they came from."""
+    """Settle messages with one outcome, using one call per receiver."""
     groups: dict[int, list[Arrival]] = {}
     last: Receiver | None = None
     group: list[Arrival] = []
     for arrival in arrivals:
         receiver = arrival.receiver
-        if receiver is not last:  # most have the same as the one before
+        if receiver is not last:  # consecutive messages usually share a receiver, which saves the lookup
             last = receiver
             group = groups.setdefault(id(receiver), [])
         group.append(arrival)

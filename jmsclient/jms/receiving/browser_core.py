@@ -20,11 +20,14 @@ from jmsclient.message import Message
 from jmsclient.transport.contract import RELEASE, Arrival, Receiver, ReceiverSpec
 
 FIRST_PAGE_SIZE = 10
-"""Messages asked for before anything is known of their size."""
+"""The number of messages in the first page, when their size is still unknown."""
 MAX_PAGE_SIZE = 100
 MAX_PAGE_BYTES = 8 << 20
-"""Bytes that a page has at most, by the size of the largest message of the page before (RA-9); one message always fits. Where they
-turn out larger, the rest of the page is taken back; what is on its way then is the backend's bound, as for consumers."""
+"""The byte limit of a page (RA-9). A page always holds at least one message.
+
+The page size is estimated from the largest message of the previous page. If the messages turn out larger, the remaining demand is
+withdrawn. As for consumers, the backend then limits how much is still in transit.
+"""
 
 
 def open_browser(session: SessionCore, destination: str | Queue, selector: str | None) -> BrowserCore:
@@ -94,14 +97,14 @@ class _Page:
     def __init__(self) -> None:
         self.arrivals: deque[Arrival] = deque()
         self.remaining_bytes = MAX_PAGE_BYTES
-        """Bytes that may still come before the next is asked for."""
+        """The bytes that the current page can still take."""
         self.error: Exception | None = None
-        """Why no more will come. A loop never goes on over another link: that would show some again, or leave some out."""
+        """The error that ended the browse. A cursor never resumes on a new connection, because it would repeat or skip messages."""
 
     def delivered(self, batch: list[Arrival]) -> None:
         self.arrivals.extend(batch)
         held = [arrival for arrival in batch if not arrival.settled]
-        if held:  # a provider that wants an answer: nobody takes it
+        if held:  # the backend expects a settlement, and a browser must not consume the messages
             held[0].receiver.settle(held, RELEASE)
         self.remaining_bytes -= sum(arrival.size for arrival in batch)
         if self.remaining_bytes < 0:
@@ -111,11 +114,11 @@ class _Page:
         self.error = error or ConnectionLostError("the broker closed the browser")
 
     def recall(self) -> None:
-        """Nothing is to be given back: a browser's messages are copies."""
+        """Do nothing, because a browser holds only copies of messages."""
 
 
 class BrowserCursor(Iterator[Message]):
-    """One loop over a queue, from its head."""
+    """An iterator that reads a queue from its head, one page at a time."""
 
     def __init__(self, browser: BrowserCore, session: SessionCore, page: _Page, receiver: Receiver) -> None:
         self._browser = browser
@@ -139,7 +142,7 @@ class BrowserCursor(Iterator[Message]):
         return self._closed or self._browser.closed or self._session.guard.closed
 
     def poll(self) -> Message | None:
-        """The next message of the page that is here; None at its end. Never waits."""
+        """Return the next message of the current page, or None at the end of the page. Never blocks."""
         arrivals = self._page.arrivals
         while arrivals and not self._ended:
             arrival = arrivals.popleft()
@@ -157,7 +160,7 @@ class BrowserCursor(Iterator[Message]):
         receiver.request(self._page_size)
         receiver.drain(self._session.request_deadline())
         lost = link_receiver is None or receiver.present is not link_receiver
-        if lost and self._page.error is None:  # then a drain that finds nothing is no end
+        if lost and self._page.error is None:  # after a lost connection, an empty page does not mean the end of the queue
             self._page.closed(ConnectionLostError(f"the connection was lost while browsing {self._browser.destination.address}"))
         if self._page.error is not None:
             raise self._page.error

@@ -16,14 +16,14 @@ from jmsclient.options import ConsumerOptions
 from jmsclient.prefetch.overdue import MIN_CHECK_INTERVAL, OverdueReleaser
 
 IDLE_CHECKS = 30
-"""Checks for activity per `idle_timeout`."""
+"""The number of activity checks per `idle_timeout`."""
 
 
 class BufferSweeper:
     """Checks one consumer's buffer in the background. The consumer is held weakly, so that it can be collected (RA-25)."""
 
     def __init__(self, consumer: ConsumerCore, session: SessionResources, options: ConsumerOptions) -> None:
-        transport = session.context.transport  # not the connection: it may be forgotten
+        transport = session.context.transport  # refer to the transport only, so that the connection can be collected
         address = consumer.destination.address
         self._transport = transport
         self._consumer = weakref.ref(consumer)

@@ -30,7 +30,7 @@ from jmsclient.transport.contract import Arrival, Receiver, ReceiverSpec
 
 
 class ConsumerOwner(ABC):
-    """A session as its consumers see it. `SessionCore` implements it."""
+    """The interface through which consumers use their session. `SessionCore` implements it."""
 
     resources: SessionResources
 
@@ -55,7 +55,9 @@ class ConsumerOwner(ABC):
 
     @abstractmethod
     def end_after_call(self, consumer: ConsumerCore) -> None:
-        """Finish closing `consumer` after the running call of another consumer's listener, which closed it."""
+        """Finish closing `consumer` when the running listener returns. That listener belongs to another consumer and requested the
+        close.
+        """
 
     @abstractmethod
     def call_ended(self) -> None:
@@ -67,7 +69,7 @@ class ConsumerOwner(ABC):
 
 
 class ConsumerCore:
-    """One consumer. `create_reader` decides whether threads or asyncio tasks receive from it."""
+    """The implementation of a consumer. `create_reader` determines whether threads or asyncio tasks receive from it."""
 
     feed: ConsumerFeed
     reader: ConsumerReader
@@ -98,9 +100,11 @@ class ConsumerCore:
         self._redelivery = ListenerRedelivery(self.feed, owner.limit_hold_time, owner.update_delivery)
         self.listener_delivery = ListenerDelivery(self.feed, self._redelivery)
         self._close_in_listener = close_in_listener
-        self._delivering_remaining = False  # closing, but the listener first gets the taken messages (RA-18)
-        self._end_after_call = False  # closed from a listener (RA-24)
-        self._counts_at_close: tuple[int, int, int] | None = None  # delivered, released and discarded when the close began
+        # Whether the consumer is closing but its listener must first get the taken messages (RA-18).
+        self._delivering_remaining = False
+        self._end_after_call = False  # whether a listener requested the close (RA-24)
+        # The delivered, released and discarded counts at the start of the close.
+        self._counts_at_close: tuple[int, int, int] | None = None
 
     @property
     def closed(self) -> bool:
@@ -108,7 +112,7 @@ class ConsumerCore:
         return self.feed.closed
 
     def recover_current(self, delay: float) -> list[Arrival]:
-        """Give up the messages that the application is processing, and return those that the session must release."""
+        """Stop tracking the messages that the application is processing, and return those that the session must release."""
         return [*self.reader.recover_current(delay), *self.listener_delivery.recover_current(delay)]
 
     # -- fetching ---------------------------------------------------------------------------------------------------
@@ -126,7 +130,7 @@ class ConsumerCore:
         )
 
     def quiesce(self) -> int:
-        """Stop fetching for good, and return the number of buffered messages."""
+        """Stop fetching permanently, and return the number of buffered messages."""
         self.feed.check_open()
         self.feed.demand.quiesced = True
         self._session.background.call(self._stop_fetching)
@@ -148,7 +152,7 @@ class ConsumerCore:
             self.feed.demand.drain()
         except JmsClientError as error:
             emit("consumer", "drain_failed", f"{self!r}: {error}", level=logging.WARNING)
-        self._session.wakeup.wake()  # a receive that has begun meanwhile must request again
+        self._session.wakeup.wake()  # the drain may have cancelled the request of a new receive, so wake it to request again
 
     # -- listening --------------------------------------------------------------------------------------------------
 
@@ -177,7 +181,8 @@ class ConsumerCore:
             if not self._context.started or not self.listening or self._redelivery.paused:
                 return False
             if guard.active_thread or guard.owner != thread_id:
-                return True  # the application is using the session or has it back, so the dispatcher must check again
+                # The application is using the session, or owns it again. True makes the dispatcher check again instead of sleeping.
+                return True
             guard.active_thread = thread_id
             guard.dispatcher_taking = True
             try:
@@ -208,7 +213,8 @@ class ConsumerCore:
         if self.closed:
             return CloseReport()
         thread_id = get_ident()
-        in_signal_handler = guard.active_thread == thread_id  # waiting for the interrupted call would deadlock
+        # A signal handler has interrupted a session call on this thread, so waiting for that call would deadlock.
+        in_signal_handler = guard.active_thread == thread_id
         on_dispatcher = guard.is_dispatcher(thread_id)
         if on_dispatcher and self._being_served and not immediate:
             self._check_close_in_listener()
@@ -251,7 +257,10 @@ class ConsumerCore:
             )
 
     def _begin_close(self, immediate: bool, deadline: float | None) -> None:
-        """Cancel the demand, release kept messages, and discard taken ones unless the listener gets them. In the background."""
+        """Cancel the demand and release the kept messages. Runs in the background.
+
+        Taken messages are discarded, unless the close policy delivers them to the listener.
+        """
         if self.closed:
             return
         buffer = self.intake.buffer
@@ -261,18 +270,18 @@ class ConsumerCore:
             self.listener_delivery.listener is not None
             and self.destination.read_ahead_close_policy is ReadAheadClosePolicy.DELIVER_ALL
             and not immediate
-            and self._context.started  # stop() outranks DELIVER_ALL
+            and self._context.started  # a stopped connection delivers nothing, even with DELIVER_ALL
         )
         self.intake.close(
             earlier(deadline, self._session.request_deadline()),
             discard_taken=not (self._delivering_remaining or self._session.transacted),
             keep_receiver=True,
         )
-        self.feed.redelivery_timer.close()  # after the demand has ended, or the messages would come straight back
-        self.owner.update_delivery()  # a listener that was set meanwhile gets the rest
+        self.feed.redelivery_timer.close()  # release these after the demand has ended, or they would come straight back
+        self.owner.update_delivery()  # a listener that was set meanwhile gets the remaining messages
 
     def _close_after_call(self) -> CloseReport:
-        """Leave the rest of a close from a listener to the dispatcher, and return the expected report."""
+        """Let the dispatcher finish a close that a listener requested, and return the expected report."""
         self._end_after_call = True
         report = self._report()
         remaining = self.intake.buffered if self._delivering_remaining else 0
@@ -281,7 +290,7 @@ class ConsumerCore:
         return CloseReport(report.delivered + remaining, report.released, report.discarded)
 
     def end_when_drained(self) -> None:
-        """Finish a close from a listener: now, or after the listener has had the remaining messages."""
+        """Finish a close that a listener requested, unless buffered messages must first be delivered to the listener."""
         self._end_after_call = True
         if not (self._delivering_remaining and self.feed.queue):
             self._end()
@@ -312,7 +321,7 @@ class ConsumerCore:
             pause.wait(POLL_INTERVAL)
 
     def _resume_close(self, immediate: bool) -> None:
-        """Continue an interrupted close, which may not even have begun, because the application may never call it again."""
+        """Finish a close that an exception interrupted at any step, because the application may never call `close` again."""
         if self._counts_at_close is None:
             self._begin_close(immediate, self._session.request_deadline())
         if not (self._being_served or self.reader.blocks_close or self._delivering_remaining):

@@ -8,9 +8,9 @@ from jmsclient.jms.core.session_resources import SessionResources
 from jmsclient.prefetch.intake import Intake
 
 DRAIN_TIMEOUT = 1.0
-"""The most seconds past its timeout that a receive with prefetch waits for the broker to finish a drain."""
+"""The maximum seconds past its timeout that a receive with prefetch waits for the broker to finish a drain."""
 MIN_WAIT = 0.05
-"""The fewest seconds that a receive waits if the broker cannot confirm that no message is in transit (IF-18)."""
+"""The minimum seconds that a receive waits if the broker cannot confirm that no message is in transit (IF-18)."""
 
 
 class ConsumerDemand:
@@ -18,7 +18,7 @@ class ConsumerDemand:
 
     def __init__(self, session: SessionResources, intake: Intake) -> None:
         self.quiesced = False
-        """Whether the application has stopped the fetching for good."""
+        """Whether the application has stopped the fetching permanently with `quiesce`."""
         self._session = session
         self._intake = intake
         self._buffer = intake.buffer

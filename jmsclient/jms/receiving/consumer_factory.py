@@ -37,7 +37,7 @@ _REQUIRED_CAPABILITIES: dict[SubscriptionKind, tuple[str, ...]] = {
     "shared": ("topics", "shared_subscriptions"),
     "shared_durable": ("topics", "durable_subscriptions", "shared_subscriptions"),
 }
-"""The capabilities without which a provider has no receiver of that kind."""
+"""The capabilities that a broker needs for each kind of receiver."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -54,7 +54,7 @@ class ConsumerRequest:
 
 
 def checked_selector(selector: str | None, capabilities: Capabilities) -> str | None:
-    """The selector's text, None for a blank one. Whatever the provider can do, one that is none is refused here."""
+    """Return the selector's text, or None if it is blank. An invalid selector is rejected even if the broker has no selectors."""
     selection = compile_selector(selector)
     if selection is not None and not capabilities.selectors:
         raise UnsupportedFeatureError("selector: this broker does not support selectors; filter in the application")
@@ -62,7 +62,7 @@ def checked_selector(selector: str | None, capabilities: Capabilities) -> str | 
 
 
 def checked_kind(kind: SubscriptionKind, destination: Destination, capabilities: Capabilities) -> SubscriptionKind:
-    """Raises UnsupportedFeatureError where the provider lacks what this kind needs."""
+    """Return `kind`. Raises UnsupportedFeatureError if the broker lacks a capability that this kind of receiver needs."""
     capabilities.check_destination(destination)
     for capability in _REQUIRED_CAPABILITIES[kind]:
         if not getattr(capabilities, capability):
@@ -71,7 +71,7 @@ def checked_kind(kind: SubscriptionKind, destination: Destination, capabilities:
 
 
 def checked_topic(topic: str | Topic) -> Topic:
-    """Only topics have subscriptions. Raises InvalidDestinationError for a queue, a bare name included."""
+    """Parse the topic of a subscription. Raises InvalidDestinationError for a queue, which includes a name without a scheme."""
     target = parse_destination(topic)
     if not isinstance(target, Topic):
         raise InvalidDestinationError(f"{target.address}: a subscription needs a topic; write topic:///{target.name}")
@@ -79,14 +79,17 @@ def checked_topic(topic: str | Topic) -> Topic:
 
 
 def checked_name(name: str) -> str:
-    """Raises ConfigurationError where a subscription's name is no text or empty."""
+    """Return a subscription name. Raises ConfigurationError unless it is a non-empty string."""
     if not isinstance(name, str) or not name.strip():
         raise ConfigurationError(f"subscription name {name!r}: expected a non-empty string")
     return name
 
 
 def checked_client_id(name: str, client_id: str | None) -> None:
-    """An unshared durable subscription is found again by client id and name (JM 4.11.3). Raises IllegalStateError without."""
+    """Raise IllegalStateError if the connection has no client id.
+
+    The client id and the name together identify an unshared durable subscription (Jakarta Messaging 4.11.3).
+    """
     if client_id is None:
         raise IllegalStateError(
             f"durable subscription {name!r}: this connection has no client id; give one to connect(client_id=…), "
@@ -95,7 +98,10 @@ def checked_client_id(name: str, client_id: str | None) -> None:
 
 
 def checked_owner(session: SessionCore, destination: Destination) -> Destination:
-    """Only the connection that made a temporary destination may consume from it (JM 6.2.2). Raises InvalidDestinationError."""
+    """Return the destination. Raises InvalidDestinationError if it is temporary and belongs to another connection.
+
+    Only the connection that created a temporary destination may consume from it (Jakarta Messaging 6.2.2).
+    """
     if isinstance(destination, TemporaryQueue | TemporaryTopic) and not destination.is_owned_by(session.context):
         raise InvalidDestinationError(
             f"{destination.address}: this temporary destination belongs to another connection, or to a closed one"
@@ -104,7 +110,10 @@ def checked_owner(session: SessionCore, destination: Destination) -> Destination
 
 
 def checked_at_most_once(session: SessionCore, at_most_once: bool) -> bool:
-    """IF-25: what is settled when it is sent leaves nothing to acknowledge, commit or roll back."""
+    """Return `at_most_once`. Raises ConfigurationError if it is set outside AUTO and DUPS_OK modes.
+
+    A pre-settled message cannot be acknowledged, committed or rolled back (IF-25).
+    """
     if at_most_once and session.acknowledge_mode not in _AUTOMATIC_MODES:
         raise ConfigurationError(
             f"at_most_once: this session is {session.acknowledge_mode.name}, but pre-settled messages cannot be redelivered; "
@@ -114,8 +123,10 @@ def checked_at_most_once(session: SessionCore, at_most_once: bool) -> bool:
 
 
 def checked_default_outcome(default_outcome: str | None, at_most_once: bool) -> str | None:
-    """DO-1: only a message that is settled when it is sent gets an outcome that nobody gives it. The provider knows which there
-    are. Raises ConfigurationError."""
+    """Return `default_outcome`. Raises ConfigurationError if it is not a string, or is changed without `at_most_once`.
+
+    A default outcome applies only to pre-settled messages (DO-1). The backend validates the name of the outcome.
+    """
     if default_outcome is not None and not isinstance(default_outcome, str):
         raise ConfigurationError(f"default_outcome={default_outcome!r}: expected accepted, rejected, released or modified")
     if not at_most_once and default_outcome not in _DEFAULT_OUTCOMES:
@@ -127,7 +138,7 @@ def checked_default_outcome(default_outcome: str | None, at_most_once: bool) -> 
 
 
 def checked_prefetch(prefetch: int | None) -> int | None:
-    """Raises ConfigurationError for what is no window."""
+    """Return `prefetch`. Raises ConfigurationError unless it is None or a non-negative integer."""
     check_count("prefetch", prefetch, allow_none=True)
     return prefetch
 
@@ -281,7 +292,7 @@ def _window(session: SessionCore, spec: ReceiverSpec, prefetch: int | None) -> i
 
 
 def _with_read_ahead(session: SessionCore, spec: ReceiverSpec, request: ConsumerRequest) -> ReceiverSpec:
-    """Tell the backend whether read ahead is used, and whether it takes every message."""
+    """Return `spec` with the flags that tell the backend whether read ahead is used and whether it takes every message."""
     if not _decide(session, spec.destination, None, request).used:
         return spec
     return replace(spec, read_ahead=True, takes_all=spec.destination.persistence is Persistence.NON)

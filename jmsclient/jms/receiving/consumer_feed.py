@@ -1,8 +1,9 @@
 """Takes one consumer's messages out of its buffer, one at a time, for a receive, a loop, a task or a listener.
 
-A message is stored in `pending` before it is popped, and `pending` is cleared only when the caller has the message. A signal
-handler can raise after any call or backward jump, but not between plain stores. So stores that belong together have no call between
-them, and the next caller finds an interrupted delivery in `pending` and puts its message back at the head of the buffer.
+An exception from a signal handler must not lose a message. So a message is stored in `pending` before it is popped, and `pending`
+is cleared only when the caller has the message. A signal handler can raise after any call or backward jump, but not between plain
+assignments, so assignments that belong together have no call between them. After an interruption, the next caller finds the message
+in `pending` and puts it back at the head of the buffer.
 
 Rules RA-11, RA-17, RA-22, IF-1, IF-11, IF-39, IF-40, TR-74.
 """
@@ -56,7 +57,7 @@ class ConsumerFeed:
         """The function behind `message.acknowledge()`. `jmsclient.aio` replaces it and `build_message`."""
         self.build_message = Message.received
         self.traced = instruments.tracer is not None
-        """Whether tracing was started when the consumer was created. Other consumers do not pay for spans."""
+        """Whether tracing was active when the consumer was created. If not, the consumer skips all tracing code."""
         self.pending: Arrival | None = None
         """The message that is being delivered."""
         self.demand = ConsumerDemand(session, intake)
@@ -65,7 +66,7 @@ class ConsumerFeed:
         self.batcher: AckBatcher | None = None
         if session.acknowledge_mode is AcknowledgeMode.DUPS_OK:
             self.batcher = AckBatcher(self.buffer.window // 4, session.clock, session.background.post_at)
-        self._accepting = False  # the acknowledgement of `pending` may have been sent
+        self._accepting = False  # whether the acknowledgement of `pending` may already have been sent
         self._delivered_before_transaction = 0
 
     # -- delivering -------------------------------------------------------------------------------------------------
@@ -78,7 +79,7 @@ class ConsumerFeed:
                 arrival = queue[0]
                 self.pending = arrival
                 popped = queue.popleft()
-            except IndexError:  # empty, or a close took the last message in between
+            except IndexError:  # the buffer is empty, or a concurrent close removed the last message before the pop
                 self.pending = None
                 return None
             if popped is not arrival:
@@ -100,13 +101,16 @@ class ConsumerFeed:
             return arrival
 
     def _trace_receive(self, arrival: Arrival) -> None:
-        """Create the span while the message is pending. Around `receive`, Ctrl-C could lose an acknowledged message."""
+        """Create the receive span while the message is still pending.
+
+        If the span wrapped `receive` instead, a KeyboardInterrupt while it ends would lose a message that is already acknowledged.
+        """
         tracer = instruments.tracer
         if tracer is not None and self.session.guard.serving is not self.receiver:
             tracer.received(self.session.context.transport.peer, self.destination, arrival)
 
     def deliver(self, arrival: Arrival) -> Message:
-        """Finish delivering the pending message: acknowledge it, or leave that to the application if the mode says so."""
+        """Finish delivering the pending message, and acknowledge it unless the mode leaves that to the application."""
         message = self.build_message(arrival.content, arrival.delivery_count, self.acknowledge, arrival)
         if self.manual_acknowledge:
             self.session.unacknowledged.append(arrival)
@@ -157,9 +161,10 @@ class ConsumerFeed:
             self.batcher.flush()
 
     def recover(self, arrival: Arrival | None, delay: float) -> list[Arrival]:
-        """Return the application's current message for the session to release. Runs in the background.
+        """Prepare the application's current message for redelivery. Runs in the background.
 
-        The broker cannot redeliver a taken message, so that returns to the buffer after `delay` seconds instead.
+        Return the message in a list if the session must release it. The broker cannot redeliver a taken message, so a taken message
+        returns to the buffer after `delay` seconds instead.
         """
         if arrival is None:
             return []
@@ -178,11 +183,14 @@ class ConsumerFeed:
         return self.transacted and self.buffer.delivered != self._delivered_before_transaction
 
     def transaction_ended(self) -> None:
-        """Note that a new transaction has begun."""
+        """Record that the transaction has ended, so that `in_transaction` is False until the next delivery."""
         self._delivered_before_transaction = self.buffer.delivered
 
     def drop_enlisted(self) -> None:
-        """Drop restored messages that are already in the transaction. It can only roll back, which redelivers them."""
+        """Drop buffered messages that an interrupted receive had already added to the transaction.
+
+        That transaction can only roll back, and the rollback redelivers them.
+        """
         while self.transacted and self.queue and self.queue[0].settled:
             self.queue.popleft()
             self.buffer.released += 1
@@ -195,7 +203,7 @@ class ConsumerFeed:
         return not (self.queue or self.buffer.granted)
 
     def can_expect_messages(self) -> bool:
-        """Return whether to wait for a message. Raises the reason why none will come, unless that is a close or a quiesce."""
+        """Return whether more messages can arrive. It is False after a close or a quiesce, and any failure is raised."""
         self.session.guard.check_alive()
         if self.intake.ended:
             if self.closing:  # a waiting receive returns None (IF-27)
@@ -205,7 +213,7 @@ class ConsumerFeed:
         return not self.demand.quiesced or bool(self.queue)
 
     def mark_closing(self) -> None:
-        """Deliver no more, and make a waiting receive return None. Safe in a signal handler."""
+        """Stop delivering, and make a waiting receive return None. Safe in a signal handler."""
         self.closing = True
         self.session.wakeup.wake()
 

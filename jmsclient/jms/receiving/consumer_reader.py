@@ -1,8 +1,8 @@
-"""How an application pulls messages from a consumer: the interface, and its implementation for threads.
+"""The interface through which an application pulls messages from a consumer, and its implementation for threads.
 
 In AUTO mode, a `for` loop acknowledges a message when it requests the next one or the consumer closes. The loop holds only the
-current message. All others stay in the buffer, where a close and the statistics find them and an exception from a signal handler
-cannot strand them.
+current message. All other messages stay in the buffer, so a close and the statistics include them, and an exception from a signal
+handler cannot lose them.
 
 Rules RA-13, RA-22, IF-1, IF-4, IF-18, IF-39, IF-40.
 """
@@ -20,7 +20,7 @@ from jmsclient.jms.receiving.consumer_feed import SKIP_EXPIRED_TIMEOUT, Consumer
 from jmsclient.message import Message
 from jmsclient.transport.contract import ACCEPT, RETRY, Arrival
 
-B = TypeVar("B", str, bytes, dict, list)  # type: ignore[type-arg]  # the four body types as `isinstance` takes them
+B = TypeVar("B", str, bytes, dict, list)  # type: ignore[type-arg]  # unparameterised, because `isinstance` needs plain types
 
 
 class ConsumerReader(ABC):
@@ -38,7 +38,7 @@ class ConsumerReader(ABC):
 
     @abstractmethod
     def accept_current(self) -> None:
-        """Acknowledge the current messages of loops that end with the consumer."""
+        """Acknowledge the current message of each loop, because the consumer is closing."""
 
     @abstractmethod
     def retry_current(self) -> None:
@@ -46,7 +46,7 @@ class ConsumerReader(ABC):
 
     @abstractmethod
     def recover_current(self, delay: float) -> list[Arrival]:
-        """Give up the current messages, and return those that the session must release. Runs in the background."""
+        """Stop tracking the current messages, and return those that the session must release. Runs in the background."""
 
 
 class BlockingReader(ConsumerReader):
@@ -93,7 +93,8 @@ class BlockingReader(ConsumerReader):
     def take(self, timeout: float | None) -> Arrival | None:
         """Wait for a message and make it pending. Return None after the timeout or on a close. The caller holds the try-lock.
 
-        The clock is read only before a wait and after an expired message: a broker whose clock is behind may keep sending those.
+        For speed, the clock is read only before a wait and after an expired message. The second check is needed because a broker
+        whose clock is behind may keep sending expired messages.
         """
         feed, context = self._feed, self._context
         deadline: float | None = None
@@ -153,7 +154,7 @@ class BlockingReader(ConsumerReader):
         finally:
             if not feed.buffer.window:  # prefetched messages stay for the next receive, in order
                 feed.intake.release_buffered()
-            self._session.wakeup.wake()  # a receive that has begun meanwhile must request again
+            self._session.wakeup.wake()  # the drain may have cancelled the request of a new receive, so wake it to request again
 
     # -- iterating --------------------------------------------------------------------------------------------------
 
@@ -165,7 +166,7 @@ class BlockingReader(ConsumerReader):
         while True:
             message: Message | None = None
             thread_id = get_ident()
-            # Hot path: `next_message` and `ConsumerFeed.pop` without their calls, for an ordinary buffered message.
+            # Hot path: this inlines `next_message` and `ConsumerFeed.pop` for a buffered message that has no expiry.
             if (
                 plain_auto
                 and queue

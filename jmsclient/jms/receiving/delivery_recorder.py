@@ -1,4 +1,4 @@
-"""Tells the broker that a message is about to be delivered, so that a crash counts as a delivery (IF-11)."""
+"""Notifies the broker that a message is about to be delivered, so that a crash counts as a delivery (IF-11)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,9 @@ class DeliveryRecorder:
         self._announce_error: ConnectionLostError | None = None
 
     def record(self, arrival: Arrival) -> bool:
-        """Record a delivery. Return False if the message's connection was lost, so that it will arrive again on the next."""
+        """Record a delivery. Return False if the message's connection was lost, in which case it is redelivered after the
+        reconnect.
+        """
         if arrival is self._announced:
             self._announced = None
             if self._announce_error is not None and not self._intake.drop_lost():

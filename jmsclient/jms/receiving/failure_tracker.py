@@ -1,8 +1,8 @@
-"""How often messages failed here: how long each waits before it is tried again, and which failure is worth a line of log.
+"""Counts message failures to compute redelivery delays and to decide which failures to log.
 
-Pure. A provider's delivery count says how often a message was tried, if it counts at all; so this remembers the last thousand that
-failed here. One fault is one line, however long it lasts: the same error, at the same place in the code, is news again when
-something went well in between and another message fails. Rules IF-11, IF-12; `jmsclient.events`.
+Not every broker counts deliveries, so the tracker keeps its own counts for the last thousand failed messages. An error is
+identified by its type and the line that raised it, and is logged once however long it persists. It is logged again only if a
+message has succeeded in between and another message then fails. This module does no I/O. Rules IF-11, IF-12.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from jmsclient.concurrency.backoff import backoff_delay
 from jmsclient.transport.contract import Arrival
 
 INITIAL_REDELIVERY_DELAY = 0.1
-"""Seconds that a message waits after its second failure; after each further one twice as long."""
+"""Seconds before a message is redelivered after its second failure. Each further failure doubles the delay."""
 MAX_REDELIVERY_DELAY = 10.0
 MAX_TRACKED_MESSAGES = 1000
 _ErrorKey = tuple[type[BaseException], str, int]
@@ -23,8 +23,13 @@ _ErrorKey = tuple[type[BaseException], str, int]
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """One failure. `wait`: seconds before the message may be tried again; `news`: it is worth a line of log; `traced`: with a
-    traceback."""
+    """The decision on how to handle one failure.
+
+    Attributes:
+        delay: Seconds before the message may be redelivered.
+        is_new: Whether the error is new and should be logged.
+        with_traceback: Whether the log entry should include the traceback.
+    """
 
     delay: float
     is_new: bool
@@ -38,12 +43,12 @@ class FailureTracker:
 
     def __init__(self) -> None:
         self.ongoing_errors: set[_ErrorKey] = set()
-        """What messages failed with for the first time since something went well; whoever sees that clears it."""
+        """The errors that were reported since the last success. The caller clears this set when a message succeeds."""
         self._failure_counts: OrderedDict[str, int] = OrderedDict()
         self._errors_with_traceback: set[_ErrorKey] = set()
 
     def record(self, arrival: Arrival, error: BaseException) -> Failure:
-        """The message failed with `error`."""
+        """Count a failure of a message, and return its redelivery delay and how to log it."""
         message_id = arrival.content.message_id
         earlier_failures = arrival.delivery_count - 1 if message_id is None else self._failure_counts.pop(message_id, 0)
         if message_id is not None:
@@ -60,12 +65,12 @@ class FailureTracker:
 
 
 def delay_after_failures(failures: int) -> float:
-    """Seconds that a message waits which has failed so often: the first time it may come again at once."""
+    """Return the redelivery delay in seconds for a message that has failed `failures` times. The first failure has no delay."""
     return 0.0 if failures < 2 else backoff_delay(failures - 1, INITIAL_REDELIVERY_DELAY, MAX_REDELIVERY_DELAY)
 
 
 def _raise_location(trace: TracebackType | None) -> tuple[str, int]:
-    """The file and line that raised."""
+    """Return the file and line at which an exception was raised."""
     if trace is None:
         return "", 0
     while trace.tb_next is not None:

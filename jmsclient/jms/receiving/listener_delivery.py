@@ -34,7 +34,7 @@ class ListenerDelivery:
         self._current: Arrival | None = None  # the listener's message; cleared early if the listener calls `recover`
 
     def request_messages(self) -> bool:
-        """Finish an unfinished drain and request messages, before the dispatcher waits. Return whether one has arrived."""
+        """Complete any unfinished drain and request messages, before the dispatcher waits. Return whether a message is buffered."""
         feed = self._feed
         if self.redelivery.paused:
             feed.flush_acknowledgements()
@@ -61,7 +61,8 @@ class ListenerDelivery:
             session.unacknowledged.append(arrival)
         elif feed.transacted and not arrival.settled:
             session.transport_session.enlist(arrival)
-            arrival.receiver.accept(arrival)  # before the call, so that a commit or rollback in the listener covers it
+            # Accept before the call, so that a commit or rollback in the listener covers the message.
+            arrival.receiver.accept(arrival)
         feed.buffer.delivered += 1
         feed.pending = None
         return partial(self._call_in_span, listener) if feed.traced else listener, message, arrival
@@ -70,7 +71,7 @@ class ListenerDelivery:
         """Call the listener. An exception from it counts as a failed delivery (IF-12)."""
         feed = self._feed
         self._current = arrival
-        forks_before = forks.number  # `contained`, inlined to save a call
+        forks_before = forks.number  # this inlines the fork check of `contained` to save a call
         try:
             listener(message)
             if forks.number != forks_before:
@@ -92,7 +93,7 @@ class ListenerDelivery:
             self._current = None
 
     def recover_current(self, delay: float) -> list[Arrival]:
-        """Give up the listener's message, and return it if the session must release it. Runs in the background."""
+        """Stop tracking the listener's message, and return it if the session must release it. Runs in the background."""
         current, self._current = self._current, None
         return [] if self._feed.manual_acknowledge else self._feed.recover(current, delay)
 
@@ -117,7 +118,8 @@ class ListenerDelivery:
             outcome = "will be redelivered because the listener called recover()"
         elif arrival.settled:
             outcome = "was already acknowledged" if feed.manual_acknowledge else "is lost because it was acknowledged on arrival"
-            if not (failure.is_new or feed.manual_acknowledge):  # the event below reports only new errors above DEBUG
+            # The event below logs a repeated error only at DEBUG level, so report the lost message separately.
+            if not (failure.is_new or feed.manual_acknowledge):
                 feed.intake.losses.add("failed", arrival)
         else:
             outcome = "will be redelivered" + (f" in {failure.delay:g} s" if failure.delay else "")

@@ -17,16 +17,16 @@ from jmsclient.transport.contract import RETRY, Arrival, Outcome, Verb
 
 
 class ListenerRedelivery:
-    """Releases the failed messages of one listener. `retry` runs on the dispatcher, and the rest in the background.
+    """Releases the failed messages of one listener. `retry` runs on the dispatcher, and the other methods in the background.
 
-    `limit_hold_time` and `update_delivery` are the session's: see `ConsumerOwner`.
+    `limit_hold_time` and `update_delivery` are the session's methods, which `ConsumerOwner` describes.
     """
 
     def __init__(self, feed: ConsumerFeed, limit_hold_time: Callable[[float], float], update_delivery: Callable[[], None]) -> None:
         self.paused = False
-        """Whether the listener gets no messages for now."""
+        """Whether delivery to the listener is paused until a held message is released."""
         self.keeping_order = False
-        """Whether the consumer also fetches nothing, because any message would be behind the delayed one."""
+        """Whether fetching is also suspended, so that no message overtakes the delayed one."""
         self._session = feed.session
         self._intake = feed.intake
         self._timer = feed.redelivery_timer

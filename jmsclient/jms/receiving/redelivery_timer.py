@@ -1,8 +1,10 @@
-"""Messages of one consumer that wait for their redelivery where the provider cannot delay it: the client holds them, unsettled.
+"""Holds a consumer's messages unsettled during a redelivery delay, for brokers that cannot delay redelivery themselves.
 
-When its delay is over, a message is given back to the provider as a counted attempt, and comes again, here or elsewhere. Closing
-the consumer ends the delay; a lost link has ended it already, for the provider has the message back. The module must not know the
-consumer, which can be collected while something waits here. Changed in the background only. Rules IF-14, RA-15, TR-67.
+When the delay ends, a message is released as a counted attempt, and the broker redelivers it to any consumer. Closing the consumer
+ends the delay early. So does a lost connection, because the broker then requeues the message.
+
+The timer does not refer to the consumer, so the consumer can be collected while messages are held. Only the background executor
+changes the timer. Rules IF-14, RA-15, TR-67.
 """
 
 from __future__ import annotations
@@ -16,12 +18,11 @@ from jmsclient.jms.receiving.acknowledgement import settle_by_receiver
 from jmsclient.transport.contract import RETRY, Arrival, TransportSession
 
 HeldBack: TypeAlias = dict[int, Arrival]
-"""The arrivals, by identity, that the client holds back for any consumer of one session. Its old messages acknowledge nothing any
-more."""
+"""The messages that all consumers of one session hold for delayed redelivery, keyed by `id()`. Acknowledging them has no effect."""
 
 
 class RedeliveryTimer:
-    """Holds one consumer's messages until their delay is over. `held_back` is the session's, and any thread may read it."""
+    """Holds one consumer's messages until their delay ends. `held_back` belongs to the session, and any thread may read it."""
 
     def __init__(self, held_back: HeldBack, background: BackgroundExecutor, clock: Clock) -> None:
         self._held_back = held_back
@@ -34,7 +35,7 @@ class RedeliveryTimer:
         return sum(len(arrivals) for arrivals, _ in self._entries)
 
     def hold(self, delay: float, arrivals: Sequence[Arrival], release: Callable[[], object]) -> None:
-        """Hold these, and have `release` called when `delay` seconds are over, or `end` is called; at once, if it was."""
+        """Hold messages, and call `release` after `delay` seconds or when the timer is closed. A closed timer calls it at once."""
         if not arrivals:
             return
         if self._ended:
@@ -46,14 +47,14 @@ class RedeliveryTimer:
         self._background.post_at(self._clock.monotonic() + delay, lambda: self._release(entry))
 
     def close(self) -> None:
-        """The consumer is being closed: everything goes back now, oldest first, and nothing waits from here on."""
+        """Release all held messages now, oldest first, and hold no more. The consumer calls this when it closes."""
         self._ended = True
         for entry in tuple(self._entries):
             self._release(entry)
 
     def _release(self, entry: tuple[Sequence[Arrival], Callable[[], object]]) -> None:
         if not any(other is entry for other in self._entries):
-            return  # its delay ended before its time
+            return  # `close` has already released this entry
         self._entries = [other for other in self._entries if other is not entry]
         arrivals, release = entry
         release()
@@ -62,5 +63,5 @@ class RedeliveryTimer:
 
 
 def retry_if_connected(session: TransportSession, arrivals: Sequence[Arrival]) -> None:
-    """Give these back as counted attempts, but for those whose link was lost meanwhile: the provider has them back already."""
+    """Release messages as counted attempts. Skip those whose connection was lost, because the broker has requeued them."""
     settle_by_receiver([arrival for arrival in arrivals if session.serves(arrival.receiver)], RETRY)

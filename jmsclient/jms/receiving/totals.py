@@ -1,7 +1,6 @@
-"""What waits in all client buffers of a connection, by destination and in all (RA-27).
+"""Sums the buffer counters of a connection's consumers, per destination and in total.
 
-So "depth 0 at the provider" can be read next to "n in client buffers". It adds up counters (RA-26) and knows nothing else; a
-connection says which consumers there are, and keeps what closed ones had counted. Rules RA-26, RA-27.
+The totals show how many messages wait in client buffers, even when the broker reports an empty queue. Rules RA-26, RA-27.
 """
 
 from __future__ import annotations
@@ -29,25 +28,24 @@ class ReadAheadTotals:
 
 
 def sum_counters(counters: Iterable[BufferCounters]) -> BufferCounters:
-    """The sum of several consumers' counters."""
+    """Return the field-by-field sum of several consumers' counters."""
     columns = zip(*map(_values, counters), strict=True)
     sums = dict(zip(_NAMES, map(sum, columns), strict=False))
     return BufferCounters(**sums) if sums else ZERO_COUNTERS
 
 
 class CountersByDestination:
-    """What consumers that are closed had counted, by destination. Not thread-safe: the connection's background executor adds and
-    reads."""
+    """Accumulates the counters of closed consumers by destination. Only the connection's background executor may use it."""
 
     def __init__(self) -> None:
         self._closed: dict[str, BufferCounters] = {}
 
     def add_closed(self, address: str, counters: BufferCounters) -> None:
-        """A consumer of that destination counted this, and counts no more."""
+        """Add the final counters of a closed consumer to its destination's sum."""
         self._closed[address] = sum_counters((self._closed.get(address, ZERO_COUNTERS), counters))
 
     def totals(self, open_consumers: Iterable[tuple[str, BufferCounters]]) -> ReadAheadTotals:
-        """The counters of closed consumers and of `open_consumers` ones, which are open, together."""
+        """Return the totals of the closed consumers and `open_consumers`, which are pairs of an address and counters."""
         by_address = dict(self._closed)
         for address, counters in open_consumers:
             by_address[address] = sum_counters((by_address.get(address, ZERO_COUNTERS), counters))

@@ -1,7 +1,7 @@
-"""From what someone gives to be sent to the content that goes out: identity, destination and the sending options.
+"""Builds the content of outgoing messages from bodies or messages, and adds the id, destination and send options.
 
-What is given is copied, so that it can be changed and sent again (Jakarta Messaging 3.1 section 7.11). Ids are cheap: one random
-prefix a connection and a counter. `contents` is on the hot path: see there.
+The input is copied, so the application can change it and send it again (Jakarta Messaging 3.1 section 7.11). A message id is cheap
+to create, because it consists of a random prefix per connection and a counter.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _ONLY_TEXT = {str}
 
 
 class MessageIds:
-    """`ID:<prefix>-<n>`. Thread-safe: the counter's step, `number`, is one C call."""
+    """Generates ids of the form `ID:<prefix>-<n>`. Thread-safe, because `number` is a single C call."""
 
     __slots__ = ("number", "prefix")
 
@@ -47,17 +47,18 @@ class MessageIds:
 
 
 def checked_priority(priority: int) -> int:
-    """Raises ConfigurationError for anything but 0 to 9."""
+    """Return `priority`. Raises ConfigurationError unless it is an integer from 0 to 9."""
     if isinstance(priority, bool) or not isinstance(priority, int) or not 0 <= priority <= 9:
         raise ConfigurationError(f"priority={priority!r}: expected a whole number from 0 to 9")
     return priority
 
 
 class SendOptions:
-    """How messages are sent to one destination, checked once; each message copies it.
+    """The validated options for sending messages to one destination.
 
-    `time_to_live` (None or 0: for ever) and `delivery_delay` are seconds. The destination's own `persistence` flag overrides
-    `persistent`. Raises ConfigurationError for a priority outside 0 to 9 and for negative or NaN times.
+    `time_to_live` and `delivery_delay` are in seconds, and a time to live of None or 0 means no expiry. The destination's own
+    `persistence` flag overrides `persistent`. The constructor raises ConfigurationError for a priority outside 0 to 9 and for
+    negative or NaN times.
     """
 
     __slots__ = ("address", "delivery_delay", "destination", "persistent", "priority", "route", "time_to_live")
@@ -84,10 +85,10 @@ class SendOptions:
 
 
 def build_contents(bodies: Iterable[object], options: SendOptions, ids: MessageIds, now: float) -> list[PlainContent]:
-    """The contents to send, in order. `now` is wall-clock seconds. Raises MessageFormatError for a body that no message can carry.
+    """Build the content for each body, in order. `now` is the wall-clock time. Raises MessageFormatError for an unsupported body.
 
-    Hot path, so it is long: plain stores are five times as fast as a call with fourteen keywords (0.1 against 0.5 us), and what
-    all have in common is looked up once.
+    This hot path assigns each field directly, which is five times as fast as a constructor with fourteen keywords (0.1 against 0.5
+    us). Values that all messages share are looked up once.
     """
     results: list[PlainContent] = []
     new, prefix, number = PlainContent.__new__, ids.prefix, ids.number
@@ -124,7 +125,10 @@ def build_contents(bodies: Iterable[object], options: SendOptions, ids: MessageI
 
 
 def build_batch(bodies: list[object], options: SendOptions, ids: MessageIds, now: float) -> Sequence[PlainContent]:
-    """As `contents`; texts that neither expire nor wait for a time are made when somebody looks at them. The list is ours."""
+    """Build a batch like `build_contents`, but return a lazy `Texts` for plain texts without an expiry or a delay.
+
+    The result may keep `bodies`, so the caller must not change that list afterwards.
+    """
     if options.time_to_live or options.delivery_delay or set(map(type, bodies)) != _ONLY_TEXT:
         return build_contents(bodies, options, ids, now)
     prefix, number = ids.prefix, ids.number
@@ -149,7 +153,7 @@ def build_content(
     time_to_live: float | None = None,
     delivery_delay: float = 0.0,
 ) -> PlainContent:
-    """The content of one message to send; arguments and errors are those of `SendOptions`. `now` is wall-clock seconds."""
+    """Build the content of one outgoing message. `now` is the wall-clock time. `SendOptions` validates the other arguments."""
     options = SendOptions(
         destination, persistent=persistent, priority=priority, time_to_live=time_to_live, delivery_delay=delivery_delay
     )
@@ -212,14 +216,15 @@ def _wire_to_send(content: Content) -> WireDetails | None:
 
 def _from_message(message: Message, options: SendOptions, message_id: str, now: float) -> PlainContent:
     source = message.content
-    body = source.body()  # a copy: what the caller does to theirs afterwards is not sent
+    body = source.body()  # a copy, so that the caller's later changes are not sent
     wire = _wire_to_send(source)
     if type(body) is dict or type(body) is list:
-        body = checked_body(body, source.kind, nested=wire is not None)[1]  # theirs could be changed since it was checked
+        # The caller may have changed the body since it was validated.
+        body = checked_body(body, source.kind, nested=wire is not None)[1]
     properties = message._properties_to_send() or None
     if properties:
-        properties.pop(ORIGINAL_ID, None)  # every send has a new identity, even if the application copied this
-    content = PlainContent.__new__(PlainContent)  # plain stores, as above
+        properties.pop(ORIGINAL_ID, None)  # every send is a new message, even if the application copied this property
+    content = PlainContent.__new__(PlainContent)  # direct assignments are faster than the constructor
     content.kind = source.kind
     content._body = body
     content._properties = properties

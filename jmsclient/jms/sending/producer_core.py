@@ -144,7 +144,7 @@ class ProducerCore:
         return build_batch(texts, self.defaults, self._ids, self._clock.wall())
 
     def stamp(self, messages: Sequence[PlainContent], span: SendSpan | None) -> None:
-        """Add the trace context to a batch that is about to be sent, and make its times count from now."""
+        """Add the trace context to a batch that is about to be sent, and refresh its timestamps if they are stale."""
         if span is not None:
             span.inject(messages)
         if isinstance(messages, list) and (age := self._clock.wall() - messages[0].timestamp) > MAX_TIMESTAMP_AGE:

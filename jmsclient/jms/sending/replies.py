@@ -1,4 +1,4 @@
-"""Addresses replies by their requester's rule, and matches them with the requests of `Connection.request`."""
+"""Addresses replies by the requester's correlation rule, and matches replies to the requests of `Connection.request`."""
 
 from __future__ import annotations
 
@@ -62,13 +62,14 @@ def prepare_reply(request: Message, body: object, overrides: SendArguments, rule
     if rule == "ibm_mq":
         body_properties = body.properties if isinstance(body, Message) else {}
         properties = {**body_properties, **(overrides.get("properties") or {})}
-        if properties.get("JMS_IBM_MsgType") in (None, request.properties.get("JMS_IBM_MsgType")):  # or copied from the request
+        # The type is unset, or was copied from the request.
+        if properties.get("JMS_IBM_MsgType") in (None, request.properties.get("JMS_IBM_MsgType")):
             arguments["properties"] = {**(overrides.get("properties") or {}), "JMS_IBM_MsgType": _MQMT_REPLY}
     return destination, arguments
 
 
 def _correlation_id(request: Message, reply_to: Destination, rule: ReplyRule) -> str | None:
-    """Return the id that the requester waits for, or None if that is its message id."""
+    """Return the correlation id that the requester expects, or None if it expects the request's message id."""
     if rule == "webmethods":
         return request.correlation_id or next(iter(_tags(request.properties)), None)
     is_native_mq = rule == "ibm_mq" and ("targetClient", "1") in reply_to.properties  # the request had no MQRFH2 header
@@ -97,7 +98,7 @@ def _as_mq_id(correlation_id: str) -> str:
 
 @dataclass(eq=False, slots=True)
 class PendingRequest:
-    """A request without a reply yet."""
+    """A request that is waiting for its reply."""
 
     arguments: SendArguments
     on_reply: Callable[[Message], object]
@@ -132,7 +133,7 @@ class ReplyQueue:
 
     @property
     def lost(self) -> bool:
-        """Whether the queue is gone. A temporary queue does not survive a reconnect."""
+        """Whether the temporary queue no longer exists, because it does not survive a reconnect."""
         return self._receiver is None or self._consumer.receiver.present is not self._receiver
 
     def check(self) -> None:
@@ -206,7 +207,7 @@ class ReplyQueue:
         with self._lock:
             key = reply.correlation_id or ""
             if requests := self._pending.get(key):
-                # A tag or a shortened id can fit several requests, and a guess could give one the reply of another.
+                # A tag or a shortened id can match several requests. Do not guess, because a request could get the wrong reply.
                 matches = tuple(request for request in requests if request.keys[0] == key) or requests
                 if len(matches) == 1:
                     matches[0].on_reply(reply)

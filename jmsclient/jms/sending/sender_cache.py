@@ -15,7 +15,7 @@ from jmsclient.transport.contract import Sender, TransportSession
 
 S = TypeVar("S")
 MAX_SENDERS = 64
-"""Handlers that reply may name a new destination for every message."""
+"""The maximum number of open senders per session. A limit is needed because each reply may go to a new destination."""
 
 
 class LruSenders(Generic[S]):
@@ -61,7 +61,10 @@ class SenderCache:
         return self._session.open_sender(destination, deadline)
 
     def send(self, destination: Destination, contents: Sequence[PlainContent], deadline: float | None = None) -> None:
-        """Send and wait for the confirmation. `deadline` replaces the timeout of the wait for room. Raises like `Sender.send`."""
+        """Send messages and wait for the confirmation. Raises as `Sender.send` does.
+
+        `deadline`, if given, limits the wait for quota or credit instead of the cache's timeout.
+        """
         deadline = self._clock.deadline(self._timeout) if deadline is None else deadline
         sender = self._senders.get(destination, self._open_sender)
         sender.send(contents, room_deadline=deadline, confirm_timeout=self._timeout)

@@ -51,7 +51,10 @@ class DestinationSettings:
 
     @classmethod
     def read(cls) -> DestinationSettings:
-        """Read the environment and the settings file. Tests keep the code's names. Raises ConfigurationError."""
+        """Read the settings from the environment and the settings file. Raises ConfigurationError.
+
+        Physical names are ignored while the `jms` fixture is active, so that tests use the names in the code.
+        """
         values = read_tables("destinations", _PARSERS, {"physical_name": "name"})
         return cls(value for value in values if value.key != "name" or not in_test())
 
@@ -84,7 +87,9 @@ class DestinationSettings:
         return with_defaults(options or ConsumerOptions(), self.lookup(destination))
 
     def _resolve(self, destination: Destination, _queue_manager: str | None) -> Destination:
-        """The queue manager is an argument for the cache, because `==` ignores it."""
+        """Apply the settings to a destination. `_queue_manager` only extends the cache key, because destination equality ignores
+        it.
+        """
         values, base = self.lookup(destination), type(destination)(destination.name)
         if (name := values.get("name")) is not None:
             base = parse_destination(name.value if "://" in name.value else f"{destination.scheme}:///{name.value}")
@@ -98,7 +103,10 @@ class DestinationSettings:
         return replace(base, **changes)
 
     def _check_name(self, name: TableValue) -> None:
-        """Refuse chains, because a physical name is resolved again when it comes back, for example as a `reply_to`."""
+        """Reject a physical name that belongs to a pattern or is itself renamed.
+
+        A chain of names is unsafe because a physical name is resolved again when it comes back, for example as a `reply_to`.
+        """
         if "*" in name.pattern:
             raise ConfigurationError(f"{name.origin}: a pattern cannot have a physical name; use one table per destination")
         physical = parse_destination(name.value)
