@@ -220,6 +220,10 @@ FORWARDERS: dict[str, dict[str, str]] = {
         "take_turns": "jmsclient.history.sql.tables:lock_entries",
     },
     "jmsclient.history.sqlite": {"SWEPT_AT_ONCE": "jmsclient.history.sql.sqlite:SWEEP_BATCH_SIZE"},
+    # testing
+    "jmsclient.testing.conformance": {"Trial": "jmsclient.testing.conformance:CheckContext"},
+    "jmsclient.testing.conformance.trial.Harness": {"patience": "wait_timeout"},
+    "jmsclient.testing.conformance.trial.CheckContext": {"left": "consume_remaining", "wait_for(what)": "description"},
     # worker
     "jmsclient.worker.shutdown.Signals": {"tell": "dispatch_requests"},
     "jmsclient.worker.worker.Worker": {

@@ -26,10 +26,10 @@ from jmsclient.transport.contract import (
 from jmsclient.transport.registry import find_backend, parse_url
 from jmsclient.worker.worker import Worker, config_of
 
-LOOK_AT_MOST = 100_000
+MAX_LISTED_MESSAGES = 100_000
 """Messages that `messages` returns at most."""
 
-SILENCE = 0.2
+QUIET_PERIOD = 0.2
 """Seconds after which nothing more comes from a provider that cannot drain."""
 
 
@@ -69,13 +69,13 @@ class TestBroker:
         self.url = url or f"embedded:test-{secrets.token_hex(8)}?private=yes"
         """The broker's URL."""
         self._worker = worker
-        self._workers_url: str | None = None
+        self._original_url: str | None = None
         self._request_timeout = checked_timeout(request_timeout, "request_timeout")
         self._ids = MessageIds()
         self._clock: Clock = SYSTEM_CLOCK
         self._transport: Transport | None = None
         self._session: TransportSession | None = None
-        self._lost: Exception | None = None
+        self._connection_error: Exception | None = None
 
     def __enter__(self) -> Self:
         endpoint = parse_url(self.url)
@@ -83,11 +83,11 @@ class TestBroker:
         self._transport = find_backend(endpoint.scheme).connect(endpoint, self, deadline=self._deadline)
         self._session = self._transport.open_session(transacted=False, deadline=self._deadline)
         if self._worker is not None:
-            self._workers_url = _swap_url(self._worker, self.url)
+            self._original_url = _swap_url(self._worker, self.url)
             try:
                 self._worker.start()
             except BaseException:
-                self._leave()
+                self._clean_up()
                 raise
         return self
 
@@ -96,18 +96,18 @@ class TestBroker:
             if self._worker is not None:
                 self._worker.stop()
         finally:
-            self._leave()
+            self._clean_up()
 
-    def _leave(self) -> None:
+    def _clean_up(self) -> None:
         if self._worker is not None:
-            _swap_url(self._worker, self._workers_url)
+            _swap_url(self._worker, self._original_url)
         transport, self._transport, self._session = self._transport, None, None
         if transport is not None:
             transport.close(self._deadline)
 
     def lost(self, error: Exception) -> None:
         """The broker is gone (called by the backend): every further call raises ConnectionLostError."""
-        self._lost = error
+        self._connection_error = error
 
     @property
     def _deadline(self) -> float | None:
@@ -116,13 +116,15 @@ class TestBroker:
     @property
     def transport(self) -> Transport:
         """The connection to the broker. Raises as every call here where there is none."""
-        self._live()
+        self._require_session()
         assert self._transport is not None
         return self._transport
 
-    def _live(self) -> TransportSession:
-        if self._lost is not None:
-            raise ConnectionLostError(f"the connection to the test broker was lost: {self._lost}") from self._lost
+    def _require_session(self) -> TransportSession:
+        if self._connection_error is not None:
+            raise ConnectionLostError(
+                f"the connection to the test broker was lost: {self._connection_error}"
+            ) from self._connection_error
         if self._session is None:
             raise IllegalStateError("a TestBroker can be used only inside its with block")
         return self._session
@@ -169,7 +171,7 @@ class TestBroker:
             InvalidDestinationError: The destination is invalid, or the broker refused it.
             MessageFormatError: No message can carry the body or a property.
         """
-        place = parse_destination(destination)
+        target = parse_destination(destination)
         if isinstance(body, Message):
             body = with_overrides(body, properties, correlation_id, reply_to, type, content_type, content_encoding)
         else:
@@ -184,7 +186,7 @@ class TestBroker:
             )
         content = build_content(
             body,
-            destination=place,
+            destination=target,
             message_id=self._ids.next(),
             now=self._clock.wall(),
             persistent=persistent,
@@ -192,7 +194,7 @@ class TestBroker:
             time_to_live=time_to_live,
             delivery_delay=delivery_delay,
         )
-        sender = self._live().open_sender(place, self._deadline)
+        sender = self._require_session().open_sender(target, self._deadline)
         try:
             (receipt,) = sender.send([content], room_deadline=self._deadline, confirm_timeout=self._request_timeout)
         finally:
@@ -210,16 +212,18 @@ class TestBroker:
             The message, or None if the timeout expires.
         """
         limit = checked_timeout(timeout)
-        got = _Basket(self._clock.wakeup())
-        receiver = self._live().open_receiver(ReceiverSpec(destination=parse_destination(destination)), got, self._deadline)
+        sink = _CollectingSink(self._clock.wakeup())
+        receiver = self._require_session().open_receiver(
+            ReceiverSpec(destination=parse_destination(destination)), sink, self._deadline
+        )
         try:
             receiver.request(1)
-            got.wakeup.wait(limit)
-            if not got.arrivals:
-                self._await_rest(receiver, got)
-            if not got.arrivals:
+            sink.wakeup.wait(limit)
+            if not sink.arrivals:
+                self._drain(receiver, sink)
+            if not sink.arrivals:
                 return None
-            arrival = got.arrivals[0]
+            arrival = sink.arrivals[0]
             receiver.settle([arrival], ACCEPT)
         finally:
             receiver.close(self._deadline)
@@ -234,27 +238,29 @@ class TestBroker:
         Returns:
             The messages in delivery order, except those that consumers hold.
         """
-        got = _Basket(self._clock.wakeup())
-        receiver = self._live().open_receiver(ReceiverSpec(destination=parse_destination(destination)), got, self._deadline)
+        sink = _CollectingSink(self._clock.wakeup())
+        receiver = self._require_session().open_receiver(
+            ReceiverSpec(destination=parse_destination(destination)), sink, self._deadline
+        )
         try:
-            receiver.request(LOOK_AT_MOST)
-            self._await_rest(receiver, got)
-            receiver.settle(got.arrivals, RELEASE)
+            receiver.request(MAX_LISTED_MESSAGES)
+            self._drain(receiver, sink)
+            receiver.settle(sink.arrivals, RELEASE)
         finally:
             receiver.close(self._deadline)
-        return [Message.received(arrival.content, delivery_count=arrival.delivery_count) for arrival in got.arrivals]
+        return [Message.received(arrival.content, delivery_count=arrival.delivery_count) for arrival in sink.arrivals]
 
-    def _await_rest(self, receiver: Receiver, got: _Basket) -> None:
+    def _drain(self, receiver: Receiver, sink: _CollectingSink) -> None:
         """Until nothing more is on its way. Where the provider cannot say so, nothing is when nothing has come for a moment."""
         if self.transport.capabilities.drain != "no":
             receiver.drain(self._deadline)
             return
-        while got.wakeup.wait(SILENCE):
+        while sink.wakeup.wait(QUIET_PERIOD):
             pass
         receiver.withdraw()
 
 
-class _Basket:
+class _CollectingSink:
     """A sink that keeps what comes and rings."""
 
     def __init__(self, wakeup: Wakeup) -> None:

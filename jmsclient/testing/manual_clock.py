@@ -10,7 +10,7 @@ import threading
 
 from jmsclient.clock import MAX_WAIT, Clock, Wakeup
 
-LOOK_INTERVAL = 0.001
+POLL_INTERVAL = 0.001
 """Seconds of real time between two looks of a waiting thread."""
 
 
@@ -76,7 +76,7 @@ class ManualClock(Clock):
         """The number of threads in a timed wait, which `advance` can wake."""
         return self._waiters
 
-    def _waiting(self, change: int) -> None:
+    def _count_waiters(self, change: int) -> None:
         with self._lock:
             self._waiters += change
 
@@ -103,11 +103,11 @@ class ManualWakeup(Wakeup):
         if timeout <= 0:
             return self._lock.acquire(blocking=False)
         deadline = self._clock.monotonic() + timeout
-        self._clock._waiting(1)
+        self._clock._count_waiters(1)
         try:
-            while not self._lock.acquire(timeout=LOOK_INTERVAL):
+            while not self._lock.acquire(timeout=POLL_INTERVAL):
                 if self._clock.monotonic() >= deadline:
                     return self._lock.acquire(blocking=False)
             return True
         finally:
-            self._clock._waiting(-1)
+            self._clock._count_waiters(-1)

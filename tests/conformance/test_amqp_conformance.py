@@ -23,7 +23,7 @@ class AmqpHarness(Harness):
 
     def connect(self, listener: TransportListener) -> Transport:
         endpoint = parse_url(self.url)
-        return find_backend(endpoint.scheme).connect(endpoint, listener, deadline=endpoint.clock.deadline(self.patience))
+        return find_backend(endpoint.scheme).connect(endpoint, listener, deadline=endpoint.clock.deadline(self.wait_timeout))
 
     def lose_link(self, transport: Transport) -> None:
         cut(transport)

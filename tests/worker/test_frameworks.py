@@ -80,8 +80,8 @@ def test_requests_and_handlers_share_one_loop(jms: Jms, framework: str) -> None:
 
 
 def test_a_test_that_never_entered_the_lifespan_is_told_so(jms: Jms, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("jmsclient.testing.fixture.jms.LONGEST_PAUSE", 0.0)
-    monkeypatch.setattr("jmsclient.testing.fixture.jms.SILENCE", 0.0)
+    monkeypatch.setattr("jmsclient.testing.fixture.jms.MAX_SKIPPED_TIME", 0.0)
+    monkeypatch.setattr("jmsclient.testing.fixture.jms.IDLE_TIMEOUT", 0.0)
     worker = Worker()
     worker.trigger("orders")(lambda: None)
     jms.isolate(worker)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from jmsclient.testing.conformance.trial import Trial
+from jmsclient.testing.conformance.trial import CheckContext
 from jmsclient.transport.contract import Arrival, Receiver
 
 
@@ -19,7 +19,7 @@ class Check:
 
     rule: str
     name: str
-    run: Callable[[Trial], None]
+    run: Callable[[CheckContext], None]
 
     def __str__(self) -> str:
         return f"{self.rule}-{self.name}"
@@ -28,41 +28,41 @@ class Check:
 CHECKS: list[Check] = []
 
 
-def check(rule: str) -> Callable[[Callable[[Trial], None]], Callable[[Trial], None]]:
+def check(rule: str) -> Callable[[Callable[[CheckContext], None]], Callable[[CheckContext], None]]:
     """Add a function to the list, under the rule it comes from."""
 
-    def register(run: Callable[[Trial], None]) -> Callable[[Trial], None]:
+    def register(run: Callable[[CheckContext], None]) -> Callable[[CheckContext], None]:
         CHECKS.append(Check(rule, run.__name__, run))
         return run
 
     return register
 
 
-def received(trial: Trial, *bodies: str, persistent: bool = True) -> tuple[Receiver, list[Arrival]]:
+def send_and_receive(context: CheckContext, *bodies: str, persistent: bool = True) -> tuple[Receiver, list[Arrival]]:
     """Send these, and a receiver that got them all; nothing is settled or handed over."""
-    trial.send(*bodies, persistent=persistent)
-    receiver, sink = trial.open_receiver()
+    context.send(*bodies, persistent=persistent)
+    receiver, sink = context.open_receiver()
     receiver.request(len(bodies))
-    return receiver, trial.wait_for_arrivals(sink, len(bodies))
+    return receiver, context.wait_for_arrivals(sink, len(bodies))
 
 
-def counts_after(trial: Trial, failures: int) -> list[int]:
+def allowed_counts(context: CheckContext, failures: int) -> list[int]:
     """What a delivery count may be after so many counted deliveries."""
-    says = trial.capabilities.delivery_count
-    if says == "none":
+    accuracy = context.capabilities.delivery_count
+    if accuracy == "none":
         return [-1]
-    return [failures + 1] if says == "exact" else [min(failures + 1, 2), failures + 1]
+    return [failures + 1] if accuracy == "exact" else [min(failures + 1, 2), failures + 1]
 
 
-def counts_of_unseen(trial: Trial) -> list[int]:
+def allowed_unseen_counts(context: CheckContext) -> list[int]:
     """What the count of one that came back unseen may be: unchanged, where the provider can give back without counting."""
-    return counts_after(trial, 0) + ([] if trial.capabilities.release_without_count else counts_after(trial, 1))
+    return allowed_counts(context, 0) + ([] if context.capabilities.release_without_count else allowed_counts(context, 1))
 
 
-def assert_seen_counted_unseen_not(trial: Trial) -> None:
+def assert_only_seen_is_counted(context: CheckContext) -> None:
     """Both came back, and only the one that was handed over has a higher count (IF-9)."""
-    left = trial.left()
-    counts = dict(zip(left.bodies, left.counts, strict=True))
+    remaining = context.consume_remaining()
+    counts = dict(zip(remaining.bodies, remaining.counts, strict=True))
     assert counts.keys() == {"seen", "unseen"}
-    assert counts["seen"] in counts_after(trial, 1)
-    assert counts["unseen"] in counts_of_unseen(trial)
+    assert counts["seen"] in allowed_counts(context, 1)
+    assert counts["unseen"] in allowed_unseen_counts(context)

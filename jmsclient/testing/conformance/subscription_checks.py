@@ -6,84 +6,86 @@ import pytest
 
 from jmsclient.destination import Topic
 from jmsclient.errors import InvalidDestinationError, UnsupportedFeatureError
-from jmsclient.testing.conformance.check import check, counts_after
-from jmsclient.testing.conformance.trial import RecordingSink, Trial
+from jmsclient.testing.conformance.check import allowed_counts, check
+from jmsclient.testing.conformance.trial import CheckContext, RecordingSink
 from jmsclient.transport.contract import ACCEPT, Receiver, ReceiverSpec, SubscriptionKind
 
-NAME = "conformance"
+NAME_PREFIX = "conformance"
 
 
-def subscribed(trial: Trial, topic: Topic, kind: SubscriptionKind = "topic", *, window: int = 50) -> tuple[Receiver, RecordingSink]:
+def subscribe(
+    context: CheckContext, topic: Topic, kind: SubscriptionKind = "topic", *, window: int = 50
+) -> tuple[Receiver, RecordingSink]:
     """A receiver of the topic, with demand."""
     sink = RecordingSink()
-    trial.sinks.append(sink)
-    name = None if kind == "topic" else f"{NAME}.{topic.name}"
+    context.sinks.append(sink)
+    name = None if kind == "topic" else f"{NAME_PREFIX}.{topic.name}"
     spec = ReceiverSpec(destination=topic, kind=kind, name=name)
-    receiver = trial.session.open_receiver(spec, sink, trial.deadline)
+    receiver = context.session.open_receiver(spec, sink, context.deadline)
     receiver.request(window)
     return receiver, sink
 
 
-def finish(trial: Trial, receiver: Receiver, sink: RecordingSink) -> None:
+def accept_and_close(context: CheckContext, receiver: Receiver, sink: RecordingSink) -> None:
     """Accept what came, and close."""
     receiver.settle(sink.arrivals, ACCEPT)
-    trial.session.flush(trial.deadline)
-    receiver.close(trial.deadline)
+    context.session.flush(context.deadline)
+    receiver.close(context.deadline)
 
 
 @check("JM-4.2.3")
-def each_receiver_of_a_topic_gets_what_is_sent_while_it_is_open(trial: Trial) -> None:
-    if not trial.capabilities.topics:
+def each_receiver_of_a_topic_gets_what_is_sent_while_it_is_open(context: CheckContext) -> None:
+    if not context.capabilities.topics:
         return
-    topic = trial.harness.topic()
-    first, first_sink = subscribed(trial, topic)
-    trial.send("a", queue=topic)
-    trial.wait_for_arrivals(first_sink, 1)
-    second, second_sink = subscribed(trial, topic)
-    trial.send("b", "c", queue=topic)
-    trial.wait_for(
+    topic = context.harness.topic()
+    first, first_sink = subscribe(context, topic)
+    context.send("a", queue=topic)
+    context.wait_for_arrivals(first_sink, 1)
+    second, second_sink = subscribe(context, topic)
+    context.send("b", "c", queue=topic)
+    context.wait_for(
         lambda: len(first_sink.arrivals) >= 3 and len(second_sink.arrivals) >= 2, f"{first_sink.bodies} and {second_sink.bodies}"
     )
     assert (first_sink.bodies, second_sink.bodies) == (["a", "b", "c"], ["b", "c"])
-    assert all(count in counts_after(trial, 0) for count in first_sink.counts)
-    finish(trial, first, first_sink)
-    finish(trial, second, second_sink)
+    assert all(count in allowed_counts(context, 0) for count in first_sink.counts)
+    accept_and_close(context, first, first_sink)
+    accept_and_close(context, second, second_sink)
 
 
 @check("JM-8.3.2")
-def sharers_get_each_message_once(trial: Trial) -> None:
-    if not (trial.capabilities.topics and trial.capabilities.shared_subscriptions):
+def sharers_get_each_message_once(context: CheckContext) -> None:
+    if not (context.capabilities.topics and context.capabilities.shared_subscriptions):
         return
-    topic = trial.harness.topic()
-    first, first_sink = subscribed(trial, topic, "shared", window=2)
-    second, second_sink = subscribed(trial, topic, "shared", window=2)
-    trial.send("a", "b", "c", "d", queue=topic)
-    trial.wait_for_arrivals(first_sink, 2)
-    trial.wait_for_arrivals(second_sink, 2)
+    topic = context.harness.topic()
+    first, first_sink = subscribe(context, topic, "shared", window=2)
+    second, second_sink = subscribe(context, topic, "shared", window=2)
+    context.send("a", "b", "c", "d", queue=topic)
+    context.wait_for_arrivals(first_sink, 2)
+    context.wait_for_arrivals(second_sink, 2)
     assert sorted(first_sink.bodies + second_sink.bodies) == ["a", "b", "c", "d"]
-    finish(trial, first, first_sink)
-    finish(trial, second, second_sink)
+    accept_and_close(context, first, first_sink)
+    accept_and_close(context, second, second_sink)
 
 
 @check("JM-8.3.4")
-def a_shared_durable_subscription_collects_until_it_is_unsubscribed(trial: Trial) -> None:
-    capable = trial.capabilities
-    if not (capable.topics and capable.shared_subscriptions and capable.durable_subscriptions):
+def a_shared_durable_subscription_collects_until_it_is_unsubscribed(context: CheckContext) -> None:
+    capabilities = context.capabilities
+    if not (capabilities.topics and capabilities.shared_subscriptions and capabilities.durable_subscriptions):
         return
-    topic = trial.harness.topic()
-    name = f"{NAME}.{topic.name}"
-    receiver, sink = subscribed(trial, topic, "shared_durable")
-    trial.send("a", queue=topic)
-    trial.wait_for_arrivals(sink, 1)
-    finish(trial, receiver, sink)
-    trial.send("b", "c", queue=topic)
-    receiver, sink = subscribed(trial, topic, "shared_durable")
-    trial.wait_for_arrivals(sink, 2)
+    topic = context.harness.topic()
+    name = f"{NAME_PREFIX}.{topic.name}"
+    receiver, sink = subscribe(context, topic, "shared_durable")
+    context.send("a", queue=topic)
+    context.wait_for_arrivals(sink, 1)
+    accept_and_close(context, receiver, sink)
+    context.send("b", "c", queue=topic)
+    receiver, sink = subscribe(context, topic, "shared_durable")
+    context.wait_for_arrivals(sink, 2)
     assert sink.bodies == ["b", "c"]
-    finish(trial, receiver, sink)
+    accept_and_close(context, receiver, sink)
     try:
-        trial.session.unsubscribe(name, trial.deadline)
+        context.session.unsubscribe(name, context.deadline)
     except UnsupportedFeatureError:  # a provider may find it by client identifier only
         return
     with pytest.raises(InvalidDestinationError):
-        trial.session.unsubscribe(name, trial.deadline)
+        context.session.unsubscribe(name, context.deadline)

@@ -30,9 +30,9 @@ from jmsclient.testing.conformance import (  # noqa: E402  each registers its ch
     transaction_checks,  # noqa: F401
 )
 from jmsclient.testing.conformance.check import CHECKS, Check  # noqa: E402
-from jmsclient.testing.conformance.trial import Harness, RecordingListener, RecordingSink, Trial  # noqa: E402
+from jmsclient.testing.conformance.trial import CheckContext, Harness, RecordingListener, RecordingSink  # noqa: E402
 
-__all__ = ["CHECKS", "Check", "ConformanceSuite", "Harness", "RecordingListener", "RecordingSink", "Trial"]
+__all__ = ["CHECKS", "Check", "CheckContext", "ConformanceSuite", "Harness", "RecordingListener", "RecordingSink"]
 
 
 class ConformanceSuite:
@@ -43,15 +43,15 @@ class ConformanceSuite:
         """A fresh harness for one check."""
 
     @pytest.fixture
-    def trial(self) -> Iterator[Trial]:
+    def trial(self) -> Iterator[CheckContext]:
         harness = self.make_harness()
         try:
-            trial = Trial(harness)
+            trial = CheckContext(harness)
             yield trial
             trial.finish()
         finally:
             harness.close()
 
     @pytest.mark.parametrize("check", CHECKS, ids=str)
-    def test_conforms(self, trial: Trial, check: Check) -> None:
+    def test_conforms(self, trial: CheckContext, check: Check) -> None:
         check.run(trial)

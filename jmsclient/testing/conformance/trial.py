@@ -13,6 +13,7 @@ from itertools import count
 from typing import Any
 
 from jmsclient.clock import SYSTEM_CLOCK, Clock
+from jmsclient.deprecated import forward_deprecated_members
 from jmsclient.destination import Destination, Queue, Topic
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.transport.capabilities import Capabilities
@@ -28,14 +29,15 @@ from jmsclient.transport.contract import (
 )
 
 _numbers = count(1)
-_MARK = "the end"
-_PLENTY = 1000
+_END_MARKER = "the end"
+_AMPLE_CREDIT = 1000
 
 
+@forward_deprecated_members
 class Harness(ABC):
     """What the author of a backend writes: how to reach it, how to break it. One is made for each check."""
 
-    patience: float = 10.0
+    wait_timeout: float = 10.0
     """Seconds that a check waits for something that must happen."""
 
     @abstractmethod
@@ -114,7 +116,8 @@ class RecordingListener:
         self.losses.append(error)
 
 
-class Trial:
+@forward_deprecated_members
+class CheckContext:
     """One check at work: a transport, a session, a queue of its own."""
 
     def __init__(self, harness: Harness) -> None:
@@ -133,7 +136,7 @@ class Trial:
 
     @property
     def deadline(self) -> float | None:
-        return self.clock.deadline(self.harness.patience)
+        return self.clock.deadline(self.harness.wait_timeout)
 
     def connect(self, listener: TransportListener | None = None) -> Transport:
         """Another transport; closed by the suite."""
@@ -172,7 +175,7 @@ class Trial:
         for content in contents:
             content.destination = target.address
         sender = (session or self.session).open_sender(target, self.deadline)
-        receipts = sender.send(contents, room_deadline=self.deadline, confirm_timeout=self.harness.patience)
+        receipts = sender.send(contents, room_deadline=self.deadline, confirm_timeout=self.harness.wait_timeout)
         sender.close(self.deadline)
         return receipts
 
@@ -195,31 +198,31 @@ class Trial:
         if self.capabilities.records_hand_over and persistent:
             persistent[0].receiver.handing_over(persistent)
 
-    def wait_for(self, condition: Callable[[], object], what: str) -> None:
+    def wait_for(self, condition: Callable[[], object], description: str) -> None:
         """Wait until the condition holds; an AssertionError says what did not happen."""
-        end = time.monotonic() + self.harness.patience
+        end = time.monotonic() + self.harness.wait_timeout
         while not condition():
-            assert time.monotonic() < end, f"within {self.harness.patience:g} s: {what}"
+            assert time.monotonic() < end, f"within {self.harness.wait_timeout:g} s: {description}"
             time.sleep(0.001)
 
     def wait_for_arrivals(self, sink: RecordingSink, number: int) -> list[Arrival]:
         self.wait_for(lambda: len(sink.arrivals) >= number, f"expected {number} arrivals, got {sink.bodies}")
         return sink.arrivals[:number]
 
-    def left(self, queue: Destination | None = None) -> RecordingSink:
+    def consume_remaining(self, queue: Destination | None = None) -> RecordingSink:
         """What the queue still holds, read to a mark sent now by a transport of its own, and accepted.
 
         Reading on to a mark proves that nothing else is there without waiting for time to pass.
         """
         session = self.open_session(self.connect())
-        self.send(_MARK, session=session, queue=queue)
+        self.send(_END_MARKER, session=session, queue=queue)
         receiver, sink = self.open_receiver(session=session, queue=queue)
-        receiver.request(_PLENTY)
-        self.wait_for(lambda: _MARK in sink.bodies, f"expected the mark after {sink.bodies}")
+        receiver.request(_AMPLE_CREDIT)
+        self.wait_for(lambda: _END_MARKER in sink.bodies, f"expected the mark after {sink.bodies}")
         receiver.settle(sink.arrivals, ACCEPT)
         session.flush(self.deadline)
         session.close(self.deadline)
-        sink.arrivals = [arrival for arrival in sink.arrivals if arrival.content.body() != _MARK]
+        sink.arrivals = [arrival for arrival in sink.arrivals if arrival.content.body() != _END_MARKER]
         return sink
 
     def finish(self) -> None:

@@ -81,7 +81,7 @@ class ScriptedBackend(Backend):
                 raise self._state.refused_connect
         transport = ScriptedTransport(self._state, self._wake_all, endpoint, listener)
         with self._state.lock:
-            self._transports = (*(one for one in self._transports if one.dead is None), transport)
+            self._transports = (*(other for other in self._transports if other.dead is None), transport)
         return transport
 
     def _wake_all(self) -> None:
@@ -110,11 +110,11 @@ class ScriptedBackend(Backend):
             The message ids.
         """
         address = parse_destination(destination).address
-        many = contents if isinstance(contents, list | tuple) else [contents]
+        items = contents if isinstance(contents, list | tuple) else [contents]
         ids: list[str] = []
         with self._state.lock:
-            for one in many:
-                content = _content(one, persistent)
+            for item in items:
+                content = _content(item, persistent)
                 if content.message_id is None:
                     content.message_id = f"ID:scripted-{self._state.next_number()}"
                 content.destination = content.destination or address
@@ -205,7 +205,7 @@ class ScriptedBackend(Backend):
         address = None if destination is None else parse_destination(destination).address
         for transport in self._transports:
             with self._state.lock:
-                receivers = [one for one in transport.receivers if address in (None, one.address)]
+                receivers = [candidate for candidate in transport.receivers if address in (None, candidate.address)]
             for receiver in receivers:
                 transport.post(lambda receiver=receiver: receiver.close_by_peer(error))  # type: ignore[misc]
 
@@ -258,7 +258,9 @@ class ScriptedBackend(Backend):
         """
         address = parse_destination(destination).address
         with self._state.lock:
-            return sum(one.demand for transport in self._transports for one in transport.receivers if one.address == address)
+            return sum(
+                receiver.demand for transport in self._transports for receiver in transport.receivers if receiver.address == address
+            )
 
     def unsettled(self, destination: str | Destination) -> list[str | None]:
         """List the unsettled messages of a queue's receivers.
@@ -272,19 +274,19 @@ class ScriptedBackend(Backend):
         address = parse_destination(destination).address
         with self._state.lock:
             return [
-                held.content.message_id
+                message.content.message_id
                 for transport in self._transports
                 for session in transport.sessions
                 for receiver in session.receivers
                 if receiver.address == address
-                for held, _ in receiver.unsettled.values()
+                for message, _ in receiver.unsettled.values()
             ]
 
 
-def _content(one: object, persistent: bool) -> PlainContent:
-    if isinstance(one, Message):
-        one = one.content
-    if isinstance(one, PlainContent):
-        return one
-    kind, body, content_type = checked_body(one)
+def _content(item: object, persistent: bool) -> PlainContent:
+    if isinstance(item, Message):
+        item = item.content
+    if isinstance(item, PlainContent):
+        return item
+    kind, body, content_type = checked_body(item)
     return PlainContent(kind=kind, body=body, persistent=persistent, content_type=content_type)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from jmsclient.errors import IllegalStateError, SendError, UnsupportedFeatureError
 from jmsclient.events import emit
 from jmsclient.message import PlainContent
-from jmsclient.testing.scripted.state import Confirmation, Held, ScriptedTransaction
+from jmsclient.testing.scripted.state import Confirmation, ScriptedMessage, ScriptedTransaction
 from jmsclient.transport.contract import ACCEPT, Arrival, Outcome, Receipt, Receiver, ReceiverSpec, Sender, Sink, Verb
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ class ScriptedReceiver(Receiver):
         self.sink = sink
         self.demand = 0
         self.open = True
-        self.unsettled: dict[int, tuple[Held, Arrival]] = {}
+        self.unsettled: dict[int, tuple[ScriptedMessage, Arrival]] = {}
         self.number = self.state.next_number()
         self.last_seen = 0
 
@@ -51,11 +51,11 @@ class ScriptedReceiver(Receiver):
                 if transaction is not None and arrival.tag in self.unsettled:
                     self._accept(transaction, arrival)
                     continue
-                held, _ = self.unsettled.pop(arrival.tag, (None, None))
-                if held is not None:
+                message, _ = self.unsettled.pop(arrival.tag, (None, None))
+                if message is not None:
                     arrival.settled = True
                     handed_over = arrival.handed_over
-                    self.state.settle(held, outcome, receiver=self.number, handed_over=handed_over, now=now, wall=wall)
+                    self.state.settle(message, outcome, receiver=self.number, handed_over=handed_over, now=now, wall=wall)
                 elif not arrival.settled:
                     stale += 1
             self.state.stale += stale
@@ -66,15 +66,15 @@ class ScriptedReceiver(Receiver):
 
     def _accept(self, transaction: ScriptedTransaction, arrival: Arrival) -> None:
         """Into the transaction first: struck in between, it is in both, and the transaction has it."""
-        held, _ = transaction.accepted[arrival.tag] = self.unsettled[arrival.tag]
+        message, _ = transaction.accepted[arrival.tag] = self.unsettled[arrival.tag]
         del self.unsettled[arrival.tag]
         arrival.settled = True
-        self.state.log(held, ACCEPT, handed_over=arrival.handed_over)
+        self.state.log(message, ACCEPT, handed_over=arrival.handed_over)
 
     def withdraw(self) -> int:
         with self.state.lock:
-            left, self.demand = self.demand, 0
-        return left
+            withdrawn, self.demand = self.demand, 0
+        return withdrawn
 
     def drain(self, deadline: float | None) -> None:
         if self.transport.capabilities.drain == "no":
@@ -96,7 +96,7 @@ class ScriptedReceiver(Receiver):
         with self.state.lock:
             self.detach()
             if self.transport.capabilities.close_returns_unsettled == "at_close":
-                self.give_back(counted=True)
+                self.requeue(counted=True)
         self.transport.wake_all()
 
     def close_by_peer(self, error: Exception | None) -> None:
@@ -105,7 +105,7 @@ class ScriptedReceiver(Receiver):
             if not self.open:
                 return
             self.detach()
-            self.give_back(counted=True)
+            self.requeue(counted=True)
         self.sink.closed(error)
         self.transport.wake_all()
 
@@ -114,42 +114,42 @@ class ScriptedReceiver(Receiver):
         with self.state.lock:
             if not self.open or not self.demand:
                 return False
-            batch = self._seen() if self.spec.kind == "browse" else self._taken()
+            batch = self._browse_next() if self.spec.kind == "browse" else self._take_next()
             self.demand -= len(batch)
         if batch:
             self.sink.delivered(batch)
         return bool(batch)
 
-    def _taken(self) -> list[Arrival]:
+    def _take_next(self) -> list[Arrival]:
         taken = self.state.queues.take(self.address, self.number, self.demand, self.transport.clock.monotonic())
-        return [self._arrival(held, settled=self.spec.pre_settled) for held in taken]
+        return [self._arrival(message, settled=self.spec.pre_settled) for message in taken]
 
-    def _seen(self) -> list[Arrival]:
+    def _browse_next(self) -> list[Arrival]:
         """What a browser sees next; it holds nothing."""
         seen = self.state.queues.visible_after(self.address, self.last_seen, self.demand, self.transport.clock.monotonic())
         self.last_seen = seen[-1].number if seen else self.last_seen
-        return [self._arrival(held, settled=True) for held in seen]
+        return [self._arrival(message, settled=True) for message in seen]
 
-    def _arrival(self, held: Held, *, settled: bool) -> Arrival:
-        says = self.transport.capabilities.delivery_count
-        count = held.delivery_count
-        if says == "none":
+    def _arrival(self, message: ScriptedMessage, *, settled: bool) -> Arrival:
+        accuracy = self.transport.capabilities.delivery_count
+        count = message.delivery_count
+        if accuracy == "none":
             count = -1
-        elif says == "derived":
+        elif accuracy == "derived":
             count = min(count, 2)
         arrival = Arrival(
             self,
             self.state.next_number(),
-            held.content,
+            message.content,
             delivery_count=count,
-            persistent=held.content.persistent,
-            size=held.content.size,
-            count_derived=says == "derived",
+            persistent=message.content.persistent,
+            size=message.content.size,
+            count_derived=accuracy == "derived",
             settled=settled,
-            expires_at=held.content.expiration,
+            expires_at=message.content.expiration,
         )
         if not settled:
-            self.unsettled[arrival.tag] = (held, arrival)
+            self.unsettled[arrival.tag] = (message, arrival)
         return arrival
 
     def detach(self) -> None:
@@ -159,13 +159,13 @@ class ScriptedReceiver(Receiver):
         if self in self.transport.receivers:
             self.transport.receivers.remove(self)
 
-    def give_back(self, *, counted: bool) -> None:
+    def requeue(self, *, counted: bool) -> None:
         """Return what is unsettled: handed over ones `counted`, others as they were (under the state's lock)."""
         transaction = self.session.transaction
-        for tag, (held, arrival) in self.unsettled.items():
+        for tag, (message, arrival) in self.unsettled.items():
             if transaction is not None and tag in transaction.accepted:
                 continue
-            self.state.queues.give_back(held, counted=counted and arrival.handed_over)
+            self.state.queues.requeue(message, counted=counted and arrival.handed_over)
         self.unsettled.clear()
 
 

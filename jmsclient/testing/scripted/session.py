@@ -63,7 +63,7 @@ class ScriptedSession(TransportSession):
             if not self.open:
                 raise TransactionRolledBackError("this transport session was closed before the commit")
             transaction = self._transaction()
-            if self.transport.capabilities.commit_takes_delivered and any(one.unsettled for one in self.receivers):
+            if self.transport.capabilities.commit_takes_delivered and any(receiver.unsettled for receiver in self.receivers):
                 applied, refused = False, (TransactionRolledBackError("the commit would consume an unaccepted message"), False)
             if applied:
                 transaction.commit(self.transport.state.queues)
@@ -123,7 +123,7 @@ class ScriptedSession(TransportSession):
                 self.transport.sessions.remove(self)
             for receiver in self.receivers:
                 receiver.detach()
-                receiver.give_back(counted=True)
+                receiver.requeue(counted=True)
             self._undo(counted=True)
         self.transport.wake_all()
 
@@ -132,7 +132,7 @@ class ScriptedSession(TransportSession):
         self.open = False
         for receiver in self.receivers:
             receiver.detach()
-            receiver.give_back(counted=counted)
+            receiver.requeue(counted=counted)
         self._undo(counted)
 
     def _undo(self, counted: bool) -> None:

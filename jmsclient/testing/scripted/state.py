@@ -25,7 +25,7 @@ class ScriptedTransaction:
 
     def __init__(self) -> None:
         self.sent: list[tuple[str, PlainContent]] = []
-        self.accepted: dict[int, tuple[Held, Arrival]] = {}
+        self.accepted: dict[int, tuple[ScriptedMessage, Arrival]] = {}
 
     def commit(self, queues: Queues) -> None:
         """What was sent is there, in order; what was accepted is gone."""
@@ -35,8 +35,8 @@ class ScriptedTransaction:
 
     def roll_back(self, queues: Queues, *, due: float = 0.0, counted: bool = True) -> None:
         """What was sent is gone, what was accepted is back, deliverable from `due` (monotonic) on."""
-        for held, arrival in self.accepted.values():
-            queues.give_back(held, counted=counted and arrival.handed_over, due=due)
+        for message, arrival in self.accepted.values():
+            queues.requeue(message, counted=counted and arrival.handed_over, due=due)
         self._clear()
 
     def _clear(self) -> None:
@@ -44,17 +44,17 @@ class ScriptedTransaction:
         self.accepted.clear()
 
 
-class Held:
+class ScriptedMessage:
     """One message of the backend. `delivery_count` is what its next delivery says (-1: unknown, and stays so)."""
 
-    __slots__ = ("address", "barred", "content", "delivery_count", "due", "number")
+    __slots__ = ("address", "content", "delivery_count", "due", "excluded_receivers", "number")
 
     def __init__(self, address: str, number: int, content: PlainContent, delivery_count: int) -> None:
         self.address = address
         self.number = number
         self.content = content
         self.delivery_count = delivery_count
-        self.barred: set[int] = set()
+        self.excluded_receivers: set[int] = set()
         self.due = 0.0
 
 
@@ -62,50 +62,50 @@ class Queues:
     """Waiting messages by address. Not thread-safe: the backend's lock guards it."""
 
     def __init__(self) -> None:
-        self._waiting: dict[str, list[Held]] = {}
+        self._waiting: dict[str, list[ScriptedMessage]] = {}
         self._number = 0
 
     def put(self, address: str, content: PlainContent, delivery_count: int = 1) -> None:
         """Append a message."""
         self._number += 1
-        self._waiting.setdefault(address, []).append(Held(address, self._number, content, delivery_count))
+        self._waiting.setdefault(address, []).append(ScriptedMessage(address, self._number, content, delivery_count))
 
-    def take(self, address: str, receiver: int, count: int, now: float) -> list[Held]:
+    def take(self, address: str, receiver: int, count: int, now: float) -> list[ScriptedMessage]:
         """Up to `count` messages that this receiver may have at this monotonic time, from the head on."""
-        taken: list[Held] = []
-        left: list[Held] = []
-        for held in self._waiting.get(address, ()):
-            fits = len(taken) < count and held.due <= now and receiver not in held.barred
-            (taken if fits else left).append(held)
+        taken: list[ScriptedMessage] = []
+        remaining: list[ScriptedMessage] = []
+        for message in self._waiting.get(address, ()):
+            is_eligible = len(taken) < count and message.due <= now and receiver not in message.excluded_receivers
+            (taken if is_eligible else remaining).append(message)
         if taken:
-            self._waiting[address] = left
+            self._waiting[address] = remaining
         return taken
 
-    def give_back(self, held: Held, *, counted: bool, due: float = 0.0, barred: int | None = None) -> None:
-        """Return a message to its place; `counted` raises its delivery count, `barred` keeps it from that receiver."""
-        if counted and held.delivery_count > 0:
-            held.delivery_count += 1
-        held.due = due
-        if barred is not None:
-            held.barred.add(barred)
-        insort(self._waiting.setdefault(held.address, []), held, key=lambda one: one.number)
+    def requeue(self, message: ScriptedMessage, *, counted: bool, due: float = 0.0, excluded_receiver: int | None = None) -> None:
+        """Return a message to its place; `counted` raises its delivery count, `excluded_receiver` keeps it from that receiver."""
+        if counted and message.delivery_count > 0:
+            message.delivery_count += 1
+        message.due = due
+        if excluded_receiver is not None:
+            message.excluded_receivers.add(excluded_receiver)
+        insort(self._waiting.setdefault(message.address, []), message, key=lambda queued: queued.number)
 
     def contents(self, address: str) -> list[PlainContent]:
         """What waits there, head first."""
-        return [held.content for held in self._waiting.get(address, ())]
+        return [message.content for message in self._waiting.get(address, ())]
 
     def drop(self, address: str) -> None:
         """Delete a queue with all that waits there."""
         self._waiting.pop(address, None)
 
-    def visible_after(self, address: str, number: int, count: int, now: float) -> list[Held]:
+    def visible_after(self, address: str, number: int, count: int, now: float) -> list[ScriptedMessage]:
         """Up to `count` messages behind the one of that number that a receiver could take now; they stay."""
         waiting = self._waiting.get(address, ())
-        return [held for held in waiting if held.number > number and held.due <= now][:count]
+        return [message for message in waiting if message.number > number and message.due <= now][:count]
 
     def next_due(self, now: float) -> float | None:
         """The monotonic time at which the next delayed message falls due."""
-        return min((held.due for waiting in self._waiting.values() for held in waiting if held.due > now), default=None)
+        return min((message.due for waiting in self._waiting.values() for message in waiting if message.due > now), default=None)
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -169,60 +169,62 @@ class ScriptedState:
         self.number += 1
         return self.number
 
-    def settle(self, held: Held, outcome: Outcome, *, receiver: int, handed_over: bool, now: float, wall: float) -> None:
+    def settle(
+        self, message: ScriptedMessage, outcome: Outcome, *, receiver: int, handed_over: bool, now: float, wall: float
+    ) -> None:
         """Carry one outcome out and log it (under the lock); `now` is monotonic time, `wall` what the provider's clock says."""
-        self.log(held, outcome, handed_over=handed_over)
+        self.log(message, outcome, handed_over=handed_over)
         if (outcome.delay or outcome.back_off) and not self.capabilities.delayed_release:
             self.violations.append(f"{outcome} with a delay, though delayed_release is not declared")
-        expires_at = held.content.expiration
+        expires_at = message.content.expiration
         if outcome.verb is not Verb.EXPIRE or expires_at is None or expires_at > wall:  # what is over is gone
-            self._carry_out(held, outcome, receiver, now)
+            self._apply(message, outcome, receiver, now)
 
-    def log(self, held: Held, outcome: Outcome, *, handed_over: bool) -> None:
+    def log(self, message: ScriptedMessage, outcome: Outcome, *, handed_over: bool) -> None:
         """One line of the settle log; an accept in a transaction gets no more than that until the commit."""
         self.settlements.append(
             Settlement(
-                destination=held.address,
-                message_id=held.content.message_id,
+                destination=message.address,
+                message_id=message.content.message_id,
                 outcome=outcome,
-                delivery_count=held.delivery_count,
+                delivery_count=message.delivery_count,
                 handed_over=handed_over,
             )
         )
 
-    def _carry_out(self, held: Held, outcome: Outcome, receiver: int, now: float) -> None:
+    def _apply(self, message: ScriptedMessage, outcome: Outcome, receiver: int, now: float) -> None:
         delay = max(outcome.delay, outcome.back_off)
         due = now + delay if delay else 0.0
         if outcome.verb is Verb.RELEASE:
-            self.queues.give_back(held, counted=not self.capabilities.release_without_count, due=due)
+            self.queues.requeue(message, counted=not self.capabilities.release_without_count, due=due)
         elif outcome.verb is Verb.RETRY:
-            self.queues.give_back(held, counted=True, due=due)
+            self.queues.requeue(message, counted=True, due=due)
         elif outcome.verb is Verb.RETRY_ELSEWHERE:
-            self.queues.give_back(held, counted=True, due=due, barred=receiver)
+            self.queues.requeue(message, counted=True, due=due, excluded_receiver=receiver)
         elif outcome.verb is Verb.DEAD_LETTER:
-            self._reject(held, outcome)
+            self._reject(message, outcome)
         elif outcome.verb is Verb.EXPIRE:
-            self.queues.give_back(held, counted=False, barred=receiver)
+            self.queues.requeue(message, counted=False, excluded_receiver=receiver)
 
-    def _reject(self, held: Held, outcome: Outcome) -> None:
+    def _reject(self, message: ScriptedMessage, outcome: Outcome) -> None:
         if self.capabilities.reject == "requeue":
-            self.queues.give_back(held, counted=True)
+            self.queues.requeue(message, counted=True)
             return
         self.dead_letters.append(
             DeadLetter(
-                destination=held.address,
-                message_id=held.content.message_id,
+                destination=message.address,
+                message_id=message.content.message_id,
                 reason=outcome.reason,
                 properties=outcome.properties,
             )
         )
         if self.capabilities.reject == "dead_letter":
-            self.queues.put(ERROR_DESTINATION, held.content)
+            self.queues.put(ERROR_DESTINATION, message.content)
 
 
 def check_capabilities(capabilities: Capabilities) -> None:
     """Refuse what this backend cannot imitate. Raises ConfigurationError."""
-    cannot = (
+    unsupported = (
         "records_hand_over",
         "selectors",
         "delayed_delivery",
@@ -232,8 +234,8 @@ def check_capabilities(capabilities: Capabilities) -> None:
         "shared_subscriptions",
         "topics",
     )
-    wrong = [name for name in cannot if getattr(capabilities, name)]
-    if wrong:
-        raise ConfigurationError(f"a ScriptedBackend cannot declare {', '.join(wrong)}")
+    declared = [name for name in unsupported if getattr(capabilities, name)]
+    if declared:
+        raise ConfigurationError(f"a ScriptedBackend cannot declare {', '.join(declared)}")
     if capabilities.reject == "until_limit":
         raise ConfigurationError("a ScriptedBackend has no redelivery limit: reject is dead_letter, discard or requeue")

@@ -48,7 +48,7 @@ class ScriptedTransport(Transport):
         self.dead: ConnectionLostError | None = None
         self._listener = listener
         self._jobs: deque[Callable[[], None]] = deque()
-        self._over = False  # no further job will come; set under the state's lock
+        self._stopping = False  # no further job will come; set under the state's lock
         self._ended = False  # the thread takes no further job; set under the state's lock
         self._wakeup = self.clock.wakeup()
         self._thread = threading.Thread(target=self._run, name="jmsclient-scripted", daemon=True)
@@ -72,14 +72,14 @@ class ScriptedTransport(Transport):
             return
         done = self.clock.wakeup()
 
-        def and_tell() -> None:
+        def run_and_wake() -> None:
             job()
             done.wake()
 
         with self.state.lock:
             ended = self._ended
             if not ended:
-                self._jobs.append(and_tell)
+                self._jobs.append(run_and_wake)
         if ended:
             job()
             return
@@ -92,7 +92,7 @@ class ScriptedTransport(Transport):
             while self._jobs:
                 self._jobs.popleft()()
             with self.state.lock:
-                if self._over and not self._jobs:
+                if self._stopping and not self._jobs:
                     self._ended = True
                     return
                 due = self.state.queues.next_due(self.clock.monotonic())
@@ -126,7 +126,7 @@ class ScriptedTransport(Transport):
     def close(self, deadline: float | None) -> None:
         self.call(self._close_sessions, deadline)
         with self.state.lock:
-            self._over = True
+            self._stopping = True
             self.dead = self.dead or ConnectionLostError("this transport is closed")
             self._fail_unconfirmed(self.dead)
         self._wakeup.wake()
@@ -138,7 +138,7 @@ class ScriptedTransport(Transport):
         for session in list(self.sessions):
             session.end()
         with self.state.lock:
-            for address in [address for address, maker in self.state.temporaries.items() if maker is self]:
+            for address in [address for address, owner in self.state.temporaries.items() if owner is self]:
                 del self.state.temporaries[address]
                 self.state.queues.drop(address)
 
@@ -154,7 +154,7 @@ class ScriptedTransport(Transport):
             for session in self.sessions:
                 session.lose(counted)
             self._fail_unconfirmed(error)
-            self._over = True
+            self._stopping = True
             self._jobs.append(lambda: self._listener.lost(error))
         self._wakeup.wake()
 

@@ -8,16 +8,16 @@ from jmsclient.transport.registry import find_backend, parse_url
 
 
 class JvmHarness(Harness):
-    patience = 30.0
+    wait_timeout = 30.0
 
     def connect(self, listener):
         endpoint = parse_url(os.environ["JVM_URL"])
-        return find_backend(endpoint.scheme).connect(endpoint, listener, deadline=endpoint.clock.deadline(self.patience))
+        return find_backend(endpoint.scheme).connect(endpoint, listener, deadline=endpoint.clock.deadline(self.wait_timeout))
 
     def lose_link(self, transport):
         """Report a failure as the client does. The restart tests break real sockets."""
         transport.context.lose(ConnectionLostError("cut"))
-        transport._thread.join(self.patience)
+        transport._thread.join(self.wait_timeout)
 
     def queue(self):
         return Queue(super().queue().name.replace(".", "_"))

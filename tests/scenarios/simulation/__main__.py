@@ -14,7 +14,7 @@ from functools import partial
 
 from greenlet import GreenletExit
 
-from jmsclient.testing.fixture.environment import settings_of_a_test
+from jmsclient.testing.fixture.environment import isolated_settings
 from tests.scenarios.simulation.planted import PLANTED
 from tests.scenarios.simulation.schedule import Schedule
 
@@ -88,5 +88,5 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    with settings_of_a_test("simulated:"):
+    with isolated_settings("simulated:"):
         sys.exit(main())

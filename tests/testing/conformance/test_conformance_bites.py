@@ -10,11 +10,11 @@ import pytest
 from jmsclient.destination import Destination, parse_destination
 from jmsclient.errors import JmsClientError
 from jmsclient.message import PlainContent
-from jmsclient.testing.conformance import CHECKS, Harness, Trial
+from jmsclient.testing.conformance import CHECKS, CheckContext, Harness
 from jmsclient.testing.scripted.backend import ScriptedBackend
 from jmsclient.testing.scripted.links import ScriptedReceiver, ScriptedSender
 from jmsclient.testing.scripted.session import ScriptedSession
-from jmsclient.testing.scripted.state import Held, Queues, ScriptedState, ScriptedTransaction
+from jmsclient.testing.scripted.state import Queues, ScriptedMessage, ScriptedState, ScriptedTransaction
 from jmsclient.testing.scripted.transport import ScriptedTransport
 from jmsclient.transport.contract import RELEASE, Arrival, Outcome, Receipt, Transport, TransportListener
 from jmsclient.transport.registry import parse_url
@@ -23,7 +23,7 @@ Patch = pytest.MonkeyPatch
 
 
 class ImpatientHarness(Harness):
-    patience = 0.3
+    wait_timeout = 0.3
 
     def __init__(self) -> None:
         self.backend = ScriptedBackend()
@@ -61,17 +61,17 @@ def request_without_adding(right: Any) -> Any:
 
 
 def deliver_backwards(right: Any) -> Any:
-    def take(self: Queues, *arguments: Any) -> list[Held]:
+    def take(self: Queues, *arguments: Any) -> list[ScriptedMessage]:
         return list(reversed(right(self, *arguments)))
 
     return take
 
 
 def deliver_twice(right: Any) -> Any:
-    def take(self: Queues, address: str, *arguments: Any) -> list[Held]:
-        taken: list[Held] = right(self, address, *arguments)
+    def take(self: Queues, address: str, *arguments: Any) -> list[ScriptedMessage]:
+        taken: list[ScriptedMessage] = right(self, address, *arguments)
         for held in taken[:1]:
-            if held.content.body() != "the end" and not held.barred:
+            if held.content.body() != "the end" and not held.excluded_receivers:
                 self.put(address, held.content)
         return taken
 
@@ -103,10 +103,10 @@ def count_none(right: Any) -> Any:
 
 
 def append_what_comes_back(right: Any) -> Any:
-    def give_back(self: Queues, held: Held, *, counted: bool, **more: Any) -> None:
+    def requeue(self: Queues, held: ScriptedMessage, *, counted: bool, **more: Any) -> None:
         self.put(held.address, held.content, held.delivery_count + counted)
 
-    return give_back
+    return requeue
 
 
 def do_nothing(right: Any) -> Any:
@@ -175,7 +175,7 @@ def show_backwards(right: Any) -> Any:
 
 def take_what_is_shown(right: Any) -> Any:
     def seen(self: ScriptedReceiver) -> list[Arrival]:
-        return self._taken()
+        return self._take_next()
 
     return seen
 
@@ -211,17 +211,17 @@ FAULTS: dict[str, tuple[Callable[[Patch], None], str]] = {
         "taken_messages_are_gone_whatever_happens",
     ),
     "all that waits settled": (
-        replacing(ScriptedReceiver, "_taken", settle_all_that_waits),
+        replacing(ScriptedReceiver, "_take_next", settle_all_that_waits),
         "what_is_all_taken_is_not_lost_by_an_orderly_end",
     ),
     "withdrawn in name": (replacing(ScriptedReceiver, "withdraw", withdraw_in_name), "what_is_withdrawn_brings_nothing"),
     "settled twice": (replacing(ScriptedReceiver, "settle", settle_forgetting), "settling_twice_is_settling_once"),
-    "release counted": (replacing(Queues, "give_back", count_all), "release_gives_back_with_the_count_unchanged"),
-    "unseen counted": (replacing(Queues, "give_back", count_all), "close_of_a_session_counts_what_was_seen_and_nothing_else"),
-    "retry not counted": (replacing(Queues, "give_back", count_none), "retry_raises_the_count"),
-    "seen not counted": (replacing(Queues, "give_back", count_none), "close_of_a_receiver_returns_what_is_unsettled"),
-    "loss not counted": (replacing(Queues, "give_back", count_none), "a_lost_link_is_told_once_and_its_messages_come_back"),
-    "place lost": (replacing(Queues, "give_back", append_what_comes_back), "a_released_message_returns_to_its_place"),
+    "release counted": (replacing(Queues, "requeue", count_all), "release_gives_back_with_the_count_unchanged"),
+    "unseen counted": (replacing(Queues, "requeue", count_all), "close_of_a_session_counts_what_was_seen_and_nothing_else"),
+    "retry not counted": (replacing(Queues, "requeue", count_none), "retry_raises_the_count"),
+    "seen not counted": (replacing(Queues, "requeue", count_none), "close_of_a_receiver_returns_what_is_unsettled"),
+    "loss not counted": (replacing(Queues, "requeue", count_none), "a_lost_link_is_told_once_and_its_messages_come_back"),
+    "place lost": (replacing(Queues, "requeue", append_what_comes_back), "a_released_message_returns_to_its_place"),
     "never given back": (replacing(ScriptedSession, "end", do_nothing), "close_of_a_transport_closes_its_sessions"),
     "drain undelivered": (
         replacing(ScriptedReceiver, "_drain", drain_only_the_demand),
@@ -258,21 +258,21 @@ FAULTS |= {
         "what_is_accepted_is_gone_after_the_commit",
     ),
     "rollback not counted": (
-        replacing(Queues, "give_back", count_none),
+        replacing(Queues, "requeue", count_none),
         "what_is_accepted_comes_again_after_the_rollback_counted_and_first",
     ),
     "rolled back to the end": (
-        replacing(Queues, "give_back", append_what_comes_back),
+        replacing(Queues, "requeue", append_what_comes_back),
         "what_is_accepted_comes_again_after_the_rollback_counted_and_first",
     ),
     "transaction left open": (replacing(ScriptedSession, "_undo", do_nothing), "a_closed_session_rolls_back_at_once"),
     "commits anywhere": (replacing(ScriptedSession, "commit", do_nothing), "a_session_that_is_not_transacted_refuses"),
     "shown backwards": (
-        replacing(ScriptedReceiver, "_seen", show_backwards),
+        replacing(ScriptedReceiver, "_browse_next", show_backwards),
         "a_browser_shows_all_in_order_and_changes_nothing",
     ),
     "browser takes": (
-        replacing(ScriptedReceiver, "_seen", take_what_is_shown),
+        replacing(ScriptedReceiver, "_browse_next", take_what_is_shown),
         "a_browser_shows_all_in_order_and_changes_nothing",
     ),
     "deleted while in use": (
@@ -288,7 +288,7 @@ class DeadLetterHarness(ImpatientHarness):
         return parse_destination(self.backend.error_destination)
 
 
-def judge(trial: Trial, name: str) -> None:
+def judge(trial: CheckContext, name: str) -> None:
     BY_NAME[name].run(trial)
     trial.finish()
 
@@ -298,7 +298,7 @@ def test_a_fault_fails_its_check(fault: str) -> None:
     plant, name = FAULTS[fault]
     with pytest.MonkeyPatch.context() as patch:
         plant(patch)
-        trial = Trial(DeadLetterHarness())
+        trial = CheckContext(DeadLetterHarness())
         with pytest.raises((AssertionError, JmsClientError, pytest.fail.Exception)):  # the last: "did not raise"
             judge(trial, name)
     for transport in trial._transports:
