@@ -1,6 +1,6 @@
-"""A session: its receivers and senders, and what it does with them at its end.
+"""Implements the transport contract's session: opens receivers and senders, and closes them in order (IF-9, IF-27).
 
-Must not know frames. What is marked so runs on the I/O thread. Source: transport/contract.py; rules IF-9, IF-27.
+The methods that run on the I/O thread are marked.
 """
 
 from __future__ import annotations
@@ -36,25 +36,27 @@ from jmsclient_amqp.links.subscriptions import SubscriptionRemoval
 from jmsclient_amqp.links.transaction import AmqpTransaction
 
 EMPTY_FRAME_DELAY: Final = 0.02
-"""Seconds after which a broker that has not answered the end of a session gets an empty frame: now and then one looks at what it
-has only when something more comes, or two seconds later (Artemis)."""
+"""Seconds after which an empty frame is sent if the broker has not responded to the end of a session.
+
+Artemis sometimes processes received frames only when more data arrives, or two seconds later.
+"""
 
 
 class SessionOwner(Protocol):
-    """What a session knows of its transport."""
+    """The transport methods that a session uses."""
 
     def forget(self, session: AmqpSession) -> None:
-        """A session has ended, and need not be told of anything any more (I/O thread)."""
+        """Stop passing events to a session that has ended. Runs on the I/O thread."""
 
     def create_temporary(self, kind: Literal["queue", "topic"], deadline: float | None) -> Destination:
-        """Make a destination that lives as long as the connection."""
+        """Create a destination that lives as long as the connection."""
 
     def delete_temporary(self, destination: Destination, deadline: float | None) -> None:
         """Delete a temporary destination before the connection ends."""
 
 
 class AmqpSession(TransportSession):
-    """Made by `AmqpTransport.open_session`. Thread-safe."""
+    """A thread-safe session, created by `AmqpTransport.open_session`."""
 
     handle: Session
 
@@ -64,16 +66,16 @@ class AmqpSession(TransportSession):
         self._loop = context.loop
         self._product = context.product
         self._closed = False
-        self._error: JmsClientError | None = None  # why the peer ended it
-        self._receivers: dict[AmqpReceiver, None] = {}  # these belong to the I/O thread
-        self._other_links: dict[SessionMember, None] = {}  # senders, and what else has a link
+        self._error: JmsClientError | None = None  # set if the broker ended the session
+        self._receivers: dict[AmqpReceiver, None] = {}  # only the I/O thread uses the following attributes
+        self._other_links: dict[SessionMember, None] = {}  # senders and all other links except receivers
         self._begin_future: SignalSafeFuture[None] | None = None
         self._end_future: SignalSafeFuture[None] | None = None
         self.transaction = AmqpTransaction(context, self) if transacted else None
-        self._released = False  # by us: everything was given back
-        self._end_sent = False  # and the end was sent
+        self._released = False  # whether closing has released all unsettled messages
+        self._end_sent = False  # whether the end frame has been sent
         self.is_ended = False
-        """The session has ended, whoever ended it."""
+        """Whether the session has been ended, by either side."""
 
     # -- the contract -----------------------------------------------------------------------------------------------
 
@@ -122,7 +124,7 @@ class AmqpSession(TransportSession):
         return sender
 
     def check_open(self) -> None:
-        """Raises ConnectionLostError where the link or the session is gone, IllegalStateError where it was closed."""
+        """Raise ConnectionLostError if the connection or session was lost, or IllegalStateError if it was closed."""
         self._context.check_open()
         if self._error is not None:
             raise ConnectionLostError(str(self._error))
@@ -191,7 +193,7 @@ class AmqpSession(TransportSession):
         transaction = self._transaction("rollback")
         future: SignalSafeFuture[None] = SignalSafeFuture(self._context.clock)
         if self._context.dead or self._error is not None:
-            return  # the broker has done it
+            return  # the broker has already rolled the transaction back
         self.check_open()
         try:
             yield from as_steps(self._loop.call_with, future, lambda *_: self._discharge(future, fail=True), deadline, "a rollback")
@@ -199,7 +201,7 @@ class AmqpSession(TransportSession):
             self._loop.post(lambda *_: transaction.abandon(future))
             raise
         except (ConnectionLostError, TransactionInDoubtError):
-            pass  # the broker does it
+            pass  # the broker rolls back when the connection or link is lost
 
     def _transaction(self, operation: str) -> AmqpTransaction:
         if self.transaction is None:
@@ -208,12 +210,13 @@ class AmqpSession(TransportSession):
 
     def _discharge(self, future: SignalSafeFuture[None], *, fail: bool) -> None:
         assert self.transaction is not None
-        if self._released and not fail:  # its end has undone the transaction; what is empty now would be committed
+        # Closing has rolled the transaction back. A commit now would commit an empty transaction and report success.
+        if self._released and not fail:
             future.fail(TransactionRolledBackError("the session was closed before the commit"))
             return
         self.transaction.discharge(self._context.track(future), fail=fail)
 
-    # -- the end ----------------------------------------------------------------------------------------------------
+    # -- closing ----------------------------------------------------------------------------------------------------
 
     def close(self, deadline: float | None) -> None:
         if self._loop.in_io_thread:
@@ -230,42 +233,42 @@ class AmqpSession(TransportSession):
             self._loop.post(self._end_now)
             raise
         except ConnectionLostError:
-            pass  # it has ended while we asked; the broker takes everything back
+            pass  # the connection ended during the call, so the broker requeues all unsettled messages
         self._closed = True
 
     # -- on the I/O thread ------------------------------------------------------------------------------------------
 
     def begin(self, future: SignalSafeFuture[None]) -> None:
-        """Begin the session; `future` is given when the peer has begun it too."""
+        """Begin the session. The future completes when the broker has responded."""
         self.handle = self._context.sessions.begin(self)
         if self.transaction is not None:
             self.transaction.begin(future)
-        elif self.handle.remote_open:  # it is shared, and others have begun it
+        elif self.handle.remote_open:  # the AMQP session is shared and has already begun
             self._context.untrack(future)
             future.set_result(None)
         else:
             self._begin_future = future
 
     def add_member(self, part: AmqpReceiver | SessionMember) -> None:
-        """A receiver, a sender or another link opens in this session, and is told of its events and its end from now on."""
+        """Add a receiver, sender or other link, so that it is notified when the session ends."""
         if isinstance(part, AmqpReceiver):
             self._receivers[part] = None
         else:
             self._other_links[part] = None
 
     def remove_member(self, part: AmqpReceiver | SessionMember) -> None:
-        """A receiver, a sender or another link is gone, and is told nothing any more."""
+        """Remove a receiver, sender or other link that has ended."""
         if isinstance(part, AmqpReceiver):
             self._receivers.pop(part, None)
         else:
             self._other_links.pop(part, None)
 
     def receives_from(self, address: str) -> bool:
-        """Whether a receiver of this session is open on the destination of this URI."""
+        """Return whether a receiver of this session is open on the destination with this URI."""
         return any(receiver.is_open_on(address) for receiver in self._receivers)
 
     def on_event(self) -> None:
-        """Something has happened, to the session or to what is in it, which knows already."""
+        """Handle an event of the session or of its links. The links have already handled their own events."""
         if self._begin_future is not None and self.handle.remote_open:
             beginning, self._begin_future = self._begin_future, None
             self._context.untrack(beginning)
@@ -278,7 +281,7 @@ class AmqpSession(TransportSession):
             self._on_ended()
 
     def _end(self, future: SignalSafeFuture[None], _: Any) -> None:
-        """Give everything back, then end. What was handed over is counted, the rest is not (T13, T14)."""
+        """Release all unsettled messages, then end the session. Only messages that the application saw are counted (T13, T14)."""
         if self.is_ended:
             future.set_result(None)
             return
@@ -288,8 +291,10 @@ class AmqpSession(TransportSession):
         self._end_when_drained()
 
     def _end_when_drained(self) -> None:
-        """Go on with the end once nothing more can arrive, so that what is on its way is given back by a word and not by the
-        broker's habit."""
+        """Continue closing once no more messages can arrive.
+
+        Messages that were in transit are then released explicitly, instead of being left to the broker's default behaviour.
+        """
         if self._released or not all(receiver.is_drained for receiver in self._receivers):
             return
         self._end_now()
@@ -304,8 +309,10 @@ class AmqpSession(TransportSession):
             self._end_when_detached()
 
     def _end_when_detached(self) -> None:
-        """Send the end once the sessions of the receivers have ended: one broker answers only one of two ends that come
-        together."""
+        """Send the end frame once the receivers' own sessions have ended.
+
+        If two end frames arrive together, some brokers respond to only one of them.
+        """
         if any(receiver.needs_detach for receiver in self._receivers):
             return
         self._end_sent = True
@@ -318,7 +325,7 @@ class AmqpSession(TransportSession):
                 self._loop.call_later(self._product.end_timeout, self._on_end_timeout)
 
     def _close_own_links(self) -> None:
-        """Others use the same session of the engine's: only our links go."""
+        """Close only this session's links, because other sessions share the same AMQP session."""
         for link in self.handle.links:
             if link.owner is not None and (link.owner in self._other_links or link.owner is self.transaction):
                 link.close()
@@ -354,8 +361,11 @@ class AmqpSession(TransportSession):
             self._end_future.set_result(None)
 
     def _begin_again(self, senders: list[AmqpSender]) -> None:
-        """The broker has ended the engine's session because it refused a sender, or what that sent: begin another, in which senders
-        attach again when they are used. Receivers have sessions of their own there."""
+        """Begin a new AMQP session after the broker ended the previous session to refuse a sender or its message.
+
+        Open senders reattach when they are next used. Receivers are not affected, because they have their own sessions on such a
+        broker.
+        """
         condition = self.handle.condition
         is_attaching = {sender: sender.attaching for sender in senders}
         for sender in senders:
@@ -375,6 +385,6 @@ class AmqpSession(TransportSession):
             self.transaction.lost(error)
 
     def lost(self, error: JmsClientError) -> None:
-        """The connection has ended; the transport tells the listener."""
+        """Handle the end of the connection. The transport notifies its listener."""
         self.is_ended = True
         self._fail_links(error, connection_open=False)

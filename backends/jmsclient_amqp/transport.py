@@ -1,6 +1,6 @@
-"""The AMQP backend as the contract sees it: reaching a broker, and one live connection.
+"""Implements the transport contract for AMQP 1.0: the backend, which connects, and the transport of one connection.
 
-Must not know frames (engine) or how a message looks (content, encoding). Source: transport/contract.py; rules IF-10, IF-27.
+The contract is in `jmsclient/transport/contract.py`. See also the rules IF-10 and IF-27.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ _DESIRED_CAPABILITIES: Final = ("sole-connection-for-container", "DELAYED_DELIVE
 
 
 class AmqpBackend(Backend):
-    """`amqp://user:password@host:port?parameters` and `amqps://…`."""
+    """The backend for the URLs `amqp://user:password@host:port?parameters` and `amqps://…`."""
 
     schemes = ("amqp", "amqps")
 
@@ -94,7 +94,7 @@ class AmqpBackend(Backend):
 
 
 class AmqpTransport(Transport):
-    """One live connection. Thread-safe; what begins with an underscore and says so belongs to the I/O thread."""
+    """One open AMQP connection. Thread-safe; the methods and attributes that only the I/O thread may use are marked."""
 
     def __init__(self, settings: Settings, endpoint: Endpoint, listener: TransportListener, measured: Measurements) -> None:
         engine = Engine(
@@ -114,10 +114,10 @@ class AmqpTransport(Transport):
         self._clock = endpoint.clock
         self._engine = engine
         self._listener = listener
-        self._established = False  # `connect` has returned it, or is about to: a loss is told to the listener
+        self._established = False  # set once the handshake has succeeded; from then on, a loss is reported to the listener
         self._open_future: SignalSafeFuture[None] | None = None
         self._close_future: SignalSafeFuture[None] | None = None
-        self._sessions: dict[AmqpSession, None] = {}  # these three belong to the I/O thread
+        self._sessions: dict[AmqpSession, None] = {}  # only the I/O thread uses these three attributes
         self._own_session: AmqpSession | None = None
         self._temporary_nodes: list[TemporaryNode] = []
         self._queue_check = QueueCheck(self.context, self.open_session)
@@ -128,7 +128,7 @@ class AmqpTransport(Transport):
         return self.context.loop
 
     def open(self, deadline: float | None) -> None:
-        """Shake hands; then it knows its peer and what that can do. Raises what says what to look at."""
+        """Perform the handshake, and identify the broker and its capabilities. Errors include advice on what to check."""
         peer = self._settings.peer
         try:
             self._handshake(deadline)
@@ -146,7 +146,7 @@ class AmqpTransport(Transport):
         try:
             self._loop.call(self._open, deadline, f"opening the connection to {self._settings.peer}")
             self._describe_peer()
-            # A broker that refuses says open first and close after; who answers a begin has not refused.
+            # A broker refuses a connection by sending open and then close. A response to a begin proves that it has not refused.
             self._loop.call(self.context.barrier, deadline, f"opening the connection to {self._settings.peer}")
             self._check_vhost(deadline)
             self._established = True
@@ -208,7 +208,7 @@ class AmqpTransport(Transport):
     # -- on the I/O thread ------------------------------------------------------------------------------------------
 
     def on_event(self) -> None:
-        """See `LoopOwner`. Whatever has a link is told when something has happened to that, its session afterwards."""
+        """Dispatch the engine's events, first to the owners of the affected links and then to the sessions."""
         engine = self._engine
         for owner in dict.fromkeys(event.endpoint.owner for event in engine.events()):
             if owner is not None:
@@ -235,11 +235,11 @@ class AmqpTransport(Transport):
         return open_refused(peer, condition, self.context.container if self.context.has_client_id else None)
 
     def forget(self, session: AmqpSession) -> None:
-        """A session has ended."""
+        """Remove a session that has ended."""
         self._sessions.pop(session, None)
 
     def on_loop_ended(self, error: Exception) -> None:
-        """See `LoopOwner`. Everything that waits is told; the listener too, unless the end was asked for."""
+        """Handle the end of the I/O loop. Fail all pending calls, and notify the listener unless the user closed the connection."""
         self._loop.error = lost = self._connection_error(error)
         for session in tuple(self._sessions):
             session.lost(lost)
@@ -282,7 +282,7 @@ class AmqpTransport(Transport):
         return list(self.context.unreceivable.copy().values())
 
     def administration(self) -> Administration:
-        from jmsclient_amqp.administration.factory import administration_of  # few connections ask for it
+        from jmsclient_amqp.administration.factory import administration_of  # imported late because few connections need it
 
         self.context.check_open()
         if self._administration is None:
@@ -301,7 +301,7 @@ class AmqpTransport(Transport):
             future.fail(limit_reached("a session", error))
 
     def create_temporary(self, kind: Literal["queue", "topic"], deadline: float | None) -> Destination:
-        """As a session's."""
+        """Create a temporary destination on behalf of a session."""
         if self.context.queues is not None:
             return self.context.queues.create_temporary(kind, deadline)
         return self._loop.call(self._create_temporary, deadline, f"a temporary {kind}", kind)
@@ -316,7 +316,7 @@ class AmqpTransport(Transport):
         self._temporary_nodes = [other for other in self._temporary_nodes if not other.deleted] + [node]
 
     def delete_temporary(self, destination: Destination, deadline: float | None) -> None:
-        """As a session's."""
+        """Delete a temporary destination on behalf of a session."""
         self._loop.call(self._delete_temporary, deadline, f"deleting {destination.address}", destination.address)
         if self.context.queues is not None:
             self.context.queues.delete_temporary(destination, deadline)
@@ -336,7 +336,8 @@ class AmqpTransport(Transport):
             self.context.closing = True
             self._loop.post(self._close, SignalSafeFuture(self._clock))
             return
-        if self.context.closing or self.context.dead:  # a dead one stays lost: whoever is about to ask it hears that
+        # Do not mark a lost connection as closed, so that a concurrent call still raises ConnectionLostError.
+        if self.context.closing or self.context.dead:
             self._loop.join()
             return
         error: JmsClientError | None = None
@@ -352,7 +353,7 @@ class AmqpTransport(Transport):
             error = failure
             self._loop.post(lambda *_: self._loop.stop(ConnectionLostError("it did not close in time")))
         except ConnectionLostError:
-            pass  # it has ended while we asked
+            pass  # the connection ended during the call
         self._loop.join()
         if error is not None and not isinstance(error, ConnectionLostError):
             raise error

@@ -17,11 +17,11 @@ from jmsclient.transport.contract import Arrival, ReceiverSpec, TransportSession
 T = TypeVar("T")
 PAGE_SIZE: Final = 100
 REQUEST_TIMEOUT: Final = 30.0
-"""Seconds that the broker may take for a page."""
+"""The maximum time in seconds that the broker may take to deliver a page."""
 
 
 class _BrowserSink(Generic[T]):
-    """The sink: what was made of each message."""
+    """A sink that converts each message and collects the results."""
 
     def __init__(self, convert: Callable[[Arrival, float], T], wall: float) -> None:
         self.results: list[T] = []
@@ -36,18 +36,18 @@ class _BrowserSink(Generic[T]):
         self.error = error or ConnectionLostError("the broker closed the browser")
 
     def recall(self) -> None:
-        """A browser holds nothing that could be given back."""
+        """Do nothing, because a browser holds no messages to release."""
 
 
 class Browser:
-    """Looks at queues of one connection; `open_session` is its transport's. From any thread."""
+    """Browses queues over one connection, using the `open_session` of its transport. Thread-safe."""
 
     def __init__(self, open_session: Callable[..., TransportSession], clock: Clock) -> None:
         self.open_session = open_session
         self.clock = clock
 
     def browse(self, queue: Queue, selector: str | None, convert: Callable[[Arrival, float], T]) -> list[T]:
-        """What `convert` makes of each message that the broker shows and of the time, in order. Raises as opening a browser does."""
+        """Return `convert(arrival, wall_time)` for each available message, in order. Raises the errors of `open_receiver`."""
         sink = _BrowserSink(convert, self.clock.wall())
         session: Any = self.open_session(transacted=False, deadline=self._deadline())
         try:
@@ -70,7 +70,7 @@ class Browser:
 
 
 def info_of(arrival: Arrival, destination: Destination, wall: float) -> MessageInfo:
-    """A message that can be taken from a destination, as administration tells of it at the time `wall`."""
+    """Describe an available message. Its age is calculated from the wall clock time `wall`."""
     sent = arrival.content.header("timestamp")
     return MessageInfo(
         message_id=arrival.content.message_id,

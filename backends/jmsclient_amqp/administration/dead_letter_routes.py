@@ -14,7 +14,7 @@ from jmsclient_amqp.links.rabbitmq.declared_queues import DeclaredQueues
 
 
 class DeadLetterRoutes:
-    """The lookups of one connection. They wait for the broker, so they must not run on the I/O thread."""
+    """The dead letter queue lookups of one connection. They wait for the broker, so they must not run on the I/O thread."""
 
     def __init__(self, context: AmqpContext) -> None:
         self._context = context
@@ -32,7 +32,7 @@ class DeadLetterRoutes:
             case "artemis":
                 return self._on_artemis(spec)
             case "activemq" if spec.kind in ("queue", "durable") and "DLQ" not in address.split("."):
-                return product.dead_letters  # its default policy; AMQP offers no way to query it
+                return product.dead_letters  # ActiveMQ Classic's default policy, which cannot be queried over AMQP
             case "service-bus" if not address.lower().endswith("$deadletterqueue"):
                 return f"{address}/$DeadLetterQueue"
         return None

@@ -22,7 +22,7 @@ _BY_PROVIDER: Final[dict[str, Callable[[AmqpContext, Browser], Administration]]]
 
 
 def administration_of(context: AmqpContext, open_session: Callable[..., TransportSession]) -> Administration:
-    """The administration for one connection. Raises UnsupportedFeatureError where this library speaks none of its broker's."""
+    """Create the administration for a connection. Raises UnsupportedFeatureError if the broker product is not supported."""
     kind = _BY_PROVIDER.get(context.product.provider)
     if kind is None:
         raise UnsupportedFeatureError(

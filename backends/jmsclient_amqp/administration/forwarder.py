@@ -22,11 +22,11 @@ from jmsclient_amqp.codec.copies import MessageCopy
 
 PAGE_SIZE: Final = 100
 REQUEST_TIMEOUT: Final = 30.0
-"""Seconds that the broker may take for a page, or to confirm it."""
+"""The maximum time in seconds that the broker may take to deliver or confirm a page."""
 
 
 class _ForwarderSink:
-    """The sink: what came and was not sent on yet."""
+    """A sink that collects the received messages until they are forwarded."""
 
     def __init__(self) -> None:
         self.arrivals: list[Arrival] = []
@@ -39,18 +39,18 @@ class _ForwarderSink:
         self.error = error
 
     def recall(self) -> None:
-        """Messages are held for a moment only, and go back with the link."""
+        """Do nothing. Messages are held only briefly, and closing the link requeues them."""
 
 
 class Forwarder:
-    """Moves messages over one connection, whose transport has this `open_session`. From any thread."""
+    """Moves messages over one connection, using the `open_session` of its transport. Thread-safe."""
 
     def __init__(self, open_session: Callable[..., Any], clock: Clock) -> None:
         self._open_session = open_session
         self._clock = clock
 
     def move(self, source: Queue, target: Queue, count: int) -> ManagementResult:
-        """Up to `count` messages; whatever the target does not take stays."""
+        """Move up to `count` messages. Messages that the target does not accept stay on the source queue."""
         sink = _ForwarderSink()
         done: list[str | None] = []
         refused: list[tuple[str | None, str]] = []
@@ -80,7 +80,10 @@ class Forwarder:
         return ManagementResult(done=tuple(done), refused=tuple(refused))
 
     def _send(self, sender: Any, page: list[Arrival]) -> tuple[set[int], str]:
-        """Which of them the target has, and why it has not the others. Their places stand for the ids, which need not be unique."""
+        """Send a page. Return the indices of the confirmed messages, and the reason why the rest failed.
+
+        Indices identify the messages because message ids need not be unique.
+        """
         names = [str(index) for index in range(len(page))]
         messages = [encode_forwarded(arrival.content.encoded() or b"", _trusted_properties(arrival.content)) for arrival in page]
         try:
@@ -94,7 +97,11 @@ class Forwarder:
 
 
 def _trusted_properties(content: Content) -> dict[str, PropertyValue] | None:
-    """Return the properties to keep, or None for all. The copy loses the broker's record that would disprove a forged origin."""
+    """Return the properties to keep, or None to keep all.
+
+    Origin properties that the broker's dead-letter history does not confirm are dropped. The copy loses that history, so a forged
+    origin could no longer be detected.
+    """
     with suppress(MessageFormatError):
         if ORIGINAL_DESTINATION in content.properties() and (unproven := unproven_properties(content)):
             return {name: value for name, value in kept_by_copy(content.properties()).items() if name not in unproven}
@@ -102,7 +109,7 @@ def _trusted_properties(content: Content) -> dict[str, PropertyValue] | None:
 
 
 def encode_forwarded(raw: bytes, properties: Mapping[str, PropertyValue] | None = None) -> bytes:
-    """The message as its sender sent it. If `properties` are given, it keeps only those."""
+    """Return the message as it was originally sent. If `properties` is given, it replaces the application properties."""
     copy = MessageCopy(raw)
     if properties is not None:
         copy.set_properties(properties)

@@ -22,21 +22,21 @@ from jmsclient_amqp.links.termini import sender_source
 from jmsclient_amqp.primitives import NULL, described, encode_list, read, text
 
 REQUEST_TIMEOUT: Final = 30.0
-"""Seconds that an answer may take."""
+"""The maximum time in seconds to wait for a response."""
 BULK_TIMEOUT: Final = 600.0
-"""Seconds that an answer may take where very many messages are moved, listed or removed."""
+"""The maximum time in seconds to wait for an operation that may move, list or remove very many messages."""
 _CORRELATION_ID_INDEX: Final = 5
 
 
 class BrokerAttributes(dict[str, Any]):
-    """What a broker told, by name. A name that another version of the broker does not tell is an error that says so."""
+    """Values reported by a broker. Reading a key that this broker version does not report raises UnsupportedFeatureError."""
 
     def __missing__(self, name: str) -> NoReturn:
         raise UnsupportedFeatureError(f"this version of the broker does not report {name!r}, which this call needs")
 
 
 class Request(NamedTuple):
-    """What is asked: application properties, and a body that AMQP has a type for; and how long the answer may take."""
+    """A management request: its application properties, an AMQP value as the body, and the response timeout in seconds."""
 
     properties: Mapping[str, Any]
     body: Any
@@ -44,14 +44,14 @@ class Request(NamedTuple):
 
 
 class Response(NamedTuple):
-    """What the broker answers."""
+    """A management response: its application properties and its decoded body."""
 
     properties: Mapping[str, Any]
     body: Any
 
 
 class ManagementNode(RequestChannel[Request, Response]):
-    """The management address of one connection's broker. `rights` describes the required permissions, for error messages."""
+    """The management address of one connection's broker. `permissions` describes the required rights, for error messages."""
 
     def __init__(self, context: AmqpContext, address: str, permissions: str) -> None:
         super().__init__(context, "administration", max_open=None)

@@ -1,7 +1,7 @@
-"""What all administrations over AMQP share: each offers a part of the contract, and refuses the rest with its reason.
+"""The base class and helper functions of the AMQP administration classes.
 
-A broker's own class overrides what that broker can do. `reasons` says by the name of the call why it cannot do the others, so that
-nobody has to guess. Source: transport/administration.py.
+No broker supports the whole contract in `jmsclient/transport/administration.py`. Each subclass overrides the calls that its broker
+supports.
 """
 
 from __future__ import annotations
@@ -31,11 +31,14 @@ UNKNOWN_STATISTICS: Final = DestinationStatistics(
     **{field.name: None for field in fields(DestinationStatistics) if field.name != "pending_by_kind"},
     pending_by_kind=PendingByKind(**{field.name: None for field in fields(PendingByKind)}),
 )
-"""The numbers of a broker that tells none."""
+"""Statistics in which every value is unknown."""
 
 
 class PartialAdministration(Administration):
-    """See the module."""
+    """An administration that raises UnsupportedFeatureError for every call that the subclass does not override.
+
+    `unsupported_reasons` maps the name of each unsupported call to the explanation in the error message.
+    """
 
     product: ClassVar[str]
     unsupported_reasons: ClassVar[Mapping[str, str]]
@@ -94,7 +97,7 @@ class PartialAdministration(Administration):
     def create_quota(self, name: str, *, bytes_maximum: int = -1, messages_maximum: int = -1, policy: QuotaPolicy = "fifo") -> None:
         self._refuse("create_quota")
 
-    # -- making -----------------------------------------------------------------------------------------------------
+    # -- creating destinations --------------------------------------------------------------------------------------
 
     def _define(self, destination: Queue | Topic, settings: dict[str, Any]) -> None:
         if isinstance(destination, Topic):
@@ -103,15 +106,15 @@ class PartialAdministration(Administration):
             self._create_queue(destination, _explicit_settings(Administration.create_queue, settings))
 
     def _create_queue(self, queue: Queue, settings: dict[str, Any]) -> None:
-        """Make it with these settings, which are those that the caller gave; what is left out is the broker's own."""
+        """Create a queue with the settings that the caller specified. The broker's defaults apply to the rest."""
         self._refuse("create_queue")
 
     def _create_topic(self, topic: Topic, settings: dict[str, Any]) -> None:
-        """Make the topic with these settings, which are those that the caller gave."""
+        """Create a topic with the settings that the caller specified."""
         self._refuse("create_topic")
 
     def _check_settings(self, destination: Destination, settings: Iterable[str], supported: Iterable[str]) -> None:
-        """Raises UnsupportedFeatureError for what this broker has no setting for."""
+        """Raise UnsupportedFeatureError if the broker does not support one of the settings."""
         unsupported = sorted(set(settings) - set(supported))
         if unsupported:
             raise UnsupportedFeatureError(
@@ -121,8 +124,10 @@ class PartialAdministration(Administration):
 
 
 def _explicit_settings(method: Any, settings: Mapping[str, Any]) -> dict[str, Any]:
-    """What differs from the defaults of the contract's call; the error destination always, for a queue without one loses
-    messages."""
+    """Return the settings that differ from the defaults of `method`.
+
+    The error destination is always included, because a queue without an error destination loses messages.
+    """
     parameters = inspect.signature(method).parameters
     return {name: value for name, value in settings.items() if value != parameters[name].default or name == "error_destination"}
 
@@ -131,20 +136,20 @@ def _explicit_settings(method: Any, settings: Mapping[str, Any]) -> dict[str, An
 
 
 def check_state(state: str | None) -> None:
-    """Raises ConfigurationError for what is none."""
+    """Raise ConfigurationError if `state` is not a known message state."""
     if state is not None and state.removesuffix("+transaction") not in STATES:
         raise ConfigurationError(f"state={state!r}: expected one of {', '.join(STATES)}")
 
 
 def checked_verb(outcome: Outcome | str) -> Verb:
-    """How messages are to be settled in their owner's place. Raises ConfigurationError for an outcome that there is not."""
+    """Return the verb of an outcome or of an outcome's name. Raises ConfigurationError for an unknown name."""
     try:
         return outcome.verb if isinstance(outcome, Outcome) else Verb(outcome)
     except ValueError:
         raise ConfigurationError(f"outcome={outcome!r}: expected one of {', '.join(verb.value for verb in Verb)}") from None
 
 
-# -- answers ------------------------------------------------------------------------------------------------------------
+# -- results ----------------------------------------------------------------------------------------------------
 
 
 def becomes_true(condition: Callable[[], bool], timeout: float = 5.0) -> bool:
@@ -158,7 +163,10 @@ def becomes_true(condition: Callable[[], bool], timeout: float = 5.0) -> bool:
 
 
 def unknown_owner_message(administration: Administration, product: str, name: str) -> str:
-    """Why an owner of that name cannot be freed: there is none, or it is the id of a message, which cannot be freed alone."""
+    """Return the error text for a `recover_stuck` argument that matches no owner.
+
+    If `name` is the id of a held message, the text names its owner, because a single message cannot be freed.
+    """
     for destination in dict.fromkeys(holder.destination for holder in administration.holders()):
         for message in administration.messages(destination, state="receive"):
             if message.message_id == name and message.owner is not None:

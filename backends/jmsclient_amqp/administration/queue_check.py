@@ -54,7 +54,7 @@ class QueueCheck:
 
     @cached_property
     def _control(self) -> ArtemisControl:
-        from jmsclient_amqp.administration.artemis.control import ArtemisControl  # few connections need it
+        from jmsclient_amqp.administration.artemis.control import ArtemisControl  # imported late because few connections need it
 
         return ArtemisControl(self._context)
 
@@ -92,7 +92,8 @@ def _check_name(product: ProductProfile, destination: Destination) -> None:
 
 
 def _attach_browser(session: AmqpSession, destination: Destination, deadline: float | None) -> None:
-    address = Queue(destination.name.partition("::")[0] or destination.name)  # a full name also attaches to a multicast queue
+    # A fully qualified name would also attach to a multicast queue.
+    address = Queue(destination.name.partition("::")[0] or destination.name)
     try:
         session.open_receiver(ReceiverSpec(destination=address, kind="browse"), _IdleSink(), deadline)
     except (InvalidDestinationError, IllegalStateError) as error:

@@ -1,8 +1,8 @@
-"""`connection.administration` on RabbitMQ 4: one queue whose name is known, looked at, made, emptied, deleted.
+"""Implements `connection.administration` for RabbitMQ 4: inspects, creates, purges and deletes a queue by name.
 
-RabbitMQ shows over AMQP 1.0 neither its queues nor their messages, so most is refused; a move takes messages from the head
-(`forwarder.py`). Any thread but the I/O thread. Source: transport/administration.py; rules IF-35, T17; what RabbitMQ 4.0 was seen
-to do.
+RabbitMQ cannot list queues or messages over AMQP 1.0, so most calls are unsupported. A move consumes messages from the head of the
+queue (`forwarder.py`; IF-35, T17). Call the methods from any thread except the I/O thread. Based on the observed behaviour of
+RabbitMQ 4.0.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from jmsclient_amqp.connection.context import AmqpContext
 from jmsclient_amqp.links.rabbitmq.declared_queues import DeclaredQueues, queue_path
 
 REQUEST_TIMEOUT: Final = 30.0
-"""Seconds that an answer may take."""
+"""The maximum time in seconds to wait for a response."""
 _CONFLICT: Final = 409
 _ARGUMENTS: Final = {
     "messages_maximum": "x-max-length",
@@ -30,15 +30,15 @@ _ARGUMENTS: Final = {
     "redelivery_limit": "x-delivery-limit",
     "error_destination": "x-dead-letter-routing-key",
 }
-"""What the settings of `create_queue` are called there."""
+"""Maps the settings of `create_queue` to RabbitMQ's queue arguments."""
 _CANNOT_LIST: Final = "cannot list messages or their owners over AMQP; use its management plugin"
 
 
 class RabbitMQAdministration(PartialAdministration):
-    """See the module."""
+    """The administration of a RabbitMQ 4 broker."""
 
     product = "RabbitMQ"
-    unsupported_reasons = {  # noqa: RUF012  nobody changes it
+    unsupported_reasons = {  # noqa: RUF012  # never modified
         "destinations": "does not list its queues over AMQP 1.0: specify a queue, or run `rabbitmqctl list_queues`",
         "reset_statistics": "keeps no high-water marks",
         **dict.fromkeys(("messages", "holders", "recover_stuck"), _CANNOT_LIST),
@@ -70,7 +70,7 @@ class RabbitMQAdministration(PartialAdministration):
         return queue, dict(details)
 
     def statistics(self, destination: DestinationLike) -> DestinationStatistics:
-        """What can be taken, and how many consumers there are: that is all that is told."""
+        """Return the numbers of available messages and of consumers. RabbitMQ reports no other statistics."""
         _, details = self._inspect(destination)
         return replace(
             UNKNOWN_STATISTICS,
@@ -89,8 +89,10 @@ class RabbitMQAdministration(PartialAdministration):
         *,
         message_ids: Sequence[str] | None = None,
     ) -> ManagementResult:
-        """Move as many messages as are there now, from the head on, each copied first and then accepted. One that a crash strikes
-        is on both."""
+        """Move as many messages as the queue has now, starting at its head.
+
+        Each message is copied before it is accepted, so a crash can leave it on both queues.
+        """
         if compile_selector(selector) is not None or checked_ids(message_ids) is not None:
             raise UnsupportedFeatureError(
                 "move: RabbitMQ moves messages only from the head of a queue; remove the selector and message ids"
@@ -105,7 +107,7 @@ class RabbitMQAdministration(PartialAdministration):
         reply = self._queues.request("DELETE", path, None, self._deadline(), f"to empty {queue.address}")
         return ManagementResult(unnamed=int(reply.body["message_count"]))
 
-    # -- making -----------------------------------------------------------------------------------------------------
+    # -- creating and deleting destinations -------------------------------------------------------------------------
 
     def _create_queue(self, queue: Queue, settings: dict[str, Any]) -> None:
         self._check_settings(queue, settings, _ARGUMENTS)
@@ -125,7 +127,7 @@ class RabbitMQAdministration(PartialAdministration):
             )
 
     def _create_topic(self, topic: Topic, settings: dict[str, Any]) -> None:
-        """A topic needs nothing: it is a word on an exchange that every virtual host has."""
+        """Only check the settings. A topic is a routing key on an exchange that every virtual host already has."""
         self._check_settings(topic, settings.keys() - {"error_destination"}, ())
 
     def delete_destination(self, destination: DestinationLike) -> None:

@@ -9,7 +9,12 @@ from jmsclient_amqp.administration.sent_ids import sent_id
 
 
 class ResultCollector:
-    """One move, delete or drain. `wanted` are the ids that were named, None where none were; `selective`: a selector chose, too."""
+    """Collects the result of one move, delete or drain.
+
+    Args:
+        message_ids: The ids that the caller specified, or None.
+        has_selector: Whether the caller specified a selector.
+    """
 
     def __init__(self, message_ids: tuple[str, ...] | None, *, has_selector: bool) -> None:
         self.message_ids = message_ids
@@ -21,19 +26,19 @@ class ResultCollector:
 
     @property
     def selects_all(self) -> bool:
-        """Everything is to go."""
+        """Whether the operation applies to every message of the queue."""
         return self.message_ids is None and not self.has_selector
 
     def includes(self, message_id: str | None) -> bool:
-        """The message is among those that were named, or none were."""
+        """Return whether the caller specified this id, or specified no ids at all."""
         return self._ids is None or (message_id is not None and sent_id(message_id) in self._ids)
 
     def refuse(self, message_ids: Iterable[str | None], reason: str) -> None:
-        """Note messages that stayed where they are, and why."""
+        """Record messages that stayed on the queue, with the reason."""
         self.refused += [(message_id, reason) for message_id in message_ids]
 
     def result(self) -> ManagementResult:
-        """What is told; whatever was named and not met was not there."""
+        """Return the result. Requested ids that were neither removed nor refused are reported as missing."""
         handled = {
             sent_id(message_id)
             for message_id in (*self.done, *(message_id for message_id, _ in self.refused))

@@ -1,4 +1,4 @@
-"""Message ids as brokers list them: as text, whatever type they travelled as. Pure."""
+"""Converts between JMS message ids and the ids in broker listings, which are strings whatever their AMQP type was."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from jmsclient_amqp.codec.content import as_message_id
 
 
 def sent_id(message_id: str) -> str:
-    """The text that a broker lists for a message with this JMS id."""
+    """Return the string that a broker lists for the message with this JMS id."""
     if not message_id.startswith("ID:AMQP_"):
         return message_id
     kind, _, value = message_id.removeprefix("ID:AMQP_").partition(":")
@@ -16,6 +16,8 @@ def sent_id(message_id: str) -> str:
 
 
 def listed_id(text: str | None) -> str | None:
-    """The JMS id of a message that a broker lists so. Where the id was no text, its type is lost: it is shown as a text, and
-    `sent_id` leads back to the message all the same."""
+    """Return the JMS id for an id in a broker listing.
+
+    The listing loses the AMQP type, so every id is treated as a string. `sent_id` still maps the result back to the message.
+    """
     return as_message_id(text)

@@ -15,7 +15,7 @@ from jmsclient_amqp.links.rabbitmq.link_pair import BLOCKS_PUBLISHERS
 
 
 class SendBatch:
-    """The messages of one send. The I/O thread writes its figures, the sender's caller reads them."""
+    """The messages of one send. The I/O thread writes the counters, and the sending thread reads them."""
 
     __slots__ = (
         "backpressured",
@@ -39,30 +39,30 @@ class SendBatch:
         self.ids = ids
         self.messages = messages
         self.receipts: list[Receipt] | None = None
-        """What stands for its receipts, where none need be made."""
+        """Existing objects that can serve as the receipts, so that no new receipts need to be created."""
         self.size = size
-        """Bytes of all of them, about."""
+        """The approximate total size in bytes."""
         self.wakeup = clock.wakeup()
         self.written = 0
-        """How many the engine has."""
+        """The number of messages that have been passed to the engine."""
         self.written_at: float | None = None
-        """When the engine got the last message (monotonic); None: it has not yet."""
+        """The monotonic time at which the last message was passed to the engine, or None until then."""
         self.remaining = len(messages)
-        """How many are not decided, written or not."""
+        """The number of messages without an outcome, including unwritten messages."""
         self.outcomes: list[PeerOutcome | None] = [None] * len(messages)
         self.failures = 0
         self.error: JmsClientError | None = None
         self.cancelled = False
         self.backpressured = False
-        """The send was cancelled while there was credit: the peer did not read what was sent before."""
+        """Whether the send was cancelled although there was credit, because the broker had not read earlier data."""
         self.blocked = False
-        """The send was cancelled during a resource alarm."""
+        """Whether the send was cancelled during a resource alarm."""
         self.pipelined = False
-        """Handed over before anybody waits for it (`Sender.begin`)."""
+        """Whether the batch was submitted by `Sender.begin`, which does not wait for the outcomes."""
 
     @property
     def average_size(self) -> int:
-        """Bytes of a message, about."""
+        """The approximate size of one message in bytes."""
         return max(1, self.size // max(1, len(self.messages)))
 
     @property
@@ -71,22 +71,22 @@ class SendBatch:
 
     @property
     def in_flight(self) -> int:
-        """How many messages were written whose fate the peer has not told."""
+        """The number of written messages that have no outcome yet."""
         return self.written - (len(self.messages) - self.remaining)
 
     @property
     def failed(self) -> bool:
-        """Whether a message of the batch is refused, or will never be confirmed."""
+        """Whether the broker refused a message of the batch, or will never confirm one of them."""
         return self.failures > 0 or self.error is not None or self.cancelled
 
     def fail(self, error: JmsClientError) -> None:
-        """The link is gone: messages that were written are in doubt, the others are not sent any more."""
+        """Fail the batch because the link was lost. Unconfirmed written messages are in doubt, and the rest are never sent."""
         if not self.finished:
             self.error = error
         self.wakeup.wake()
 
     def record_outcome(self, index: int, count: int, outcome: PeerOutcome) -> None:
-        """The peer has decided about `count` messages from `index` on."""
+        """Record the broker's outcome for `count` messages, starting at `index`."""
         self.outcomes[index : index + count] = [outcome] * count
         if outcome.code != ACCEPTED:
             self.failures += count
@@ -95,7 +95,7 @@ class SendBatch:
             self.wakeup.wake()
 
     def indices(self, *, confirmed: bool) -> list[int]:
-        """The indices of messages that were written and accepted, or, where `confirmed` is False, written and not decided."""
+        """Return the indices of the accepted messages or, if `confirmed` is False, of the written messages without an outcome."""
         matches = (
             (lambda outcome: outcome is not None and outcome.code == ACCEPTED) if confirmed else (lambda outcome: outcome is None)
         )
@@ -103,23 +103,23 @@ class SendBatch:
 
 
 class SentRun:
-    """Messages of one batch that were sent one after the other."""
+    """Messages of one batch that were sent with consecutive delivery numbers."""
 
     __slots__ = ("batch", "count", "index", "number", "remaining")
 
     def __init__(self, batch: SendBatch, index: int, number: int, count: int) -> None:
         self.batch = batch
         self.index = index
-        """The first message's place in the batch."""
+        """The index of the first message in the batch."""
         self.number = number
         """The first message's delivery number on the link."""
         self.count = count
         self.remaining = count
-        """How many are not decided."""
+        """The number of messages without an outcome."""
 
 
 def send_error(batch: SendBatch, name: str, confirm_timeout: float | None, *, exchange: bool = False) -> JmsClientError:
-    """What to raise: nothing was sent, or which were confirmed, are in doubt, were not sent."""
+    """Return the error for a failed batch. A SendError lists the confirmed, in-doubt and unsent messages."""
     ids = batch.ids
     confirmed = [ids[index] for index in batch.indices(confirmed=True)]
     in_doubt = [ids[index] for index in batch.indices(confirmed=False)]

@@ -13,9 +13,9 @@ class LinkCredit:
         self.pending = 0
         """The credit that is held back."""
         self.needs_barrier = False
-        """Messages were released to a broker that requeues them late. New credit must wait, or later messages overtake them."""
+        """Whether new credit must wait because the broker requeues released messages late. Later messages would overtake them."""
         self.awaits_barrier = False
-        """Credit is held back until the broker has requeued those messages."""
+        """Whether credit is being held back until the broker has requeued the released messages."""
         self._context = context
         self._link = link
 
@@ -28,7 +28,7 @@ class LinkCredit:
             self.pending += count
             self._context.sessions.after_round_trip(self._on_barrier)
         elif self._context.product.forgets_what_it_sent and self._link.endpoint.credit:
-            self.pending += count  # until the earlier credit is used up
+            self.pending += count  # hold it until the earlier credit is used up
         else:
             self._link.endpoint.grant(count)
 

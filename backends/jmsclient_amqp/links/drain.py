@@ -29,7 +29,7 @@ class DrainTimeout:
         self._progress: object = None
 
     def restart(self, now: float, progress: object) -> None:
-        """Count from now, because a drain was requested or data has arrived."""
+        """Restart the timeout, because a drain was requested or data has arrived."""
         self._since, self._progress = now, progress
 
     def has_expired(self, now: float, progress: object) -> bool:
@@ -73,7 +73,7 @@ class LinkDrain:
         self._on_timeout = on_timeout
         self._max_retries = BROWSER_RETRIES if is_browser else 0
         self._retries_left = 0
-        self._credit = 0  # when the drain began
+        self._credit = 0  # the link credit when the drain began
         self._is_timer_set = False
 
     def request(self, future: SignalSafeFuture[None]) -> None:
@@ -112,7 +112,7 @@ class LinkDrain:
         self.complete()
 
     def complete(self) -> None:
-        """Complete the waiters."""
+        """Complete the futures of all callers that wait for the drain."""
         waiters, self.waiters = self.waiters, []
         for future in waiters:
             self._context.untrack(future)

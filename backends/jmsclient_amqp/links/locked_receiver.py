@@ -12,7 +12,7 @@ _MAX_LOCK_SECONDS: Final = 300.0
 
 
 class LockedReceiver(AmqpReceiver):
-    """Replaces the assumed lock duration with the real one."""
+    """Replaces the assumed lock duration with the duration that the broker reports for each message."""
 
     def _deliver(self, batch: list[Arrival]) -> None:
         wall, now = self._context.clock.wall(), self._context.clock.monotonic()

@@ -18,12 +18,12 @@ from jmsclient_amqp.products.profiles import ProductProfile
 _DELIVERY_FAILED: Final = modified(failed=True, undeliverable=False)
 _UNDELIVERABLE_HERE: Final = modified(failed=True, undeliverable=True)
 _ACCEPT_EXPIRED: Final = DeliveryState(*ACCEPT)
-"""No `ACCEPT`, for it joins no transaction: what has expired is over whatever becomes of that."""
+"""A separate instance of `ACCEPT`, so that it joins no transaction. An expired message is discarded even after a rollback."""
 _REJECT_CONDITION: Final = "jmsclient:rejected"
 
 
 def state_of(outcome: Outcome, product: ProductProfile) -> DeliveryState:
-    """How to settle so with a broker of this row."""
+    """Return the delivery state that expresses an outcome for this broker product."""
     match outcome.verb:
         case Verb.ACCEPT:
             return ACCEPT
@@ -40,7 +40,7 @@ def state_of(outcome: Outcome, product: ProductProfile) -> DeliveryState:
 
 
 def state_of_default(outcome: DefaultOutcome, product: ProductProfile) -> DeliveryState:
-    """How to settle what a consumer with this default outcome has had, and gives back (DO-1)."""
+    """Return the delivery state for messages that a consumer with this default outcome has received (DO-1)."""
     if outcome.flags is None or not product.modified:
         return RELEASE
     return modified(

@@ -43,7 +43,7 @@ from jmsclient_amqp.links.stream_position import StreamPosition
 
 @dataclass(frozen=True, slots=True)
 class ResumeState:
-    """What a RabbitMQ receiver passes to its successor after a reconnect."""
+    """The state that a RabbitMQ receiver passes to its successor after a reconnect."""
 
     source: SourceQueue
     position: StreamPosition | None = None
@@ -75,20 +75,20 @@ class AmqpReceiver(Receiver):
         self._transaction = session.transaction
         self._product = product = context.product
         self._counts = product.counts
-        self._derives_count = product.first_acquirer  # the delivery count comes from a flag
+        self._derives_count = product.first_acquirer  # whether the delivery count is derived from the first-acquirer flag
         self._keeps_returned = product.keeps_returned
         self._is_topic = isinstance(spec.destination, Topic)
         self._drainable = context.capabilities.drain != "no"
         self._takes_all = spec.takes_all and product.drain_flushes_presettled  # otherwise a close would lose messages in transit
         self._closed = False
-        """Nothing is delivered any more. Any thread may set this."""
+        """Whether delivery to the sink has stopped. Any thread may set this."""
         self._accepted: deque[Arrival] = deque()
         self._accept_generation = 1  # one more than the number of times that the I/O thread has collected `_accepted`
-        self._posted_generation = 0  # the last round for which a collection was posted
+        self._posted_generation = 0  # the last generation for which `_flush_accepts` was posted
         self._stale_count = 0
         self._warned = False
 
-        # The rest belongs to the I/O thread.
+        # Only the I/O thread uses the following attributes.
         self.link = ReceiverLink(
             context,
             session,
@@ -105,7 +105,7 @@ class AmqpReceiver(Receiver):
         self._held: dict[int, Arrival] = {}  # the unsettled deliveries, by number
         self._error: JmsClientError | None = None  # why the link ended, unless the receiver was closed first
         self._needs_recycle = False  # messages were released, and other consumers get them only after a detach
-        self._recycle_is_deferred = False  # until the transaction ends
+        self._recycle_is_deferred = False  # the recycle waits until the transaction ends
         self._close_waiters: list[SignalSafeFuture[None]] = []
 
     # -- opening ----------------------------------------------------------------------------------------------------
@@ -118,7 +118,8 @@ class AmqpReceiver(Receiver):
             self.link.address, self.error_destination = source.address, source.dead_letters
             self.may_drop_released, self.hold_limit = source.may_drop_released, source.hold_limit
             self._derives_count = source.type != "quorum"
-            self.release_counts = source.type != "stream"  # as the redelivered flag, or towards the delivery limit
+            # A release sets the redelivered flag or counts towards the delivery limit.
+            self.release_counts = source.type != "stream"
             self.resume_state = self.resume_state or ResumeState(source)
         try:
             self._loop.call(self._attach, deadline, f"the attach of {self._description}")
@@ -163,7 +164,10 @@ class AmqpReceiver(Receiver):
         future.set_result(self._withdraw())
 
     def _withdraw(self) -> int:
-        """A consumer's drain takes back all by itself; a browser's is its page."""
+        """Withdraw the credit, except while a consumer is draining, because the drain cancels all credit anyway.
+
+        A browser uses a drain to fetch each page, so its credit can still be withdrawn.
+        """
         if self.link.phase is not Phase.OPEN or (self._drain.waiters and self.spec.kind != "browse"):
             return 0
         return self._credit.withdraw()
@@ -255,14 +259,14 @@ class AmqpReceiver(Receiver):
                     self.link.unreceivable().add_undecodable(number, raw, error, settled=settled)
                     self._replace_credit()
                     continue
-                if facts is not last:  # mostly it is that of the message before
+                if facts is not last:  # consecutive messages usually share the same layout and header
                     sections, header, _ = last = facts
                     if product.peek_lock:
                         header = header._replace(durable=True)
                     count, persistent, expires_at = count_of(header), header.durable, facts.expires_at(now)
                     if is_derived and count > 1 and product.needs_queue_declaration:  # classic queues count too since RabbitMQ 4.3
                         count = max(count, exact_count(header))
-                arrival = new(Arrival)  # plain stores: half the time of the call with its keywords
+                arrival = new(Arrival)  # assigning the attributes takes half as long as calling the constructor
                 arrival.receiver = self
                 arrival.tag = number
                 arrival.content = AmqpContent(raw, sections, header, product, topic, expires_at)
@@ -288,7 +292,7 @@ class AmqpReceiver(Receiver):
         self._sink.delivered(batch)
 
     def _warn_if_persistent(self, batch: list[Arrival]) -> None:
-        """The destination is declared non-persistent, and is not: the user is to hear of it, once."""
+        """Log a warning, once, if a persistent message arrives from a destination that is declared non-persistent."""
         if any(arrival.persistent for arrival in batch):
             self._warned = True
             address = self.spec.destination.address
@@ -299,7 +303,7 @@ class AmqpReceiver(Receiver):
             emit("amqp", "persistent_taken", text, level=logging.WARNING, destination=address)
 
     def _replace_credit(self) -> None:
-        """Ask for another message in place of one that the consumer never gets (IF-19)."""
+        """Grant one more credit to replace a message that the consumer never receives (IF-19)."""
         if not self._closed:
             self._credit.grant(1)
             if self._drain.waiters:  # new credit ends a drain
@@ -311,7 +315,8 @@ class AmqpReceiver(Receiver):
         unsettled = [arrival for arrival in arrivals if not arrival.settled]
         if not unsettled:
             return
-        # Handed over before they are marked: an exception in between leads to a second settlement, which does nothing.
+        # Post the settlement before marking the arrivals as settled. If an exception interrupts this in between, the caller settles
+        # them a second time, which is harmless.
         if outcome.verb is Verb.ACCEPT:
             self._post(self._settle, unsettled, ACCEPT)
         else:
@@ -322,7 +327,7 @@ class AmqpReceiver(Receiver):
             arrival.settled = True
 
     def accept(self, arrival: Arrival) -> None:
-        """Accept one message. This appends it to a list; the I/O thread is told once for all that it finds there."""
+        """Accept one message. Accepts are queued, and the I/O thread is notified only once per batch."""
         if not arrival.settled:
             self._accepted.append(arrival)
             generation = self._accept_generation
@@ -331,12 +336,17 @@ class AmqpReceiver(Receiver):
                 if self._loop.error is not None:
                     self._count_stale(1)
                 self._posted_generation = (
-                    generation  # last, and of that round only: struck or late, it keeps nobody from telling again
+                    # Record the generation only after posting. If a signal handler interrupts before this line, the next accept
+                    # posts again. If the I/O thread has already flushed, this generation is outdated, so the next accept also posts
+                    # again.
+                    generation
                 )
             arrival.settled = True
 
     def _flush_accepts(self, *_: Any) -> None:
-        self._accept_generation += 1  # first: what is appended from here on is told anew, what was before is found
+        # Advance the generation before emptying the queue. An accept that is appended later then posts a new flush, and this flush
+        # collects every accept that was appended earlier.
+        self._accept_generation += 1
         accepted = self._accepted
         arrivals = [accepted.popleft() for _ in range(len(accepted))]
         if arrivals:
@@ -352,7 +362,10 @@ class AmqpReceiver(Receiver):
             transaction.when_declared(lambda: self._apply(arrivals, transaction.accept))
 
     def _settle_expired(self, arrivals: list[Arrival]) -> list[Arrival]:
-        """A broker that brings them again on the same link does not look whether their time is over, and gives them a new one."""
+        """Settle the expired messages as expired, and return the rest.
+
+        A broker that redelivers released messages on the same link does not check their expiry, and gives them a new time to live.
+        """
         now = self._context.clock.wall()
         expired = [arrival for arrival in arrivals if arrival.expires_at is not None and arrival.expires_at <= now]
         if expired:
@@ -362,7 +375,8 @@ class AmqpReceiver(Receiver):
     def _apply(self, arrivals: list[Arrival], state: DeliveryState) -> None:
         held = self._held
         numbers = [arrival.tag for arrival in arrivals if held.pop(arrival.tag, None) is not None]
-        # Where the link is about to go, its end gives back uncounted what is unsettled; to settle it there would count.
+        # If the link is about to detach, do not send the release. This broker counts a release as a delivery, but requeues
+        # unsettled messages uncounted when the link detaches.
         if numbers and not (self._keeps_returned and state.code == RELEASED and self._is_about_to_detach(held)):
             self.link.endpoint.settle(numbers, state)
         if len(numbers) < len(arrivals):
@@ -381,11 +395,11 @@ class AmqpReceiver(Receiver):
             self._recycle()
 
     def _is_about_to_detach(self, held: dict[int, Arrival]) -> bool:
-        """The link is about to go, and no message of it is wanted."""
+        """Return whether the link is about to detach and the application needs none of its messages."""
         return self._error is not None or (not held and (self._closed or not self.link.endpoint.credit))
 
     def _count_stale(self, count: int) -> None:
-        """Settled too late: the broker has it back already, or somebody settled it twice."""
+        """Count late settlements, and warn the first time. The broker had requeued the messages, or they were settled twice."""
         first, self._stale_count = self._stale_count == 0, self._stale_count + count
         if first:
             text = f"{count} settlements of {self._description} came too late: the broker has already requeued those messages"
@@ -408,7 +422,7 @@ class AmqpReceiver(Receiver):
             self._sink.recall()
 
     def _return_held(self) -> list[Arrival]:
-        """Requeue and return all unsettled messages. Only those that the application has seen count as delivered (T13, T14)."""
+        """Requeue and return all unsettled messages. Only messages that the application has seen count as delivered (T13, T14)."""
         held = list(self._held.values())
         for outcome, seen in ((RETRY, True), (RELEASE_OUTCOME, False)):
             arrivals = [arrival for arrival in held if arrival.handed_over is seen]
@@ -467,7 +481,7 @@ class AmqpReceiver(Receiver):
             self._post(self._detach_if_stopping)
             raise
         except ConnectionLostError:
-            pass  # nothing can be delivered any more
+            pass  # the connection is lost, so no further message can be delivered
 
     def _close(self, future: SignalSafeFuture[None], _: Any) -> None:
         """Drain the link, then detach it or keep it until its messages are settled (IF-27)."""
@@ -562,8 +576,10 @@ class AmqpReceiver(Receiver):
             self._detach()
 
     def lost(self, error: JmsClientError, *, connection_open: bool = False) -> None:
-        """Handle the end of the session or connection. `connection_open` means that the connection is still open, so the sink must be
-        notified here."""
+        """Handle the end of the session or connection.
+
+        If the connection is still open, the transport's listener is not called, so this method notifies the sink.
+        """
         notify = connection_open and self.link.phase is Phase.OPEN and not self._closed
         self._held.clear()
         self._end(error)

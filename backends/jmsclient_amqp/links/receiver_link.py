@@ -48,7 +48,7 @@ class ReceiverLink:
     """
 
     endpoint: ReceivingLink
-    """The engine's link. Each attach creates a new one."""
+    """The engine's link object, which is replaced at each attach."""
 
     def __init__(
         self,
@@ -68,7 +68,7 @@ class ReceiverLink:
         self.attaching: SignalSafeFuture[None] | None = None
         """The future of the first attach, until the broker responds."""
         self.own_session: Session | None = None
-        """Set if the broker needs a session per receiver."""
+        """The receiver's own AMQP session, if the broker needs one session per receiver."""
         self._context = context
         self._product = context.product
         self._session = session
@@ -99,7 +99,7 @@ class ReceiverLink:
         """Handle the broker's response to the first attach, if it has arrived. Return an error if the link must end."""
         endpoint, spec, future = self.endpoint, self._spec, self.attaching
         assert future is not None
-        if self.own_session is not None and self.own_session.remote_closed:  # one broker refuses a link by ending its session
+        if self.own_session is not None and self.own_session.remote_closed:  # some brokers refuse a link by ending its session
             condition, self.own_session = self.own_session.condition, None
             other_address = (
                 self._product.address_format.existing_queue_address(spec.destination) if is_type_mismatch(condition) else None
@@ -135,7 +135,7 @@ class ReceiverLink:
     def _create_endpoint(self, name: str) -> None:
         spec = (
             replace(self._spec, kind="queue") if self._product.needs_queue_declaration else self._spec
-        )  # a subscription is a queue there
+        )  # on RabbitMQ 4, a subscription is a queue
         source = source_of(
             spec,
             self.address,
@@ -194,14 +194,15 @@ class ReceiverLink:
         if session is None or self._durable:
             self.endpoint.close_or_detach(condition)
             return
-        if self._product.confirms_link_close:  # a close requeues unsettled messages uncounted; the end of a session may count them
+        # Close the link first. A close requeues unsettled messages uncounted, but ending the session may count them.
+        if self._product.confirms_link_close:
             self.endpoint.close(condition)
         session.end(condition)
         if self._product.end_timeout is not None:
             self._context.loop.call_later(self._product.end_timeout, lambda: on_timeout() if self.own_session is session else None)
 
     def lost_error(self) -> JmsClientError:
-        """Return the error that says why the link or its own session was closed."""
+        """Return the error that explains why the link or its own session was closed."""
         closed = self.endpoint if self.own_session is None or self.endpoint.condition is not None else self.own_session
         return link_lost(self.description, closed.condition, ours=closed.failed)
 

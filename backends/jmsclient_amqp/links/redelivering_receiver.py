@@ -22,16 +22,17 @@ _REQUEUE_STATES: Final = (RELEASE, _RETRY)
 
 
 class RedeliveringReceiver(AmqpReceiver):
-    """Made by `AmqpSession.open_receiver`."""
+    """A receiver that keeps released messages unsettled and redelivers them itself."""
 
     def __init__(self, context: AmqpContext, session: LinkSession, spec: ReceiverSpec, sink: Sink) -> None:
         super().__init__(context, session, spec, sink)
-        self._keeps_returned = False  # this link is never closed for others
-        self._released_locally: dict[int, Arrival] = {}  # by number; this and the next belong to the I/O thread
-        self._to_commit: list[Arrival] = []  # what the application has accepted since the last commit or rollback
+        self._keeps_returned = False  # this link is never recycled for other consumers
+        # Released messages by delivery number. Only the I/O thread uses this attribute and the next.
+        self._released_locally: dict[int, Arrival] = {}
+        self._to_commit: list[Arrival] = []  # the messages accepted since the last commit or rollback
 
     def _request(self, count: int, _: Any) -> None:
-        """What was given back counts as delivered anew: in the order of its first delivery, and before what the broker has."""
+        """Redeliver released messages first, in their original order, and request only the remainder from the broker."""
         released = [] if self._closed else [self._released_locally.pop(number) for number in sorted(self._released_locally)[:count]]
         if count > len(released):
             super()._request(count - len(released), _)
@@ -49,9 +50,9 @@ class RedeliveringReceiver(AmqpReceiver):
         self._to_commit += arrivals
 
     def _before_discharge(self, accept: DeliveryState | None) -> None:
-        """The discharge is about to be sent. `accept` is the state for what is committed; None for a rollback."""
+        """Settle the accepted messages just before the discharge. `accept` is the transactional state, or None for a rollback."""
         arrivals, self._to_commit = self._to_commit, []
-        if accept is None:  # the end of the session may have given them back already
+        if accept is None:  # closing the session may already have requeued the messages
             self._apply([arrival for arrival in arrivals if arrival.tag in self._held], _RETRY)
         else:
             self._apply(arrivals, accept)
@@ -64,7 +65,7 @@ class RedeliveringReceiver(AmqpReceiver):
             if self._held.pop(arrival.tag, None) is not None:
                 self._released_locally[arrival.tag] = arrival
         if self.link.phase is Phase.OPEN and not self._drain.waiters:
-            self._request(self.link.endpoint.withdraw(), None)  # what the broker was asked for these can have
+            self._request(self.link.endpoint.withdraw(), None)  # use the outstanding credit for the released messages first
 
     def _redelivery(self, arrival: Arrival) -> Arrival:
         """Create a new delivery of a locally released message. The old delivery stays settled."""

@@ -20,15 +20,17 @@ from jmsclient_amqp.links.receiver_link import Phase
 
 
 class ReleasingReceiver(AmqpReceiver):
-    """Made by `AmqpSession.open_receiver`. `outcome` may be one that no broker has: then the consumer is closed when it asks for a
-    message, and hears why, as on the embedded broker."""
+    """A receiver that applies its default outcome to the seen messages when it closes.
+
+    If `outcome` is invalid, the first request for a message closes the consumer with that error, as on the embedded broker.
+    """
 
     def __init__(self, context: AmqpContext, session: LinkSession, spec: ReceiverSpec, sink: Sink, outcome: DefaultOutcome) -> None:
         super().__init__(context, session, replace(spec, pre_settled=False, takes_all=False), sink)
         self._outcome_error = outcome.error
         self._state = state_of_default(outcome, context.product)
         self._seen: list[int] = []
-        """Numbers of the deliveries that the application has had (I/O thread)."""
+        """The numbers of the deliveries that the application has seen. Only the I/O thread uses this."""
 
     def _request(self, count: int, _: Any) -> None:
         if self._outcome_error is None or self.link.phase is not Phase.OPEN:
@@ -39,7 +41,7 @@ class ReleasingReceiver(AmqpReceiver):
             self._sink.closed(self._outcome_error)
 
     def _apply(self, arrivals: list[Arrival], state: DeliveryState) -> None:
-        """Only what nobody has seen is settled now. An accept on arrival comes from read ahead: the application will see it."""
+        """Settle only the unseen messages now. An accept on arrival comes from read ahead, so that message counts as seen."""
         unseen = []
         for arrival in arrivals:
             if not arrival.handed_over and state is not ACCEPT:
@@ -49,7 +51,7 @@ class ReleasingReceiver(AmqpReceiver):
         super()._apply(unseen, state)
 
     def _recycle(self) -> None:
-        if not self._seen:  # else the broker would offer them to this consumer again
+        if not self._seen:  # otherwise the broker would redeliver the seen messages to this consumer
             super()._recycle()
 
     def _detach(self, condition: Condition | None = None) -> None:
@@ -63,5 +65,6 @@ class ReleasingReceiver(AmqpReceiver):
 
     def _release_seen(self) -> None:
         seen, self._seen = self._seen, []
-        if not self._keeps_returned or self._state.code != RELEASED:  # else the end of the link gives them back uncounted
+        # Otherwise the detach requeues the messages without counting a delivery.
+        if not self._keeps_returned or self._state.code != RELEASED:
             self.link.endpoint.settle(seen, self._state)

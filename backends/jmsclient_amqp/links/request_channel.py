@@ -38,9 +38,9 @@ class RequestChannel(ABC, Generic[RequestT, ResponseT]):
 
     Args:
         context: The connection.
-        purpose: What the channel is for. The error names it if the broker allows no more sessions or links.
-        max_open: How many requests may await a response at once, or None for no limit. If the broker closes the channel, this many
-            of the oldest requests fail, and the rest are sent on new links.
+        purpose: A description of the channel, for the error that is raised if the broker allows no more sessions or links.
+        max_open: The maximum number of requests that await a response, or None for no limit. If the broker closes the channel, this
+            many of the oldest requests fail, and the rest are sent on new links.
     """
 
     def __init__(self, context: AmqpContext, purpose: str, *, max_open: int | None) -> None:

@@ -39,12 +39,14 @@ from jmsclient_amqp.links.rabbitmq.link_pair import BLOCKS_PUBLISHERS, BlockedEr
 from jmsclient_amqp.links.termini import sender_source, target_of
 
 MAX_WRITE_BYTES = 1 << 18
-"""Bytes of messages that the engine is given at once. So the first are on their way while the others are still here, and what
-else the connection has to do, reading before all, comes in between."""
+"""The maximum number of message bytes that are passed to the engine at once.
+
+The limit lets the first messages of a large batch go out early, and lets the I/O thread read and do other work in between.
+"""
 MESSAGE_OVERHEAD_BYTES = 200
-"""Bytes of a message beside its body and properties, about."""
+"""The estimated size of a message apart from its body and properties."""
 MAX_PIPELINED_BYTES = 8 << 20
-"""Bytes of messages that may be under way by `begin`: what is encoded is here, in the engine, and in what the socket holds."""
+"""The maximum number of bytes in flight through `begin`, counting this sender's queue, the engine and the socket buffer."""
 MAX_IDLE_LINKS = 128
 """Links per session above which idle senders detach. Each routing key needs a link, and RabbitMQ allows 256 by default."""
 ALARM_INTERVAL = 0.1
@@ -52,7 +54,7 @@ ALARM_INTERVAL = 0.1
 
 
 class AmqpSender(Sender):
-    """Made by `AmqpSession.open_sender`. Thread-safe."""
+    """A thread-safe sender, created by `AmqpSession.open_sender`."""
 
     link: SendingLink
 
@@ -69,11 +71,12 @@ class AmqpSender(Sender):
         self._transaction = session.transaction
         self._closed = False
         self._max_bytes = 0
-        self._attached = False  # this is read by others; it and the rest are written on the I/O thread
+        # Only the I/O thread writes this attribute and the following attributes. Other threads read `_attached`.
+        self._attached = False
         self._queued: deque[SendBatch] = deque()
         self._paused = False
-        self._blocked = False  # by a resource alarm
-        self._evicted = False  # counts as attached, but gets a new link at the next send
+        self._blocked = False  # whether a resource alarm blocks sending
+        self._evicted = False  # the idle link was detached; the next send attaches a new link
         self._sent: deque[SentRun] = deque()
         self._attaching: SignalSafeFuture[None] | None = None
         self._detaching: SignalSafeFuture[None] | None = None
@@ -81,7 +84,7 @@ class AmqpSender(Sender):
     # -- attaching --------------------------------------------------------------------------------------------------
 
     def open(self, deadline: float | None) -> None:
-        """Attach and wait for the peer. Raises what the contract says."""
+        """Attach the link and wait for the broker. Raises the errors of `TransportSession.open_sender`."""
         blocked = None
         if self._context.queues is not None:
             try:
@@ -133,11 +136,14 @@ class AmqpSender(Sender):
 
     @property
     def attaching(self) -> bool:
-        """The broker has yet to say whether it wants the link (I/O thread)."""
+        """Whether the broker has yet to respond to the attach. Read it on the I/O thread."""
         return self._attaching is not None
 
     def on_session_refused(self, condition: Condition | None) -> None:
-        """The broker ended the session rather than attach it, and there is another session: try another name, or give up."""
+        """Retry with the alternative address on the new session, or fail the attach.
+
+        The broker has refused the link by ending the previous session.
+        """
         other_address = self._naming.existing_queue_address(self._destination) if is_type_mismatch(condition) else None
         if other_address is not None and other_address != self._target:
             self._target = other_address
@@ -161,7 +167,7 @@ class AmqpSender(Sender):
     def forward(
         self, ids: Sequence[str], messages: Sequence[bytes], *, room_deadline: float | None, confirm_timeout: float | None
     ) -> list[Receipt]:
-        """Send messages that are encoded already; otherwise as `send`."""
+        """Send messages that are already encoded. Otherwise this behaves like `send`."""
         self._session.check_open()
         batch = SendBatch(list(ids), list(messages), self._clock, size=sum(map(len, messages)))
         return run_blocking(self._send(batch, room_deadline, confirm_timeout))
@@ -173,7 +179,7 @@ class AmqpSender(Sender):
         return (yield from as_steps(self.wait_for, batch, room_deadline, confirm_timeout))
 
     @property
-    def most_ahead(self) -> int:  # type: ignore[override]  # the contract has an attribute; here it changes with the link
+    def most_ahead(self) -> int:  # type: ignore[override]  # the contract declares an attribute, but this value depends on the link
         return MAX_PIPELINED_BYTES if self._attached and self._transaction is None else 0
 
     def begin(self, messages: Sequence[PlainContent]) -> Begun:
@@ -196,12 +202,13 @@ class AmqpSender(Sender):
             text = f"{self._destination.address}: a header has a value that AMQP cannot carry ({error}); nothing was sent"
             raise MessageFormatError(text) from error
         batch = SendBatch(ids, encoded, self._clock, size=size)
-        batch.receipts = messages  # type: ignore[assignment]  # each says its id: it is its own receipt, at no cost
+        batch.receipts = messages  # type: ignore[assignment]  # Each message has its id, so it can serve as its own receipt.
         return batch
 
     def _submit(self, batch: SendBatch) -> None:
         max_bytes = self._max_bytes
-        if max_bytes and (batch.size > max_bytes // 2 or len(batch.messages) == 1):  # the size of a copy can be far off
+        # The size estimate of a copied message can be far off.
+        if max_bytes and (batch.size > max_bytes // 2 or len(batch.messages) == 1):
             largest = max(
                 len(message) if isinstance(message, bytes) else len(message[0]) + len(message[1]) for message in batch.messages
             )
@@ -216,10 +223,11 @@ class AmqpSender(Sender):
 
     @waits
     def wait_for(self, batch: SendBatch, room_deadline: float | None, confirm_timeout: float | None) -> WaitSteps[list[Receipt]]:
-        """Wait until every message of the batch is decided; raises as `send`."""
+        """Wait until every message of the batch has an outcome. Raises the same errors as `send`."""
         try:
             yield from self._wait_for_outcomes(batch, room_deadline, confirm_timeout)
-        except BaseException:  # struck by a signal handler: nobody waits any more, so what is not on its way is not to go later
+        # A signal handler interrupted the wait. The caller has given up, so unsent messages must not be sent later.
+        except BaseException:
             self._loop.post(self._cancel, SignalSafeFuture(self._clock), batch)
             raise
         if batch.error is None and batch.remaining == 0 and not batch.failures:
@@ -238,7 +246,7 @@ class AmqpSender(Sender):
         return message.message_id
 
     def _wait_for_outcomes(self, batch: SendBatch, room_deadline: float | None, confirm_timeout: float | None) -> WaitSteps[None]:
-        """Wait until the batch is decided, or there was no room in time, or no confirmation."""
+        """Wait until the batch is finished, or until the wait for credit or for confirmation times out."""
         clock = self._clock
         wait_started = clock.monotonic()
         while not batch.finished:
@@ -247,10 +255,12 @@ class AmqpSender(Sender):
                 if remaining is not None and remaining <= 0:
                     yield from as_steps(self.cancel_unsent, batch)
                     continue
-                limits = [limit for limit in (remaining, confirm_timeout) if limit is not None]  # it may be written meanwhile
+                # The batch may be written during the wait, and the confirmation timeout then applies.
+                limits = [limit for limit in (remaining, confirm_timeout) if limit is not None]
                 yield WaitForWakeup(batch, min(limits, default=None))
             else:
-                timeout_start = max(batch.written_at, wait_started)  # of one that was begun earlier, those before it had their time
+                # For a pipelined batch, the time spent waiting for earlier batches does not count.
+                timeout_start = max(batch.written_at, wait_started)
                 remaining = None if confirm_timeout is None else timeout_start + confirm_timeout - clock.monotonic()
                 if remaining is not None and remaining <= 0:
                     self._loop.post(self._abandon, batch)
@@ -259,7 +269,7 @@ class AmqpSender(Sender):
 
     @waits
     def cancel_unsent(self, batch: SendBatch) -> WaitSteps[None]:
-        """Keep what the engine does not have yet from being sent; then its figures stand."""
+        """Cancel the messages that have not been passed to the engine. Afterwards, `batch.written` no longer changes."""
         try:
             yield from as_steps(self._loop.call, self._cancel, None, "completing a send", batch)
         except JmsClientError as error:
@@ -282,7 +292,7 @@ class AmqpSender(Sender):
         self._send_queued()
 
     def _send_queued(self) -> None:
-        """Send while there is credit, a portion at a time."""
+        """Send queued messages while there is credit, at most `MAX_WRITE_BYTES` at a time."""
         if self._paused:
             return
         if self._queued and self._in_alarm:
@@ -323,7 +333,7 @@ class AmqpSender(Sender):
         self._loop.call_later(ALARM_INTERVAL, self._resume)
 
     def _pause(self) -> None:
-        """Go on when the socket has taken what the engine has, and what has come since is read."""
+        """Pause until the engine's output has been written to the socket and incoming data has been read."""
         self._paused = True
         self._loop.after_writing(lambda: self._loop.post(self._resume))
 
@@ -336,7 +346,7 @@ class AmqpSender(Sender):
             self._send_queued()
 
     def on_event(self) -> None:
-        """Something has happened to its link."""
+        """Handle an event of the link."""
         link = self.link
         if self._attaching is not None:
             self._check_attach(self._attaching)
@@ -351,10 +361,10 @@ class AmqpSender(Sender):
             self._end(link_lost(self._description, link.condition, ours=link.failed))
 
     def _on_disposition(self, decided: OutcomeRun) -> None:
-        """The broker has said so of these; nearly always the oldest."""
+        """Record the broker's outcome for a range of deliveries, which are nearly always the oldest unsettled deliveries."""
         first, count, outcome = decided
         if self._released_means_unrouted and outcome.code == RELEASED:
-            outcome = ACCEPTED_OUTCOME  # nobody listens, as with any topic
+            outcome = ACCEPTED_OUTCOME  # the topic has no subscribers, which is not an error
         for run in self._sent:
             if run.number >= first + count:
                 break
@@ -377,7 +387,10 @@ class AmqpSender(Sender):
             attaching.set_result(None)
 
     def _cancel(self, future: SignalSafeFuture[None], batch: SendBatch) -> None:
-        """Send no more of this batch, nor of those that were begun behind it, for they were to come after it."""
+        """Cancel the unsent messages of a batch.
+
+        For a pipelined batch, also cancel later pipelined batches to preserve the order.
+        """
         if batch in self._queued:
             position = self._queued.index(batch)
             waiting = list(self._queued)
@@ -391,7 +404,7 @@ class AmqpSender(Sender):
         future.set_result(None)
 
     def _abandon(self, batch: SendBatch, _: Any) -> None:
-        """Nobody waits for its confirmations any more."""
+        """Stop tracking the batch's deliveries, because the caller no longer waits for their confirmation."""
         runs = [run for run in self._sent if run.batch is batch]
         self._sent = deque(run for run in self._sent if run.batch is not batch)
         notify = "rabbitmq" not in self._context.product.name_prefixes  # RabbitMQ ends the session on a sender's disposition
@@ -403,11 +416,11 @@ class AmqpSender(Sender):
             )
 
     def lost(self, error: JmsClientError) -> None:
-        """The session or the connection has ended."""
+        """Handle the end of the session or connection."""
         self._end(error)
 
     def _end(self, error: JmsClientError) -> None:
-        """The link is gone: what was sent is in doubt, what was not never will be."""
+        """Handle the end of the link. Unconfirmed messages are in doubt, and queued messages are never sent."""
         attaching, self._attaching = self._attaching, None
         detaching, self._detaching = self._detaching, None
         self._attached = False
@@ -436,7 +449,7 @@ class AmqpSender(Sender):
         try:
             self._loop.call(self._detach, deadline, f"the detach of {self._description}")
         except ConnectionLostError:
-            pass  # it has ended while we asked
+            pass  # the connection ended during the call
 
     def _detach(self, future: SignalSafeFuture[None], _: Any) -> None:
         if not self._attached or self._evicted:
@@ -447,7 +460,7 @@ class AmqpSender(Sender):
 
 
 class PipelinedBatch(Begun):
-    """What `AmqpSender.begin` handed over."""
+    """A send in progress, returned by `AmqpSender.begin`."""
 
     def __init__(self, sender: AmqpSender, batch: SendBatch) -> None:
         self._sender = sender

@@ -1,4 +1,4 @@
-"""A consumer's position in a RabbitMQ stream. The broker keeps none, so each link passes this on to the next."""
+"""Tracks a consumer's position in a RabbitMQ stream. The broker does not store it, so each link passes it to its successor."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from jmsclient_amqp.primitives import text, timestamp, ulong
 
 
 class StreamPosition:
-    """`start` is the destination's offset, and `opened_at` the wall clock time of the first attach."""
+    """A position in a stream. `start` is the destination's offset, and `opened_at` is the wall clock time of the first attach."""
 
     def __init__(self, start: int | str, opened_at: float) -> None:
         self.start = start
         self.opened_at = opened_at
         self.next = start if isinstance(start, int) else None
-        """The offset after the last one received, if known."""
+        """The offset after the last received message, if known."""
         self.last: tuple[int, bytes] | None = None
         """The offset and bytes of the last message. A new link reads it again to verify that the stream is still the same."""
         self.unfinished: dict[int, Arrival] = {}

@@ -13,10 +13,12 @@ from jmsclient_amqp.engine.receiving import ReceivingLink
 
 
 class SubscriptionRemoval:
-    """Deletes a durable subscription: finds it by a link of its name without a source, and closes that (I/O thread).
+    """Deletes a durable subscription by attaching a link with its name and no source, and then closing that link.
 
-    One of no client id belongs to no container, so the broker is told what to look for by what the link desires. If somebody else
-    consumes from it the broker keeps it and does not say so: so it is looked for once more."""
+    A subscription without a client id belongs to no container, so the link identifies it through the desired capabilities `shared`
+    and `global`. If another client consumes from such a subscription, the broker silently keeps it. A second attach therefore
+    checks that it was deleted.
+    """
 
     def __init__(self, context: AmqpContext, session: LinkSession, name: str, future: SignalSafeFuture[None]) -> None:
         self._context = context
@@ -29,14 +31,14 @@ class SubscriptionRemoval:
         self._link: ReceivingLink | None = None
 
     def begin(self) -> None:
-        """Look for the subscription on the broker; what is found is deleted."""
+        """Attach the link that looks up the subscription."""
         name = global_link_name(self._name) if self._is_global else self._name
         desired = ("shared", "global") if self._is_global else ()
         self._link = self._session.handle.receiver(name, None, Target(name), desired=desired)
         self._link.owner = self
 
     def on_event(self) -> None:
-        """Something has happened to its link."""
+        """Handle an event of the link."""
         link = self._link
         if link is None:
             return
@@ -48,7 +50,7 @@ class SubscriptionRemoval:
             link.close()
 
     def _on_detached(self, condition: Condition | None) -> None:
-        """The link is: it was refused, or closed by us."""
+        """Handle the end of the link, which either the broker refused or this object closed."""
         if self._is_verifying:
             in_use = f"subscription {self._name!r}: a consumer is open on it"
             self._end(IllegalStateError(in_use) if self._found else None)
@@ -68,7 +70,7 @@ class SubscriptionRemoval:
         return link_refused(f"to delete the subscription {self._name!r}", condition)
 
     def lost(self, error: JmsClientError) -> None:
-        """The session or the connection has ended."""
+        """Handle the end of the session or connection."""
         self._end(error)
 
     def _end(self, error: JmsClientError | None) -> None:

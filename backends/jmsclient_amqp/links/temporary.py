@@ -22,7 +22,7 @@ _DELETE_ON_CLOSE: Final = encode_map([symbol("lifetime-policy"), described(0x2B,
 
 
 class TemporaryNode:
-    """One temporary destination."""
+    """The dynamic node of a temporary destination, and the link that keeps it alive."""
 
     def __init__(
         self, context: AmqpContext, session: LinkSession, kind: Literal["queue", "topic"], future: SignalSafeFuture[Destination]
@@ -41,7 +41,7 @@ class TemporaryNode:
         self._link.owner = self
 
     def on_event(self) -> None:
-        """New bytes have been processed."""
+        """Handle an event of the link."""
         link = self._link
         if link.remote_closed:
             self._end(link_refused(f"to create a temporary {self._kind}", link.condition))
@@ -54,12 +54,12 @@ class TemporaryNode:
             create_future.set_result(destination)
 
     def delete(self, future: SignalSafeFuture[None]) -> None:
-        """Close the link, and with it the destination."""
+        """Close the link, which deletes the destination."""
         self._delete_futures.append(self._context.track(future))
         self._link.close()
 
     def lost(self, error: JmsClientError) -> None:
-        """The session or the connection has ended, and the destination with it."""
+        """Handle the end of the session or connection, which also deletes the destination."""
         self._end(error)
 
     def _end(self, error: JmsClientError) -> None:

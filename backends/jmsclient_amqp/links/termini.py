@@ -30,9 +30,16 @@ def source_of(
     durable_queue: bool = False,
     offset: bytes | None = None,
 ) -> Source:
-    """The source that a receiver attaches to. `modified`: the broker knows that outcome. `global_share`: a shared subscription of
-    no client id. `durable_queue`: the queue is to outlive the broker's restart, which this broker wants said. `offset`: the
-    encoded start position in a stream."""
+    """Return the source terminus for a receiver.
+
+    Args:
+        spec: The destination and options of the receiver.
+        address: The node's address on the broker.
+        modified: Whether the broker supports the `modified` outcome.
+        global_share: Whether a shared subscription has no client id.
+        durable_queue: Whether the terminus must be durable for the queue to survive a broker restart.
+        offset: The encoded start position in a stream.
+    """
     durable = spec.kind in ("durable", "shared_durable")
     capabilities: list[str] = [terminus_capability(spec.destination)]
     if spec.kind in ("shared", "shared_durable"):
@@ -62,12 +69,12 @@ def _filters(spec: ReceiverSpec, offset: bytes | None) -> bytes | None:
 
 
 def requested_filters(spec: ReceiverSpec) -> frozenset[str]:
-    """The names that the broker has to echo."""
+    """Return the names of the filters that the broker must echo in its attach."""
     return frozenset(name for name, wanted in ((SELECTOR, spec.selector), (NO_LOCAL, spec.no_local)) if wanted)
 
 
 def target_of(destination: Destination, address: str, *, durable_queue: bool = False) -> Target:
-    """The target that a sender attaches to; the arguments are those of `source_of`."""
+    """Return the target terminus for a sender. `durable_queue` has the same meaning as in `source_of`."""
     kind = terminus_capability(destination)
     return Target(
         address,
@@ -77,5 +84,5 @@ def target_of(destination: Destination, address: str, *, durable_queue: bool = F
 
 
 def sender_source(name: str) -> Source:
-    """Our end of a link that we send on."""
+    """Return the local source terminus of a sending link."""
     return Source(name, outcomes=OUTCOMES)

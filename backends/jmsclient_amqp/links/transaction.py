@@ -24,7 +24,7 @@ _DECLARE: Final = b"\x00\x53\x77" + described(0x31, encode_list([]))
 
 
 class AmqpTransaction:
-    """The transactions of one transacted session, one after the other, for all its life."""
+    """Runs the consecutive transactions of one transacted session."""
 
     link: SendingLink | None = None
 
@@ -32,29 +32,31 @@ class AmqpTransaction:
         self._context = context
         self._session = session
         self._id: bytes | None = None
-        self._declaring: int | None = None  # the number of the declare that is under way
-        self._discharging: dict[int, SignalSafeFuture[None] | None] = {}  # what is under way, by number
-        self._declared_callbacks: list[Callable[[], None]] = []  # what needs the id
-        self._end_callbacks: list[Callable[[DeliveryState | None], None]] = []  # what joins only when the discharge is sent
+        self._declaring: int | None = None  # the delivery number of the declare in progress
+        self._discharging: dict[int, SignalSafeFuture[None] | None] = {}  # The discharges in progress, by delivery number.
+        self._declared_callbacks: list[Callable[[], None]] = []  # the operations that wait for the transaction id
+        self._end_callbacks: list[Callable[[DeliveryState | None], None]] = []  # Called just before the discharge is sent.
         self._begin_future: SignalSafeFuture[None] | None = None
         self._pending_discharge: tuple[SignalSafeFuture[None] | None, bool] | None = None  # a discharge that waits for credit
         self.abort_error: JmsClientError | None = None
-        """Why what was done so far is undone already."""
+        """The error with which the current transaction was aborted, if any. Its work has already been rolled back."""
         self.rollback_error: JmsClientError | None = None
-        """Why what was done so far must not be committed: a send whose fate is not known belongs to it, or a message that the
-        broker has back."""
+        """The reason why the current transaction must not be committed, if any.
+
+        Either the outcome of one of its sends is unknown, or the broker has already requeued one of its messages.
+        """
         self.used = False
-        """Something was sent or accepted in the transaction."""
+        """Whether a message was sent or accepted in the current transaction."""
 
     @property
     def open(self) -> bool:
-        """Whether something was done in the transaction, or waits for its id or its end."""
+        """Whether the transaction has any work, including work that waits for its id or for its discharge."""
         return self.used or bool(self._declared_callbacks or self._end_callbacks)
 
-    # -- what carries it --------------------------------------------------------------------------------------------
+    # -- transactional work -----------------------------------------------------------------------------------------
 
     def when_declared(self, callback: Callable[[], None]) -> None:
-        """Call `callback` now, or as soon as the transaction has its id; in the order of the calls."""
+        """Call `callback` now, or as soon as the transaction has its id. Callbacks run in the order in which they were added."""
         if self._id is not None:
             callback()
         else:
@@ -63,22 +65,24 @@ class AmqpTransaction:
 
     @property
     def accept(self) -> DeliveryState:
-        """The state that accepts a delivery within the transaction; only while that has an id."""
+        """The delivery state that accepts a message in the transaction. The transaction must have its id."""
         assert self._id is not None
         self.used = True
         return transactional(self._id, ACCEPT)
 
     @property
     def transfer_state(self) -> DeliveryState | None:
-        """The state that a message carries which is sent within the transaction; None while that has no id."""
+        """The delivery state for a message that is sent in the transaction, or None until the transaction has its id."""
         if self._id is None:
             return None
         self.used = True
         return transactional(self._id)
 
     def before_discharge(self, callback: Callable[[DeliveryState | None], None]) -> None:
-        """Call this once, right before the discharge is sent: with the state that accepts within the transaction where it is a
-        commit, with None where all is undone."""
+        """Call `callback` once, just before the discharge is sent.
+
+        The argument is the transactional accept state for a commit, and None for a rollback.
+        """
         self._end_callbacks.append(callback)
 
     def _run_end_callbacks(self, *, rolled_back: bool) -> None:
@@ -89,7 +93,7 @@ class AmqpTransaction:
     # -- declaring --------------------------------------------------------------------------------------------------
 
     def begin(self, future: SignalSafeFuture[None]) -> None:
-        """Attach and declare; the answer is given when there is an id."""
+        """Attach the coordinator link and declare a transaction. The future completes when the transaction has its id."""
         self._begin_future = future
         self._attach()
 
@@ -101,7 +105,7 @@ class AmqpTransaction:
             self._declaring = None
 
     def on_event(self) -> None:
-        """New bytes have been processed."""
+        """Handle an event of the coordinator link."""
         link = self.link
         if link is None:
             return
@@ -147,12 +151,11 @@ class AmqpTransaction:
     # -- discharging ------------------------------------------------------------------------------------------------
 
     def discharge(self, future: SignalSafeFuture[None] | None, *, fail: bool) -> None:
-        """End the transaction and begin the next. The answer is given when the broker has said what became of the one that
-        ended."""
+        """Commit or roll back the transaction, and declare the next. The future completes when the broker reports the outcome."""
         failed, self.abort_error = self.abort_error, None
         if failed is not None:
             self._run_end_callbacks(rolled_back=True)
-            self._attach()  # what was done is undone already; the next begins
+            self._attach()  # the transaction is already rolled back, so only start the next
             if future is not None:
                 self._context.untrack(future)
                 if fail:
@@ -199,7 +202,7 @@ class AmqpTransaction:
             future.fail(TransactionInDoubtError("the broker did not report whether it committed"))
 
     def abandon(self, future: SignalSafeFuture[None]) -> None:
-        """Nobody waits for this commit any more. The next transaction is to have nothing to do with it: a link of its own."""
+        """Stop waiting for a discharge that timed out. The next transaction gets a new link, so that it is not affected."""
         for number, pending in self._discharging.items():
             if pending is future:
                 self._context.untrack(future)
@@ -211,11 +214,18 @@ class AmqpTransaction:
             self._discharging.clear()
 
     def lost(self, error: JmsClientError) -> None:
-        """What has gone out is in doubt; what has not never will go out, which the connection's end tells whoever waits."""
+        """Handle the end of the session or connection.
+
+        A discharge that was already sent is in doubt. An unsent discharge is dropped, and the end of the connection fails its
+        future.
+        """
         self._on_coordinator_lost(error)
 
     def _on_coordinator_lost(self, error: JmsClientError) -> None:
-        """The coordinator is gone, the connection is not: what was done is undone; a commit that has gone out is in doubt."""
+        """Handle the loss of the coordinator link.
+
+        The current work is rolled back, and a commit that was already sent is in doubt.
+        """
         if self.used:
             self.abort_error = error
         self._id, self._declaring, self._pending_discharge, self.used = None, None, None, False

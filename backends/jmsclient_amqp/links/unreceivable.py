@@ -32,7 +32,7 @@ class _Delivery(NamedTuple):
 
 
 class UnreceivableDeliveries:
-    """The unreceivable deliveries of one link. Use it on the I/O thread; `schedule` runs a call there."""
+    """The unreceivable deliveries of one link. Use it on the I/O thread. `schedule` posts a call to that thread."""
 
     def __init__(
         self, context: AmqpContext, link: ReceivingLink, spec: ReceiverSpec, address: str, schedule: Callable[..., None]
@@ -70,7 +70,7 @@ class UnreceivableDeliveries:
         self._left_on_queue = [number for number in self._left_on_queue if number not in numbers]
 
     def clear(self) -> None:
-        """Forget the deliveries, because the broker has them back."""
+        """Forget the deliveries, because the broker has requeued them."""
         self._pending.clear()
         self._left_on_queue.clear()
         self._context.unreceivable.pop(self, None)
@@ -92,7 +92,7 @@ class UnreceivableDeliveries:
         """Find the dead letter queue. This has its own thread because it waits for the I/O thread."""
         queue = None
         try:
-            with suppress(JmsClientError):  # the user may lack the right to ask
+            with suppress(JmsClientError):  # the user may lack the permission for the query
                 queue = self._context.dead_letter_queue(self._spec, self._address)
         finally:
             self._schedule(self._reject_or_keep, queue)

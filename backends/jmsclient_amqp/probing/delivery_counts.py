@@ -12,26 +12,27 @@ from jmsclient_amqp.probing.observation import EarlierResults, Observation, Obse
 
 
 class _OutcomeRefusal(NamedTuple):
-    """The broker ended the link rather than take an outcome."""
+    """The broker closed the link because it does not support an outcome."""
 
     reason: str
 
 
 def _receive_and_settle(harness: ProbeHarness, outcome: Outcome) -> tuple[Header, _OutcomeRefusal | None]:
-    """Take the message, settle it so, and tell how it came."""
+    """Receive the message and settle it with `outcome`. Return its header, and the broker's refusal if there was any."""
     with harness.open_receiver() as receiver:
         (message,) = receiver.take(1)
         refused: _OutcomeRefusal | None = None
         try:
             receiver.settle([message], outcome)
-            receiver.take(1, SHORT_WAIT / 2, credit=0)  # a broker that does not know the outcome ends the link, a moment later
+            # A broker that does not support the outcome closes the link shortly afterwards.
+            receiver.take(1, SHORT_WAIT / 2, credit=0)
         except ConnectionLostError as error:
             refused = _OutcomeRefusal(summarize_error(error))
     return header_of(message), refused
 
 
 def probe_delivery_counts(harness: ProbeHarness, earlier: EarlierResults) -> Observations:
-    """IF-11, RA-14: what a message tells of its failures, and of having been given back unseen."""
+    """Measure how the header changes after failed deliveries and after the release of an unseen message (IF-11, RA-14)."""
     harness.send()
     first, refused = _receive_and_settle(harness, RETRY)
     failing = RETRY if refused is None else RELEASE
@@ -58,14 +59,14 @@ def probe_delivery_counts(harness: ProbeHarness, earlier: EarlierResults) -> Obs
 
 
 def _redelivery_state(header: Header, earlier: EarlierResults) -> object:
-    """What it tells of earlier deliveries, in the way that this broker has."""
+    """Return the header fields with which this broker reports earlier deliveries."""
     if earlier.get("delivery_count") == "exact":
         return header.delivery_count or 0
     return header.delivery_count or 0, header.first_acquirer
 
 
 def probe_connection_loss(harness: ProbeHarness, earlier: EarlierResults) -> Observations:
-    """IF-11: what a broken link makes of the count of what was on it."""
+    """Measure whether a lost connection raises the delivery count of its unsettled messages (IF-11)."""
     raised = []
     for _ in range(3):
         harness.send()

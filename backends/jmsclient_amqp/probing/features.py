@@ -13,12 +13,12 @@ _REFUSAL_ERRORS: Final = (ConfigurationError, ConnectionLostError, UnsupportedFe
 
 
 def probe_browsing(harness: ProbeHarness, earlier: EarlierResults) -> Observations:
-    """Whether looking leaves messages where they are."""
+    """Measure whether browsing leaves messages on the queue."""
     sent = harness.send(2)
     try:
         with harness.open_receiver(kind="browse") as receiver:
             shown = receiver.take(2, LONG_WAIT)
-            receiver.settle(shown, ACCEPT)  # where that is still to be done, it removes what was to be looked at only
+            receiver.settle(shown, ACCEPT)  # this removes the messages if the broker treats the browser as a consumer
     except _REFUSAL_ERRORS as error:
         return {"browse": Observation(False, f"refused: {summarize_error(error)}")}
     with harness.open_receiver() as receiver:
@@ -29,7 +29,7 @@ def probe_browsing(harness: ProbeHarness, earlier: EarlierResults) -> Observatio
 
 
 def probe_selectors(harness: ProbeHarness, earlier: EarlierResults) -> Observations:
-    """Whether a selector chooses, and not only says that it does."""
+    """Measure whether the broker actually applies a selector."""
     harness.send(2, properties=lambda number: {"colour": "red" if number else "blue"})
     try:
         with harness.open_receiver(selector="colour = 'red'") as receiver:
@@ -41,7 +41,7 @@ def probe_selectors(harness: ProbeHarness, earlier: EarlierResults) -> Observati
 
 
 def probe_timing(harness: ProbeHarness, earlier: EarlierResults) -> Observations:
-    """Whether a message can come later, and what the time to live says of one that has waited."""
+    """Measure whether the time to live counts down while a message waits, and whether delayed delivery works."""
     now = harness.clock.wall()
     harness.send(timestamp=now, expiration=now + 60.0)
     harness.clock.wakeup().wait(SHORT_WAIT * 1.2)
@@ -73,7 +73,7 @@ def probe_timing(harness: ProbeHarness, earlier: EarlierResults) -> Observations
 
 
 def probe_transactions(harness: ProbeHarness, earlier: EarlierResults) -> Observations:
-    """Whether sends and accepts are undone by a rollback, and done by a commit."""
+    """Measure whether a rollback undoes sends and accepts, and whether a commit applies them."""
     try:
         session = harness.transport.open_session(transacted=True, deadline=harness.deadline())
         harness.send(session=session)
@@ -89,7 +89,7 @@ def probe_transactions(harness: ProbeHarness, earlier: EarlierResults) -> Observ
             receiver.settle(arrivals, ACCEPT)
             receiver.session.rollback(redelivery_delay=0.0, deadline=harness.deadline())
     except JmsClientError as error:
-        harness.reconnect()  # some end the connection rather than say no
+        harness.reconnect()  # some brokers refuse transactions by closing the connection
         return {"transactions": Observation(False, f"refused: {summarize_error(error)}")}
     works = not early and [arrival.content.body() for arrival in arrivals] == committed == consume_bodies(harness, 1)
     return {"transactions": Observation(works, "rollback and commit worked" if works else "a rollback or a commit had no effect")}

@@ -10,11 +10,11 @@ from jmsclient_amqp.probing.harness import LONG_WAIT, SHORT_WAIT, ProbeHarness
 from jmsclient_amqp.probing.observation import EarlierResults, Observation, Observations, consume_bodies, summarize_error
 
 _CREDIT_STEP: Final = 100
-"""Messages that are on their way for long enough to ask for more meanwhile."""
+"""The credit per request. It is large enough that messages are still in transit when the second request is sent."""
 
 
 def probe_order(harness: ProbeHarness, earlier: EarlierResults) -> Observations:
-    """Whether messages come as they were sent: of one kind, and of both mixed."""
+    """Measure whether messages arrive in the order sent, both with uniform and with mixed persistence."""
     persistent_in_order: list[bool] = []
     mixed_in_order: list[bool] = []
     for _ in range(3):
@@ -27,7 +27,7 @@ def probe_order(harness: ProbeHarness, earlier: EarlierResults) -> Observations:
 
 
 def probe_drain(harness: ProbeHarness, earlier: EarlierResults) -> Observations:
-    """IF-18: whether credit can be taken back, and all that is there has come by then."""
+    """Measure whether the broker responds to a drain, and delivers all available messages first (IF-18)."""
     missed = 0
     for number in range(10):
         count = number % 4
@@ -47,14 +47,12 @@ def probe_drain(harness: ProbeHarness, earlier: EarlierResults) -> Observations:
 
 
 def probe_credit(harness: ProbeHarness, earlier: EarlierResults) -> Observations:
-    """IF-17: whether demand that comes while messages are on their way is added to what is left of the last."""
+    """Measure whether the broker exceeds credit that is granted while messages are in transit (IF-17)."""
     max_received = 0
     for _ in range(5):
         harness.send(_CREDIT_STEP * 4 - harness.expected_depth)
         with harness.open_receiver() as receiver:
-            receiver.extra_credit = (
-                _CREDIT_STEP  # asked for from the thread that reads, while the rest of the first part is on its way
-            )
+            receiver.extra_credit = _CREDIT_STEP  # the I/O thread grants this while the first messages are still in transit
             arrivals = receiver.take(_CREDIT_STEP * 2, SHORT_WAIT / 2, credit=_CREDIT_STEP)
             arrivals += receiver.take(_CREDIT_STEP * 2, SHORT_WAIT / 4, credit=0)
             max_received = max(max_received, len(arrivals))
@@ -64,7 +62,7 @@ def probe_credit(harness: ProbeHarness, earlier: EarlierResults) -> Observations
 
 
 def probe_release(harness: ProbeHarness, earlier: EarlierResults) -> Observations:
-    """Whether others get what a consumer gave back that wants no more."""
+    """Measure whether other consumers receive a message that a consumer without credit has released."""
     harness.send()
     with harness.open_receiver() as first:
         arrivals = first.take(1)
@@ -80,7 +78,7 @@ def probe_release(harness: ProbeHarness, earlier: EarlierResults) -> Observation
 
 
 def probe_priorities(harness: ProbeHarness, earlier: EarlierResults) -> Observations:
-    """Whether what is urgent overtakes what waits, on more than two levels."""
+    """Measure whether the broker delivers in priority order, with more than two levels."""
     levels = (1, 5, 9)
     sent = [harness.send(priority=priority)[0] for priority in levels]
     received = [levels[sent.index(body)] for body in consume_bodies(harness, len(levels))]

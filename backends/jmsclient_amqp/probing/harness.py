@@ -26,11 +26,11 @@ from jmsclient_amqp.codec.sections import scan
 from jmsclient_amqp.products.profiles import ProductProfile
 
 REQUEST_TIMEOUT: Final = 10.0
-"""Seconds in which whatever is asked must be answered."""
+"""The maximum time in seconds to wait for a response."""
 SHORT_WAIT: Final = 1.0
-"""Seconds after which something that is not expected counts as not coming."""
+"""Seconds to wait before concluding that an unexpected message does not arrive."""
 LONG_WAIT: Final = 4.0
-"""Seconds that a story waits for what should come: a busy broker may take its time."""
+"""Seconds to wait for an expected message. This allows for a busy broker."""
 MARKER_PROPERTY: Final = "jmsclient_probe"
 ALL_CAPABILITIES: Final = Capabilities(
     take_on_arrival=True,
@@ -50,7 +50,7 @@ Connect = Callable[..., Any]
 
 
 def without_quirks(product: ProductProfile) -> ProductProfile:
-    """The row as if nothing were known of how the broker treats messages."""
+    """Return a copy of the product profile without its known delivery quirks."""
     return replace(
         product,
         modified=True,
@@ -64,24 +64,27 @@ def without_quirks(product: ProductProfile) -> ProductProfile:
 
 
 def header_of(arrival: Arrival) -> Header:
-    """The header of a message as the broker wrote it."""
+    """Return a message's header section as the broker sent it."""
     raw = arrival.content.encoded() or b""
     return HeaderCache().header_at(raw, scan(raw).header)
 
 
 class ForeignMessageError(Exception):
-    """The queue has messages of others. No JmsClientError, for no story may take it for an answer of the broker."""
+    """The queue has a message from another application.
+
+    This is not a JmsClientError, so that scenarios cannot mistake it for a response from the broker.
+    """
 
 
 class _ProbeListener:
-    """A listener: a link that is lost is noticed by whoever uses it."""
+    """A transport listener that ignores a lost connection. The next call on the connection reports the loss."""
 
     def lost(self, error: Exception) -> None:
-        """Nobody reconnects."""
+        """Do nothing, because the probe does not reconnect automatically."""
 
 
 class ProbeReceiver:
-    """One receiver of a story, in a session of its own."""
+    """A receiver for a probe scenario, with its own session."""
 
     def __init__(self, harness: ProbeHarness, transport: Transport, spec: ReceiverSpec, *, transacted: bool = False) -> None:
         self._harness = harness
@@ -93,8 +96,7 @@ class ProbeReceiver:
         self._taken = 0
         self.error: Exception | None = None
         self.extra_credit = 0
-        """How many more messages are asked for as soon as the first come, by the thread that reads: the others are on their way
-        then."""
+        """The credit that the I/O thread grants as soon as the first messages arrive, while the rest are still in transit."""
         self.session = transport.open_session(transacted=transacted, deadline=harness.deadline())
         try:
             self.receiver = self.session.open_receiver(spec, self, harness.deadline())
@@ -114,11 +116,20 @@ class ProbeReceiver:
         self._wakeup.wake()
 
     def recall(self) -> None:
-        """Nothing is given back here: a story settles what it has received in a moment."""
+        """Do nothing, because a scenario settles its messages promptly."""
 
     def take(self, count: int, timeout: float = REQUEST_TIMEOUT, *, credit: int | None = None) -> list[Arrival]:
-        """Up to `count` messages, of which `credit` (None: all) are asked for now; fewer where no more come `timeout` so many seconds.
-        Raises StrangersError, and why the link broke."""
+        """Return up to `count` messages, or fewer if the timeout expires.
+
+        Args:
+            count: The number of messages to wait for.
+            timeout: The maximum wait in seconds.
+            credit: The credit to grant first. Default: `count`.
+
+        Raises:
+            ForeignMessageError: A message belongs to another application.
+            JmsClientError: The link was closed and no message arrived.
+        """
         if credit != 0:
             self.receiver.request(credit or count)
         deadline = self._clock.deadline(timeout)
@@ -139,12 +150,12 @@ class ProbeReceiver:
         return arrivals
 
     def drain(self, timeout: float) -> list[Arrival]:
-        """Everything that comes until the broker has answered a drain."""
+        """Drain the link, and return all messages that arrived before the broker's response."""
         self.receiver.drain(self._clock.deadline(timeout))
         return self.take(len(self._received) - self._taken, 0.0, credit=0)
 
     def settle(self, arrivals: list[Arrival], outcome: Outcome) -> None:
-        """Settle these, and wait until the broker has worked that off."""
+        """Settle the messages, and wait until the broker has processed the settlement."""
         for arrival in arrivals:
             arrival.handed_over = True
         self.receiver.settle(arrivals, outcome)
@@ -157,27 +168,27 @@ class ProbeReceiver:
 
 
 class ProbeHarness:
-    """See the module."""
+    """The connection, the queue and the helper methods that all scenarios of one probe share."""
 
     def __init__(self, connect: Connect, endpoint: Endpoint) -> None:
         self.clock: Clock = endpoint.clock
         self.token = secrets.token_hex(8)
         self.queue: Destination = Queue(f"jmsclient.probe.{self.token}")
         self.expected_depth = 0
-        """How many messages of ours should be on our queue; anything but 0 where that is not certain."""
+        """The expected number of probe messages on the queue. It is nonzero if the number is unknown."""
         self.auto_created = False
-        """The queue is there because we sent to it."""
+        """Whether the broker created the queue automatically on the first send."""
         self.temporary = False
-        """The queue goes with our connection."""
+        """Whether the queue is temporary, and is therefore deleted when the connection closes."""
         self.dead_letter_queue: Queue | None = None
-        """Where what was rejected goes, as far as that is known."""
+        """The queue that receives rejected messages, if known."""
         self.owns_dead_letter_queue = False
-        """Nobody else's messages are where ours go when they are rejected."""
+        """Whether the dead letter queue holds only the probe's messages."""
         self.administration: Administration | None = None
-        """The administration that made our queue, and can delete it; None where there is none."""
+        """The administration that created the queue and can delete it, if any."""
         self.leftovers: list[str] = []
         self.product: ProductProfile
-        """What the library goes by with this broker: this, and the capabilities."""
+        """The product profile that the library assumes for this broker. `capabilities` holds the assumed capabilities."""
         self.capabilities: Capabilities
         self._connect = connect
         self._endpoint = endpoint
@@ -185,7 +196,7 @@ class ProbeHarness:
         self.transport = self.connect()
 
     def assumed(self, name: str) -> Value:
-        """What the library takes for granted, of one finding."""
+        """Return the value that the library assumes for the finding with this name."""
         source = self.capabilities if hasattr(self.capabilities, name) else self.product
         value: Value = getattr(source, name, True)
         return value
@@ -194,7 +205,7 @@ class ProbeHarness:
         return self.clock.deadline(REQUEST_TIMEOUT)
 
     def connect(self, client_id: str | None = None) -> Any:
-        """Another connection, which takes nothing for granted."""
+        """Open a new connection that assumes all capabilities and no quirks."""
         transport = self._connect(replace(self._endpoint, client_id=client_id), _ProbeListener(), deadline=self.deadline())
         context = transport.context
         self.product, self.capabilities = context.product, context.capabilities
@@ -203,34 +214,37 @@ class ProbeHarness:
         return transport
 
     def reconnect(self) -> None:
-        """After something broke: the connection may be of no use any more."""
+        """Replace the connection after a failure, and remove leftover probe messages."""
         with suppress(JmsClientError):
             self.transport.close(self.deadline())
         self.transport = self.connect()
         if self.administration is not None:
             self.administration = self.open_administration()
-        if self.temporary:  # it went with its connection
+        if self.temporary:  # the temporary queue was deleted with the old connection
             self.use_temporary_queue()
         self.expected_depth = -1
         self.purge()
 
     def open_administration(self) -> Administration:
-        """The administration of the broker. Raises UnsupportedFeatureError where none is known."""
+        """Return the broker's administration. Raises UnsupportedFeatureError if the product has none."""
         return administration_of(self.transport.context, self.transport.open_session)
 
     def use_temporary_queue(self) -> None:
-        """Have a queue that lives as long as our connection, and that others may not be able to take from."""
+        """Switch to a new temporary queue. Other connections may not be able to consume from it."""
         self.queue = self.transport.create_temporary("queue", self.deadline())
         self.temporary = True
 
     # -- messages ---------------------------------------------------------------------------------------------------
 
     def spec(self, **spec: Any) -> ReceiverSpec:
-        """What a receiver on our queue is to be, or on another destination that is named."""
+        """Return a receiver specification. The destination defaults to the probe's queue."""
         return ReceiverSpec(**{"destination": self.queue, **spec})
 
     def send(self, count: int = 1, *, session: Any = None, to: Destination | None = None, **fields: Any) -> list[str]:
-        """So many messages in one go; `fields` are those of PlainContent, or calls that make one from the number. Their bodies."""
+        """Send `count` messages in one batch, and return their bodies.
+
+        Each of the `fields` is an argument of `PlainContent`, or a function that computes it from the message's index.
+        """
         send_session = session or self.transport.open_session(transacted=False, deadline=self.deadline())
         destination = to or self.queue
         contents = []
@@ -252,17 +266,16 @@ class ProbeHarness:
 
     @contextmanager
     def open_receiver(self, transport: Any = None, *, transacted: bool = False, **spec: Any) -> Iterator[ProbeReceiver]:
-        """A receiver on our queue, unless `spec` names another destination."""
+        """Open a receiver for the `with` block. The destination defaults to the probe's queue."""
         receiver = ProbeReceiver(self, transport or self.transport, self.spec(**spec), transacted=transacted)
         try:
             yield receiver
         finally:
-            with suppress(JmsClientError):  # the broker has ended it already
+            with suppress(JmsClientError):  # the broker may already have ended the session
                 receiver.close()
 
     def purge(self) -> None:
-        """Take what is left of ours, so that nothing of one measurement is met by the next. Where none should be, none is looked
-        for."""
+        """Consume leftover probe messages so that they do not affect the next scenario. Do nothing if none are expected."""
         if self.expected_depth:
             with self.open_receiver() as receiver:
                 while arrivals := receiver.take(100, SHORT_WAIT / 2):

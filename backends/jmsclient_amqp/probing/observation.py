@@ -11,7 +11,7 @@ from jmsclient_amqp.probing.harness import ProbeHarness
 
 
 class Observation(NamedTuple):
-    """An answer, and what happened in a few words."""
+    """A measured value, with a short description of what happened."""
 
     value: Value
     text: str
@@ -22,12 +22,12 @@ EarlierResults = Mapping[str, Value]
 
 
 def summarize_error(error: Exception) -> str:
-    """The first line, and not all of that."""
+    """Return the first line of an error message, truncated to 160 characters."""
     return str(error).partition("\n")[0][:160]
 
 
 def consume_bodies(harness: ProbeHarness, count: int) -> list[str]:
-    """Take so many messages from our queue; their bodies, in the order in which they came."""
+    """Consume `count` messages from the probe's queue, and return their bodies in order of arrival."""
     with harness.open_receiver() as receiver:
         arrivals = receiver.take(count)
         receiver.settle(arrivals, ACCEPT)

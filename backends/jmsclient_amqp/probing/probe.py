@@ -1,7 +1,4 @@
-"""The whole measurement of a broker: a queue for it, every story, and cleaning up; then the report.
-
-Source: `jmsclient probe`.
-"""
+"""Implements `jmsclient probe` for AMQP: prepares a queue, runs every scenario, cleans up and builds the report."""
 
 from __future__ import annotations
 
@@ -18,12 +15,12 @@ from jmsclient_amqp.probing.scenarios import SCENARIOS, Scenario
 from jmsclient_amqp.products.measured import build_document
 
 _DRAIN_TIMEOUT: Final = "2"
-"""Seconds: here nobody needs to be patient with a broker that does not answer a drain."""
+"""The drain timeout in seconds. It is short so that a broker that ignores drains does not delay the probe."""
 _REDELIVERY_LIMIT: Final = 3
 
 
 def probe(connect: Connect, endpoint: Endpoint, request: ProbeRequest) -> ProbeReport:
-    """Raises as connecting does, and ConfigurationError where there is no queue to measure with."""
+    """Measure a broker. Raises the errors of `connect`, and ConfigurationError if no usable queue is available."""
     probe_endpoint = Endpoint(**{**_fields(endpoint), "parameters": {**endpoint.parameters, "drain_timeout": _DRAIN_TIMEOUT}})
     harness = ProbeHarness(connect, probe_endpoint)
     try:
@@ -65,11 +62,15 @@ def _fields(endpoint: Endpoint) -> dict[str, Any]:
     return {name: getattr(endpoint, name) for name in endpoint.__dataclass_fields__}
 
 
-# -- a queue ------------------------------------------------------------------------------------------------------------
+# -- the probe's queue ------------------------------------------------------------------------------------------
 
 
 def _prepare_queue(harness: ProbeHarness, request: ProbeRequest) -> None:
-    """Have a queue to measure with: the one that was named, one that administration makes, or one that is made by using it."""
+    """Choose the probe's queue.
+
+    The order of preference is: the queue that the user named, a queue created through administration, a queue that the broker
+    creates on first use, and a temporary queue.
+    """
     if request.error_queue is not None:
         harness.dead_letter_queue, harness.owns_dead_letter_queue = Queue(request.error_queue), False
     if request.queue is not None:
@@ -116,19 +117,19 @@ def _clean_up(harness: ProbeHarness) -> None:
         return
     for queue in (harness.queue, harness.dead_letter_queue):
         try:
-            harness.administration.delete_destination(queue)  # type: ignore[arg-type]  # both were made
+            harness.administration.delete_destination(queue)  # type: ignore[arg-type]  # both queues exist
         except JmsClientError as error:
             harness.leftovers.append(f"{queue}: {error}")
 
 
-# -- what was found -----------------------------------------------------------------------------------------------------
+# -- results ----------------------------------------------------------------------------------------------------
 
 
 def _run_scenario(harness: ProbeHarness, scenario: Scenario, earlier: dict[str, Value]) -> Observations:
     try:
         observations = scenario.run(harness, earlier)
         harness.purge()
-    except (JmsClientError, ValueError) as error:  # a message that should have come did not
+    except (JmsClientError, ValueError) as error:  # a ValueError means that an expected message did not arrive
         harness.reconnect()
         return dict.fromkeys(scenario.questions, Observation(None, f"not measured: {error or type(error).__name__}"))
     return observations

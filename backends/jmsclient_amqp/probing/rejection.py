@@ -12,11 +12,11 @@ REJECT: Final = Outcome(verb=Verb.DEAD_LETTER, reason="jmsclient probe")
 
 
 _MAX_REJECTIONS: Final = 12
-"""Rejections after which a broker is taken to offer a message for ever."""
+"""The number of rejections after which the probe concludes that the broker redelivers a message forever."""
 
 
 def probe_rejection(harness: ProbeHarness, earlier: EarlierResults) -> Observations:
-    """TR-45: what becomes of a message that is rejected."""
+    """Measure what the broker does with a rejected message (TR-45)."""
     (sent,) = harness.send()
     for rejections in range(_MAX_REJECTIONS):
         with harness.open_receiver() as receiver:
@@ -28,7 +28,7 @@ def probe_rejection(harness: ProbeHarness, earlier: EarlierResults) -> Observati
 
 
 def _locate_rejected(harness: ProbeHarness, earlier: EarlierResults, sent: str, rejections: int) -> Observation:
-    """What became of a message that is no more on its queue after so many rejections: whether it is on the queue for that."""
+    """Determine whether a message that left its queue after these rejections was dead-lettered or discarded."""
     if rejections > 1:
         return Observation("until_limit", f"removed after {rejections} rejections")
     can_check = harness.owns_dead_letter_queue or earlier.get("selectors") is True

@@ -21,7 +21,7 @@ TOPIC_QUESTIONS: Final = {
 
 
 def probe_topics(harness: ProbeHarness, earlier: EarlierResults) -> Observations:
-    """What topics and their subscriptions do, and whether a message that nobody will ever get is confirmed all the same."""
+    """Measure the support for topics and subscriptions, and whether a message without subscribers is confirmed."""
     topic = Topic(f"jmsclient.probe.{harness.token}.topic")
     if harness.administration is not None:
         harness.administration.create_topic(topic.name)
@@ -31,7 +31,7 @@ def probe_topics(harness: ProbeHarness, earlier: EarlierResults) -> Observations
         observations["durable_subscriptions"] = _run_on_own_connection(harness, _probe_durable, topic)
         observations["shared_subscriptions"] = _run_on_own_connection(harness, _probe_shared, topic)
     if harness.administration is not None:
-        with suppress(JmsClientError):  # some have nothing to delete there
+        with suppress(JmsClientError):  # on some brokers, a topic is not an object that can be deleted
             harness.administration.delete_destination(topic)
     return dict.fromkeys(TOPIC_QUESTIONS, Observation(None, "topics are not supported")) | observations
 
@@ -39,7 +39,7 @@ def probe_topics(harness: ProbeHarness, earlier: EarlierResults) -> Observations
 def _run_on_own_connection(
     harness: ProbeHarness, scenario: Callable[[ProbeHarness, Transport, Topic], Observation], topic: Topic
 ) -> Observation:
-    """What a story saw on a connection of its own, with a client id; a broker that refuses, or breaks it off, does not offer it."""
+    """Run a scenario on a new connection with a client id. Any error from the broker means that the feature is unsupported."""
     transport = harness.connect(client_id=f"jmsclient.probe.{harness.token}")
     try:
         return scenario(harness, transport, topic)

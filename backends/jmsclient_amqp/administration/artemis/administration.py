@@ -1,9 +1,8 @@
-"""`connection.administration` on Artemis, over its management address.
+"""Implements `connection.administration` for Artemis through its management address.
 
-Artemis reports work that it did not do, so a change looks, acts, and looks again: what is reported is the difference. Consumption
-can be paused there, so a move or delete needs that (T17). Must not know how a request travels (`control.py`), how Artemis
-writes ids and filters (`vocabulary.py`), nor how to look (`queues.py`). Any thread but the I/O thread. Source:
-transport/administration.py; rules IF-35, T17.
+Artemis can report work that it did not do. Each change therefore lists the messages before and after the operation, and reports the
+difference (IF-35). Artemis can pause consumption, so a move or delete requires a paused destination (T17). Call the methods from
+any thread except the I/O thread.
 """
 
 from __future__ import annotations
@@ -45,10 +44,10 @@ from jmsclient_amqp.connection.context import AmqpContext
 
 
 class ArtemisAdministration(PartialAdministration):
-    """See the module."""
+    """The administration of an Artemis broker."""
 
     product = "Artemis"
-    unsupported_reasons = {  # noqa: RUF012  nobody changes it
+    unsupported_reasons = {  # noqa: RUF012  # never modified
         "reset_statistics": "keeps no high-water marks that could be reset",
         "pause_production": "blocks senders only after a delay and does not report that state; use pause_consumption",
         "pause_insertion": "cannot pause insertion; use pause_consumption",
@@ -59,7 +58,7 @@ class ArtemisAdministration(PartialAdministration):
         self._control = ArtemisControl(context)
         self._queues = ArtemisQueues(self._control, browser)
 
-    # -- looking ----------------------------------------------------------------------------------------------------
+    # -- inspection -------------------------------------------------------------------------------------------------
 
     def destinations(self) -> list[Destination]:
         return self._queues.destinations()
@@ -126,7 +125,7 @@ class ArtemisAdministration(PartialAdministration):
         if destination is None:
             raise UnsupportedFeatureError("Artemis pauses only one existing destination at a time: specify the destination")
         parsed = parse_destination(destination)
-        self._queues.queues_of(parsed)  # raises where it is not there
+        self._queues.queues_of(parsed)  # raises if the destination does not exist
         if self._is_paused(parsed) is paused:
             return False
         operation = "pause" if paused else "resume"
@@ -180,7 +179,7 @@ class ArtemisAdministration(PartialAdministration):
         operation: str,
         *arguments: str,
     ) -> ManagementResult:
-        """Have Artemis take away what is chosen and nobody holds."""
+        """Run a move or delete operation on the selected messages that no consumer holds, and report its actual effect."""
         queues, selection = self._queues.queues_of(source), compile_selector(selector)
         if not self._is_paused(source):
             raise IllegalStateError(f"{action}: consumption of {source.address} is not paused; call pause_consumption first")
@@ -200,8 +199,10 @@ class ArtemisAdministration(PartialAdministration):
         return collector.result()
 
     def _removable_ids(self, queue: ListedQueue, selection: Selector | None, collector: ResultCollector) -> list[str | None]:
-        """The ids of what is to go and nobody holds. Of a whole queue the first messages only: to name all would be to fetch
-        all."""
+        """Return the ids of the selected messages that no consumer holds.
+
+        If the whole queue is selected, only the first messages are listed, because listing all ids would fetch every message.
+        """
         if collector.selects_all:
             visible = self._queues.first_visible(queue)
         else:
@@ -212,12 +213,12 @@ class ArtemisAdministration(PartialAdministration):
     def _run_operation(
         self, queue: ListedQueue, selection: Selector | None, collector: ResultCollector, operation: str, arguments: Sequence[str]
     ) -> tuple[int, str]:
-        """How many Artemis says that it took away, and why not the others."""
+        """Run the operation. Return the count that Artemis reports, and the reason to give for any messages that remain."""
         count = 0
         try:
             for part in _selector_chunks(selection, collector):
                 count += self._control.call(queue.resource, operation, management_filter(part), *arguments)
-        except IllegalStateError as error:  # such as a full target: what went before that is gone, the rest stays
+        except IllegalStateError as error:  # for example, the target is full; the messages that were already moved stay moved
             return count, str(error)
         return count, "stayed; Artemis gave no reason"
 
@@ -237,14 +238,14 @@ class ArtemisAdministration(PartialAdministration):
             raise IllegalStateError(f"{owner_or_message}: Artemis did not close this consumer, which still holds its messages")
         return int(consumer["messagesInTransit"])
 
-    # -- making -----------------------------------------------------------------------------------------------------
+    # -- creating and deleting destinations -------------------------------------------------------------------------
 
     def _create_queue(self, queue: Queue, settings: dict[str, Any]) -> None:
         self._check_settings(queue, settings, QUEUE_SETTINGS)
         self._apply_settings(queue, settings)
         self._ensure_queue(queue.name)
         if settings.get("consumption_paused_at_startup"):
-            self._control.call(_pausable_resource(queue), "pause", True)  # outlasts a restart
+            self._control.call(_pausable_resource(queue), "pause", True)  # True makes the pause survive a broker restart
 
     def _create_topic(self, topic: Topic, settings: dict[str, Any]) -> None:
         self._check_settings(topic, settings, TOPIC_SETTINGS)
@@ -267,7 +268,7 @@ class ArtemisAdministration(PartialAdministration):
             self._ensure_queue(dead_letter_queue)
 
     def _ensure_queue(self, name: str) -> None:
-        """Make a queue, or leave the one there is."""
+        """Create a queue unless it already exists."""
         self._control.call(BROKER, "createQueue", json.dumps({"name": name, "routing-type": "ANYCAST"}), True)
 
     def delete_destination(self, destination: DestinationLike) -> None:
@@ -280,10 +281,10 @@ class ArtemisAdministration(PartialAdministration):
 
 
 def _pausable_resource(destination: Destination) -> str:
-    """The resource whose consumption is paused: of a topic all subscriptions, also those that are to come."""
+    """Return the management resource to pause. For a topic, this covers all current and future subscriptions."""
     return f"address.{destination.name}" if isinstance(destination, Topic) else f"queue.{destination.name.rpartition('::')[2]}"
 
 
 def _selector_chunks(selection: Selector | None, collector: ResultCollector) -> list[str | None]:
-    """What chooses the messages, in as many selectors as the ids need."""
+    """Return the selectors that together match the messages. A long list of ids needs several selectors."""
     return [*selectors(None if selection is None else selection.text, collector.message_ids)]

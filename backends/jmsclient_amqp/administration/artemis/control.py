@@ -1,7 +1,7 @@
-"""Operations and attributes of Artemis's management as calls: a resource, what to do with it, arguments; then its value, or its no.
+"""Calls operations and reads attributes through the management address of Artemis.
 
-The arguments travel as a JSON text, the result as one in a list, and a result that is a structure as a text once more. Source: what
-Artemis 2.40 was seen to do.
+The arguments are sent as JSON text. The result is JSON text that holds a list with one value, and a structured value is itself JSON
+text. Based on the observed behaviour of Artemis 2.40.
 """
 
 from __future__ import annotations
@@ -24,36 +24,38 @@ from jmsclient_amqp.connection.context import AmqpContext
 BROKER: Final = "broker"
 _PAGE_SIZE: Final = 1000
 _NULL_POINTER_TEXT: Final = "Cannot invoke"
-"""How Java says that there is nothing where something was."""
+"""The start of the message of a Java NullPointerException."""
 _MAX_RETRIES: Final = 5
 _BULK_OPERATIONS: Final = ("moveMessages", "removeMessages", "destroyQueue")
 
 
 class ArtemisControl:
-    """Speaks to the broker of one connection; from any thread. Every call raises what the broker's no stands for, and
-    ConfigurationError without the rights."""
+    """The management client of one connection. Thread-safe.
+
+    If the broker refuses a call, the method raises the matching error. Missing permissions raise ConfigurationError.
+    """
 
     def __init__(self, context: AmqpContext) -> None:
         self._node = ManagementNode(context, ADDRESS, REQUIRED_PERMISSIONS)
 
     def call(self, resource: str, operation: str, *arguments: Any) -> Any:
-        """The result of an operation."""
+        """Run an operation and return its result."""
         timeout = BULK_TIMEOUT if operation in _BULK_OPERATIONS else REQUEST_TIMEOUT
         request = Request({"_AMQ_ResourceName": resource, "_AMQ_OperationName": operation}, json.dumps(arguments), timeout)
         return _result_of(f"{operation} of {resource}", self._node.call(request)[0])
 
     def call_json(self, resource: str, operation: str, *arguments: Any) -> Any:
-        """The result of an operation that answers with a JSON text."""
+        """Run an operation whose result is JSON text, and return the parsed result."""
         return _parse_json(self.call(resource, operation, *arguments))
 
     def read(self, resource: str, *attributes: str) -> list[Any]:
-        """The values of these attributes, asked for all at once."""
+        """Return the values of a resource's attributes. The requests are sent together."""
         requests = [Request({"_AMQ_ResourceName": resource, "_AMQ_Attribute": name}, "[]") for name in attributes]
         responses = self._node.call(*requests)
         return [_result_of(f"{name} of {resource}", response) for name, response in zip(attributes, responses, strict=True)]
 
     def list_all(self, operation: str, field: str = "", value: str = "") -> list[dict[str, Any]]:
-        """All that an operation of the broker lists, or those whose `field` has that value. Every value in it is a text."""
+        """Return all entries of a paged listing, or only the entries whose `field` equals `value`. All values are strings."""
         query = json.dumps({"field": field, "operation": "EQUALS", "value": value}) if field else ""
         entries: list[dict[str, Any]] = []
         page = 0
@@ -65,7 +67,7 @@ class ArtemisControl:
                 return entries
 
     def _fetch_page(self, operation: str, query: str, page: int) -> dict[str, Any]:
-        """The broker stumbles over what ends while it lists, such as a session: then it is asked again."""
+        """Fetch one page. Retry on the NullPointerException that Artemis throws if an object closes while it is being listed."""
         for _ in range(_MAX_RETRIES):
             try:
                 return cast("dict[str, Any]", self.call_json(BROKER, operation, query, page, _PAGE_SIZE))

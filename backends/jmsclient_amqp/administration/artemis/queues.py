@@ -1,7 +1,8 @@
-"""What is on Artemis's queues, and who holds it: everything that administration looks at, and nothing that it changes.
+"""Read-only queries for the queues of Artemis, their messages and the consumers that hold messages.
 
-A topic is the queues of its subscriptions. Messages that can be taken are seen over a browsing link, which shows all of them with
-their counts; what is delayed or held comes from listings, which tell less. Any thread but the I/O thread.
+A topic is treated as the queues of its subscriptions. Available messages are read over a browsing link, which returns all of them
+with their delivery counts. Delayed and held messages come from management listings, which have fewer details. Call the methods from
+any thread except the I/O thread.
 """
 
 from __future__ import annotations
@@ -20,15 +21,15 @@ from jmsclient_amqp.administration.browser import Browser, info_of
 from jmsclient_amqp.connection.container_id import parse_host_and_pid
 
 OWNER_PREFIX: Final = "consumer-"
-"""What is in front of the number that Artemis gives a consumer."""
+"""The prefix that turns Artemis's consumer number into an owner name."""
 _TEMPORARY_NAME: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
-"""How Artemis names temporary destinations; a listing of addresses does not say which are."""
+"""The name format of temporary destinations. The address listing has no flag for them."""
 _CONSUMER_NAME: Final = re.compile(r"\[id=[^:]*:([^:]*):(\d+),")
-"""In the name of whoever holds messages: its session, and which consumer it is there."""
+"""Extracts the session id and the consumer id from a consumer's name."""
 
 
 class ListedQueue(NamedTuple):
-    """A queue as Artemis lists it: that of a queue, or of one subscription of a topic."""
+    """An entry in Artemis's queue listing. It stands for a queue, or for one subscription of a topic."""
 
     destination: Destination
     attributes: Mapping[str, Any]
@@ -43,7 +44,7 @@ class ListedQueue(NamedTuple):
 
     @property
     def client_queue(self) -> Queue:
-        """The queue as clients name it."""
+        """The queue under the name that clients use, which is fully qualified if its address has another name."""
         address = self.attributes["address"]
         return Queue(self.name if address == self.name else f"{address}::{self.name}")
 
@@ -52,14 +53,14 @@ class ListedQueue(NamedTuple):
 
 
 class ArtemisQueues:
-    """Looks at the queues of one connection's broker."""
+    """The queue queries of one connection."""
 
     def __init__(self, control: ArtemisControl, browser: Browser) -> None:
         self._control = control
         self._browser = browser
 
     def destinations(self) -> list[Destination]:
-        """The destinations of the broker, without temporary ones and its own."""
+        """Return the broker's destinations, except temporary and internal destinations."""
         queues = [
             ListedQueue(Queue(entry["name"]), entry).client_queue
             for entry in self._control.list_all("listQueues")
@@ -76,7 +77,7 @@ class ArtemisQueues:
         return sorted([*queues, *topics], key=lambda destination: destination.address)
 
     def queues_of(self, destination: Destination) -> list[ListedQueue]:
-        """The queues of a destination. Raises InvalidDestinationError where it is not there."""
+        """Return the queues of a destination. Raises InvalidDestinationError if the destination does not exist."""
         if not isinstance(destination, Topic):
             entries = self._control.list_all("listQueues", "name", destination.name.rpartition("::")[2])
             if not entries:
@@ -94,22 +95,22 @@ class ArtemisQueues:
     # -- messages ---------------------------------------------------------------------------------------------------
 
     def visible(self, queue: ListedQueue, selector: str | None) -> list[MessageInfo]:
-        """All that a consumer could take."""
+        """Return all messages that are available to consumers."""
         return self._browser.browse(queue.client_queue, selector, lambda arrival, wall: info_of(arrival, queue.destination, wall))
 
     def first_visible(self, queue: ListedQueue) -> list[MessageInfo]:
-        """The first visible messages, 200 at most, without fetching their bodies."""
+        """Return at most the first 200 available messages, without fetching their bodies."""
         return [self._info(queue, entry, "visible") for entry in self._control.call_json(queue.resource, "listMessagesAsJSON", "")]
 
     def delayed(self, queue: ListedQueue, selection: Selector | None) -> list[MessageInfo]:
-        """The messages whose time has not come."""
+        """Return the scheduled messages that are not due yet."""
         if not queue.counter("scheduledCount"):
             return []
         entries = self._control.call_json(queue.resource, "listScheduledMessagesAsJSON")
         return [self._info(queue, entry, "delayed") for entry in entries if _is_selected(queue, entry, selection)]
 
     def held(self, queue: ListedQueue, selection: Selector | None) -> list[MessageInfo]:
-        """The messages that consumers have, with their owners."""
+        """Return the messages that consumers hold, with their owners."""
         if not queue.counter("deliveringCount"):
             return []
         consumers = self._control.call_json(queue.resource, "listConsumersAsJSON")
@@ -137,17 +138,17 @@ class ArtemisQueues:
             size=None,
         )
 
-    # -- who holds them ---------------------------------------------------------------------------------------------
+    # -- consumers --------------------------------------------------------------------------------------------------
 
     def consumer(self, owner: str) -> Mapping[str, Any] | None:
-        """The consumer of that name, as Artemis lists it."""
+        """Return the listing entry of the consumer with this owner name, or None."""
         number = owner.removeprefix(OWNER_PREFIX)
         if number == owner or not number.isdecimal():
             return None
         return next(iter(self._control.list_all("listConsumers", "id", number)), None)
 
     def holders(self, destination: Destination | None) -> list[MessageHolder]:
-        """Who has messages in transit."""
+        """Return the consumers that hold unsettled messages."""
         names = None if destination is None else {queue.name for queue in self.queues_of(destination)}
         holders = [
             _holder(entry)

@@ -1,4 +1,4 @@
-"""Decides from Artemis's queue listing whether a send reaches a queue. Artemis confirms a message that no queue takes."""
+"""Uses Artemis's queue listing to check that a send reaches a queue, because Artemis also confirms unrouted messages."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The settings of `create_queue` and `create_topic` as Artemis has them, for an address. Pure.
+"""Converts the settings of `create_queue` and `create_topic` to Artemis address settings.
 
-Source: what Artemis 2.40 was seen to take; times are milliseconds there.
+Artemis expects times in milliseconds. Based on the observed behaviour of Artemis 2.40.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 _DEFAULT_PAGE_BYTES: Final = 10 << 20
-"""Bytes of a page where nothing else is said; an address that holds less is refused."""
+"""Artemis's default page size. Artemis refuses an address whose size limit is below its page size."""
 
 
 def _milliseconds(*names: str) -> Callable[[Any], dict[str, Any]]:
@@ -17,7 +17,7 @@ def _milliseconds(*names: str) -> Callable[[Any], dict[str, Any]]:
 
 
 def _size_limit(name: str) -> Callable[[Any], dict[str, Any]]:
-    """What does not fit is refused, not put aside on disk."""
+    """Return a converter for a size limit. A full address then refuses messages instead of paging them to disk."""
     return lambda value: {name: value, "addressFullMessagePolicy": "FAIL"}
 
 
@@ -36,7 +36,7 @@ QUEUE_SETTINGS: Final = TOPIC_SETTINGS | {"consumption_paused_at_startup"}
 
 
 def address_settings(current: Mapping[str, Any], requested: Mapping[str, Any]) -> dict[str, Any]:
-    """All that is to be set for an address which has these settings, for Artemis forgets what is left out."""
+    """Merge the requested settings into the current ones. Artemis resets every setting that an update omits."""
     settings = dict(current)
     for name, value in requested.items():
         if name in _ADDRESS_SETTINGS:

@@ -1,6 +1,6 @@
-"""How Artemis writes in its management what JMS writes otherwise: ids, selectors, messages, refusals.
+"""Converts ids, selectors, messages and errors between JMS and the management interface of Artemis.
 
-Pure. Source: what Artemis 2.40 was seen to do.
+Based on the observed behaviour of Artemis 2.40.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ REQUIRED_PERMISSIONS: Final = (
     "queues (`createNonDurableQueue`, `createAddress`, `consume`)"
 )
 MAX_IDS_PER_FILTER: Final = 200
-"""Ids that one filter names: each filter is a walk through the queue, and has to fit into a request."""
+"""The maximum number of ids in one filter. Each filter costs a scan of the queue, and must fit into one request."""
 _ID_FIELD: Final = "JMSMessageID"
 _FILTER_FIELDS: Final = {
     _ID_FIELD: "AMQUserID",
@@ -35,7 +35,7 @@ _FILTER_FIELDS: Final = {
     "JMSExpiration": "AMQExpiration",
     "JMSDeliveryMode": "AMQDurable",
 }
-"""Header fields in a filter; under their JMS name they match nothing, without an error."""
+"""Artemis's names for the JMS headers in a management filter. The JMS names silently match nothing."""
 _DELIVERY_MODES: Final = {"'PERSISTENT'": "'DURABLE'", "'NON_PERSISTENT'": "'NON_DURABLE'"}
 _WORD: Final = re.compile(r"""'(?:[^']|'')*'|"[^"]*"|[A-Za-z_$][\w$.]*""")
 _BROKER_FIELDS: Final = frozenset(
@@ -44,7 +44,7 @@ _BROKER_FIELDS: Final = frozenset(
 _ERROR_PREFIXES: Final[tuple[tuple[str, type[JmsClientError]], ...]] = (
     ("AMQ229020", InvalidSelectorError),
     ("AMQ229017", InvalidDestinationError),  # no such queue
-    ("AMQ229049", InvalidDestinationError),  # the same, of the target of a move
+    ("AMQ229049", InvalidDestinationError),  # the target queue of a move does not exist
     ("AMQ229067", InvalidDestinationError),
     ("AMQ229203", InvalidDestinationError),  # no such address
     ("Problem while retrieving attribute", InvalidDestinationError),
@@ -54,7 +54,7 @@ _ERROR_PREFIXES: Final[tuple[tuple[str, type[JmsClientError]], ...]] = (
 
 
 def refusal(description: str, text: str) -> JmsClientError:
-    """The error for a request that was answered with a no."""
+    """Return the error for a request that Artemis refused with this text."""
     kind = next((error_type for prefix, error_type in _ERROR_PREFIXES if text.startswith(prefix)), IllegalStateError)
     return kind(f"{description}: Artemis refused it: {text}")
 
@@ -63,13 +63,13 @@ def refusal(description: str, text: str) -> JmsClientError:
 
 
 def stored_id(message_id: str) -> str:
-    """What a filter compares with: the id as it was sent, with `ID:` in front where it has none."""
+    """Return the id in the form that filters compare: as it was sent, with the prefix `ID:` added if it is missing."""
     sent = sent_id(message_id)
     return sent if sent.startswith("ID:") else f"ID:{sent}"
 
 
 def jms_id(user_id: str | None) -> str | None:
-    """The id of a message in a listing, which has `ID:` in front of whatever was sent."""
+    """Return the JMS id for the `userID` of a listed message. Artemis adds the prefix `ID:` to the id that was sent."""
     return None if user_id is None else listed_id(user_id.removeprefix("ID:"))
 
 
@@ -77,7 +77,7 @@ def jms_id(user_id: str | None) -> str | None:
 
 
 def selectors(selector: str | None, message_ids: tuple[str, ...] | None) -> Iterator[str | None]:
-    """What selects these messages of a link: one selector, or as many as the ids need."""
+    """Yield link selectors that together match these messages. A long list of ids is split over several selectors."""
     if message_ids is None:
         yield selector
         return
@@ -91,7 +91,7 @@ def _quoted(text: str) -> str:
 
 
 def management_filter(selector: str | None) -> str:
-    """The selector of a link as management understands it."""
+    """Translate a link selector into a management filter."""
     in_mode_comparison = False
 
     def translate(match: re.Match[str]) -> str:
@@ -110,7 +110,10 @@ def management_filter(selector: str | None) -> str:
 
 
 def content_of(entry: Mapping[str, Any], destination: Destination) -> PlainContent:
-    """A message of a listing, for a selector to look at: long texts are cut, type and correlation id are not told."""
+    """Convert a listed message so that a selector can evaluate it.
+
+    The listing truncates long strings, and omits the JMS type and the correlation id.
+    """
     return PlainContent(
         kind=MessageKind.MESSAGE,
         body=None,

@@ -1,9 +1,9 @@
-"""`connection.administration` on Qpid Broker-J, over its management node.
+"""Implements `connection.administration` for Qpid Broker-J through its management node.
 
-Broker-J cannot pause consumption, so messages are taken away beside consumers, and what those hold stays (T17). Its own ways to
-delete take messages out of consumers' hands, so what is to go is moved to a queue made for it, which is then deleted. It names as
-moved what stayed where it was, so the queue is looked at again (IF-35). Must not know how a request travels
-(`control.py`) nor how to look (`queues.py`). Any thread but the I/O thread. Source: transport/administration.py.
+Broker-J cannot pause consumption, so moves and deletes run while consumers are active and skip the messages that they hold (T17).
+Broker-J's own delete operations also remove held messages. A delete therefore moves the messages to a scratch queue and deletes
+that queue. Broker-J can report a message as moved although it stayed, so the queue is listed again afterwards (IF-35). Call the
+methods from any thread except the I/O thread.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from jmsclient_amqp.administration.sent_ids import listed_id, sent_id
 from jmsclient_amqp.connection.context import AmqpContext
 
 _MAX_REPORTED_IDS: Final = 200
-"""So many messages are named where a whole queue is taken away; the others are counted."""
+"""The maximum number of ids in the result when a whole queue is moved or deleted. Further messages are only counted."""
 _STATISTIC_NAMES: Final = {
     "messages_received": "totalEnqueuedMessages",
     "messages_high": "availableMessagesHighWatermark",
@@ -55,15 +55,19 @@ _STATISTIC_NAMES: Final = {
     "bytes_removed": "totalDequeuedBytes",
     "consumers_current": "consumerCount",
 }
-"""What a statistic is called there."""
+"""Maps the fields of `DestinationStatistics` to the names of Broker-J's statistics."""
 
 
 _SKIP_REASONS: Final = {**STATES, "Available": "stayed: the target had no room, or the message arrived during the move"}
 
 
 class _RemovalCandidates(NamedTuple):
-    """What is to leave a queue, as it was listed before. `free`: the numbers of those that nobody holds, None for all that there
-    are; `busy`: the queue has consumers, which may be faster."""
+    """The messages to remove from a queue, as listed before the operation.
+
+    Attributes:
+        available: Broker-J's numbers for the messages that no consumer holds, or None for the whole queue.
+        has_consumers: Whether the queue has consumers, which may receive a message before it is moved.
+    """
 
     name: str
     messages: list[dict[str, Any]]
@@ -73,10 +77,10 @@ class _RemovalCandidates(NamedTuple):
 
 
 class BrokerJAdministration(PartialAdministration):
-    """See the module."""
+    """The administration of a Qpid Broker-J."""
 
     product = "Qpid Broker-J"
-    unsupported_reasons = {  # noqa: RUF012  nobody changes it
+    unsupported_reasons = {  # noqa: RUF012  # never modified
         **dict.fromkeys(
             ("pause_production", "pause_insertion", "pause_consumption"),
             "does not support pausing; move and delete work with active consumers and skip the messages that they hold",
@@ -89,7 +93,7 @@ class BrokerJAdministration(PartialAdministration):
         self._queues = BrokerJQueues(self._control, browser)
 
     def _existing_queue_name(self, destination: DestinationLike) -> str:
-        """The name of the queue that is meant. Raises InvalidDestinationError where there is none."""
+        """Return the queue's name. Raises InvalidDestinationError if the queue does not exist."""
         parsed = parse_destination(destination)
         if isinstance(parsed, Topic):
             raise UnsupportedFeatureError(
@@ -98,16 +102,17 @@ class BrokerJAdministration(PartialAdministration):
         self._control.call_queue(parsed.name, "READ")
         return parsed.name
 
-    # -- looking ----------------------------------------------------------------------------------------------------
+    # -- inspection -------------------------------------------------------------------------------------------------
 
     def destinations(self) -> list[Destination]:
         return self._queues.destinations()
 
     def statistics(self, destination: DestinationLike) -> DestinationStatistics:
-        """Numbers of a queue. Of a topic none are known: its subscriptions are queues of their own."""
+        """Return a queue's statistics. A topic has none, because its subscriptions are separate queues."""
         parsed = parse_destination(destination)
         if isinstance(parsed, Topic):
-            self._control.request("READ", type=EXCHANGE, index="object-path", key=parsed.name)  # raises where it is not there
+            # Raises if the exchange does not exist.
+            self._control.request("READ", type=EXCHANGE, index="object-path", key=parsed.name)
             return replace(UNKNOWN_STATISTICS, production_paused=False, insertion_paused=False, consumption_paused=False)
         name = self._existing_queue_name(parsed)
         delayed = self._queues.count_delayed(name)
@@ -125,11 +130,11 @@ class BrokerJAdministration(PartialAdministration):
         )
 
     def reset_statistics(self, destination: DestinationLike) -> None:
-        """Set the high-water marks to the current values; the totals begin at 0 as well."""
+        """Set the high-water marks to the current values. Broker-J also resets the totals to 0."""
         self._control.call_queue(self._existing_queue_name(destination), "resetStatistics")
 
     def messages(self, destination: DestinationLike, selector: str | None = None, state: str | None = None) -> list[MessageInfo]:
-        """Every message; with a selector only those that can be taken, for Broker-J shows no properties of the others."""
+        """List the messages. A selector matches only available messages, because Broker-J shows no properties for the rest."""
         selection = compile_selector(selector)
         check_state(state)
         name = self._existing_queue_name(destination)
@@ -166,7 +171,7 @@ class BrokerJAdministration(PartialAdministration):
         return self._delete(self._find_candidates(self._existing_queue_name(destination), None, None))
 
     def _delete(self, candidates: _RemovalCandidates) -> ManagementResult:
-        """Move what is chosen to a queue that nobody consumes from, and delete that."""
+        """Move the messages to a scratch queue that has no consumers, and delete that queue."""
         scratch_queue = f"jmsclient.deleted.{secrets.token_hex(8)}"
         self._control.request("CREATE", {"name": scratch_queue, "durable": True}, type=QUEUE)
         try:
@@ -177,7 +182,7 @@ class BrokerJAdministration(PartialAdministration):
         return result
 
     def _find_candidates(self, name: str, selector: str | None, message_ids: tuple[str, ...] | None) -> _RemovalCandidates:
-        """Look at the queue. Of a whole one the first messages are enough, unless consumers may hold some of the others."""
+        """List the selected messages. For a whole queue without consumers, listing the first messages is enough."""
         selection = compile_selector(selector)
         collector = ResultCollector(message_ids, has_selector=selection is not None)
         has_consumers = self._control.statistic(name, "consumerCount") > 0
@@ -194,7 +199,7 @@ class BrokerJAdministration(PartialAdministration):
         return _RemovalCandidates(name, messages, available, has_consumers, collector)
 
     def _move_and_verify(self, candidates: _RemovalCandidates, target: str) -> ManagementResult:
-        """Have Broker-J move what is free, and see what became of it: a message keeps its number."""
+        """Move the available messages, then list the queues to check the result. A moved message keeps its number."""
         collector = candidates.collector
         removed = self._request_move(candidates, target)
         remaining = {message["id"]: message for message in self._queues.list_entries(candidates.name)}
@@ -219,8 +224,8 @@ class BrokerJAdministration(PartialAdministration):
         return collector.result()
 
     def _request_move(self, candidates: _RemovalCandidates, target: str) -> list[int]:
-        """The numbers of what Broker-J says that it moved."""
-        if candidates.available == []:  # to Broker-J that would be all
+        """Request the move, and return the numbers of the messages that Broker-J reports as moved."""
+        if candidates.available == []:  # Broker-J would treat an empty list as all messages
             return []
         arguments = {} if candidates.available is None else {"messageIds": candidates.available}
         reported: list[int] = self._control.call_queue(candidates.name, "moveMessages", destination=target, **arguments)
@@ -243,12 +248,12 @@ class BrokerJAdministration(PartialAdministration):
             raise IllegalStateError(f"{owner_or_message}: Broker-J did not close this connection, which still holds its messages")
         return held
 
-    # -- making -----------------------------------------------------------------------------------------------------
+    # -- creating and deleting destinations -------------------------------------------------------------------------
 
     def _create_queue(self, queue: Queue, settings: dict[str, Any]) -> None:
         self._check_settings(queue, settings, QUEUE_SETTINGS)
         dead_letter_queue = settings["error_destination"]
-        if dead_letter_queue == queue.name:  # what it gives up stays on it
+        if dead_letter_queue == queue.name:  # the queue is its own error destination, so failed messages stay on it
             settings = {**settings, "error_destination": None, "redelivery_limit": -1}
         elif dead_letter_queue is not None:
             self._control.request("CREATE", {"name": dead_letter_queue, "durable": True}, CONFLICT, type=QUEUE)
@@ -270,5 +275,5 @@ class BrokerJAdministration(PartialAdministration):
             raise IllegalStateError(f"delete_destination: {parsed.address} has consumers; close them first")
         self._control.call_queue(
             parsed.name, "clearQueue"
-        )  # or its messages would become dead letters, as those that are delayed do
+        )  # Clear the queue first, or its messages would be dead-lettered. Delayed messages are dead-lettered anyway.
         self._control.call_queue(parsed.name, "DELETE")

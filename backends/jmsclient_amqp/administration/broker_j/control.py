@@ -1,6 +1,6 @@
-"""Operations on the objects of Qpid Broker-J as calls, over its management node: what to do, with which object, then its answer.
+"""Runs operations on the objects of Qpid Broker-J through its management node.
 
-An answer has a status as HTTP has it. Source: what Broker-J 9.2 was seen to do.
+Responses have HTTP status codes. Based on the observed behaviour of Broker-J 9.2.
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ _ERRORS: Final[Mapping[int, type[JmsClientError]]] = {
 
 
 class BrokerJReply(NamedTuple):
-    """An answer of Broker-J's management: a status below 300, or one that was expected, and what came with it."""
+    """A management response whose status is below 300 or was explicitly allowed."""
 
     status: int
     body: Any
 
 
 class BrokerJControl:
-    """Speaks to the broker of one connection; from any thread."""
+    """The management client of one connection. Thread-safe."""
 
     def __init__(self, context: AmqpContext) -> None:
         self._node = ManagementNode(context, "$management", _REQUIRED_PERMISSIONS)
@@ -47,7 +47,7 @@ class BrokerJControl:
     def request(
         self, operation: str, body: Mapping[str, Any] | None = None, *allowed_statuses: int, **properties: Any
     ) -> BrokerJReply:
-        """Raises what says why the broker would not, unless its status is one of `allowed_statuses`."""
+        """Send a request and return its response. An error status raises the matching error unless it is in `allowed_statuses`."""
         timeout = BULK_TIMEOUT if operation in _BULK_OPERATIONS else REQUEST_TIMEOUT
         response = self._node.call(Request({"operation": operation, **properties}, dict(body or {}), timeout))[0]
         status = int(response.properties.get("statusCode", 500))
@@ -56,19 +56,22 @@ class BrokerJControl:
         reason = str(response.properties.get("statusDescription"))
         description = f"{operation} of {properties.get('key', properties.get('entityType', 'the broker'))}"
         kind = _ERRORS.get(status, IllegalStateError)
-        if status == 403 or "ermission" in reason:  # an update or delete without the right is an error of the server's
+        if status == 403 or "ermission" in reason:  # Broker-J reports an unauthorised update or delete as a server error.
             raise ConfigurationError(
                 f"{description}: the broker refused it; {_REQUIRED_PERMISSIONS}. Response: {reason} ({status})"
             )
         raise kind(f"{description}: the broker refused it: {reason} ({status})")
 
     def call_queue(self, queue: str, operation: str, body: Mapping[str, Any] | None = None, /, **arguments: Any) -> Any:
-        """The answer of an operation on a queue. Lists among the arguments travel as JSON."""
+        """Run an operation on a queue and return the response body. List arguments are sent as JSON."""
         texts = {name: json.dumps(value) if isinstance(value, list) else value for name, value in arguments.items()}
         return self.request(operation, body, type=QUEUE, index="object-path", key=queue, **texts).body
 
     def query(self, kind: str | None, *attributes: str) -> list[dict[str, Any]]:
-        """What every object of a kind has as these attributes; None: of all kinds, for connections are found only so."""
+        """Return these attributes for every object of one type.
+
+        None queries all types, which is the only way to find connections.
+        """
         type_filter = {} if kind is None else {"entityType": kind}
         response = self.request(
             "QUERY", {"attributeNames": list(attributes)}, type="org.amqp.management", identity="self", **type_filter
@@ -76,24 +79,24 @@ class BrokerJControl:
         return [BrokerAttributes(zip(response["attributeNames"], row, strict=True)) for row in response["results"]]
 
     def statistics(self, queue: str, *names: str) -> dict[str, int]:
-        """Numbers of a queue."""
+        """Return the named statistics of a queue."""
         values = self.call_queue(queue, "getStatistics", statistics=list(names))
         return {name: int(values[name]) for name in names}
 
     def statistic(self, queue: str, name: str) -> int:
-        """One number of a queue."""
+        """Return one statistic of a queue."""
         return self.statistics(queue, name)[name]
 
 
 def _as_attributes(body: Any) -> Any:
-    """A map, or a list of maps, by names that are sure to be there."""
+    """Wrap a map, or each map in a list, in `BrokerAttributes`, so that a missing key raises a clear error."""
     if isinstance(body, list):
         return [_as_attributes(item) for item in body]
     return BrokerAttributes(body) if isinstance(body, dict) else body
 
 
 def parse_timestamp(text: Any) -> float | None:
-    """A time as Broker-J writes it, in seconds since 1970. None where its zone is not known here."""
+    """Convert a Broker-J timestamp to Unix seconds. Return None if it is malformed or its zone is not UTC."""
     try:
         weekday, month, day, clock, zone, year = str(text).split()
         if zone not in ("UTC", "GMT"):

@@ -1,6 +1,7 @@
-"""What is on the queues of Qpid Broker-J, and who holds it: everything that administration looks at, and nothing that it changes.
+"""Read-only queries for the queues of Qpid Broker-J, their messages and the connections that hold messages.
 
-Whoever holds a message is known by the connection, for only that can be ended. Any thread but the I/O thread.
+The owner of a held message is a connection, because the management interface cannot close a single consumer. Call the methods from
+any thread except the I/O thread.
 """
 
 from __future__ import annotations
@@ -20,33 +21,33 @@ from jmsclient_amqp.administration.sent_ids import listed_id
 from jmsclient_amqp.connection.container_id import parse_host_and_pid
 
 OWNER_PREFIX: Final = "connection-"
-"""What is in front of the number that Broker-J gives a connection."""
+"""The prefix that turns Broker-J's connection number into an owner name."""
 STATES: Final = {"Available": "visible", "Held": "delayed", "Acquired": "receive"}
-"""What a state is called there; in the order in which messages are told."""
+"""Maps Broker-J's message states to this library's states, in the order in which messages are listed."""
 _CONNECTION_NAME: Final = re.compile(r"\[(\d+)\] (.*)")
 
 
 class QueueConsumer(NamedTuple):
-    """A consumer: whose it is, and the name that its connection gave it."""
+    """A consumer: the owner name of its connection, and its link name."""
 
     owner: str
     name: str
 
 
 class BrokerJQueues:
-    """Looks at the queues of one connection's broker."""
+    """The queue queries of one connection."""
 
     def __init__(self, control: BrokerJControl, browser: Browser) -> None:
         self._control = control
         self._browser = browser
 
     def names(self) -> list[str]:
-        """The queues that outlive their connection; a durable subscription is one."""
+        """Return the names of the permanent queues, including the queues of durable subscriptions."""
         queues = self._control.query(QUEUE, "name", "lifetimePolicy")
         return [queue["name"] for queue in queues if queue["lifetimePolicy"] in (None, "PERMANENT")]
 
     def destinations(self) -> list[Destination]:
-        """The destinations of the broker, without temporary ones and its own."""
+        """Return the broker's destinations, except temporary and built-in destinations."""
         topics = [
             Topic(exchange["name"]) for exchange in self._control.query(EXCHANGE, "name") if not exchange["name"].startswith("amq.")
         ]
@@ -55,23 +56,25 @@ class BrokerJQueues:
     # -- messages ---------------------------------------------------------------------------------------------------
 
     def list_entries(self, name: str, limit: int | None = None) -> list[dict[str, Any]]:
-        """The messages of a queue as Broker-J lists them, head first; `limit`: no more than the first so many."""
+        """Return Broker-J's entries for a queue's messages, starting at the head. `limit` caps their number."""
         bounds = {} if limit is None else {"first": 0, "last": limit - 1}
         return [entry for entry in self._control.call_queue(name, "getMessageInfo", **bounds) if entry["state"] in STATES]
 
     def count_delayed(self, name: str) -> int:
-        """How many wait for their time. Only a queue that was told to holds any back, and only a walk through it finds them."""
+        """Count the messages that are not due yet. This scans the queue, but only if the queue has `holdOnPublishEnabled`."""
         supports_delay = str(self._control.call_queue(name, "READ").get("holdOnPublishEnabled")).lower() == "true"
         return sum(entry["state"] == "Held" for entry in self.list_entries(name)) if supports_delay else 0
 
     def selected(self, name: str, selection: Selector) -> list[MessageInfo]:
-        """The messages that a selector chooses among those that can be taken; of others Broker-J shows no properties. The queue is
-        there: browsing would make it."""
+        """Return the available messages that match a selector. Broker-J shows no properties for other messages.
+
+        The queue must exist, because browsing would create it.
+        """
         queue = Queue(name)
         return self._browser.browse(queue, selection.text, lambda arrival, wall: info_of(arrival, queue, wall))
 
     def messages(self, name: str) -> list[MessageInfo]:
-        """All messages of a queue, by state."""
+        """Return all messages of a queue, grouped by state."""
         consumers = self._consumers()
         entries = self.list_entries(name)
         return [self._info(name, entry, consumers) for state in STATES for entry in entries if entry["state"] == state]
@@ -91,18 +94,20 @@ class BrokerJQueues:
             size=int(entry["size"]) + int(entry["headerSize"]),
         )
 
-    # -- who holds them ---------------------------------------------------------------------------------------------
+    # -- consumers --------------------------------------------------------------------------------------------------
 
     def _consumers(self) -> dict[str, QueueConsumer]:
-        """The consumers of all queues, by identity. A consumer's name there is the number of its connection, that of its session,
-        and its own."""
+        """Return the consumers of all queues by identity.
+
+        Broker-J names a consumer `connection number|session number|link name`.
+        """
         parts = {
             consumer["identity"]: consumer["name"].split("|", 2) for consumer in self._control.query(CONSUMER, "identity", "name")
         }
         return {identity: QueueConsumer(OWNER_PREFIX + part[0], part[-1]) for identity, part in parts.items()}
 
     def connections(self) -> dict[str, dict[str, str]]:
-        """The connections by owner's name: the identity of each, and the address that it comes from."""
+        """Return the identity and remote address of each connection, by owner name."""
         connections = {}
         for entry in self._control.query(None, "identity", "type", "name"):
             match = _CONNECTION_NAME.fullmatch(str(entry["name"])) if entry["type"] == CONNECTION else None
@@ -111,7 +116,7 @@ class BrokerJQueues:
         return connections
 
     def holders(self, name: str | None) -> list[MessageHolder]:
-        """Who has messages of a queue (None: of any)."""
+        """Return the connections that hold messages of the named queue, or of any queue if `name` is None."""
         names = self.names() if name is None else [name]
         busy = [queue for queue in names if self._unacknowledged(queue, missing_ok=name is None)]
         if not busy:
@@ -134,8 +139,11 @@ class BrokerJQueues:
         return oldest_first(holders)
 
     def _unacknowledged(self, queue: str, *, missing_ok: bool) -> int:
-        """How many messages of a queue somebody holds. A subscription's queue that was `missing_ok` may be gone by now, or cannot be
-        asked by its name: then nobody is known."""
+        """Return the number of unacknowledged messages of a queue.
+
+        With `missing_ok`, return 0 for an unknown queue. A subscription's queue may have been deleted since it was listed, or may
+        not be addressable by its name.
+        """
         try:
             return self._control.statistic(queue, "unacknowledgedMessages")
         except InvalidDestinationError:

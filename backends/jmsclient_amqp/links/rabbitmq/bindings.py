@@ -21,7 +21,7 @@ class Binding(NamedTuple):
 
 
 class Bindings:
-    """The binding requests of one connection. `ask` is `DeclaredQueues.ask`."""
+    """The binding requests of one connection. `request` is `DeclaredQueues.request`."""
 
     def __init__(self, request: Callable[..., RabbitMqReply]) -> None:
         self._request = request

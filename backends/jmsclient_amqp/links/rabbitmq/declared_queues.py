@@ -33,17 +33,20 @@ _SHARED_QUEUE_SETTINGS: Final = {
     "auto_delete": True,
     "arguments": {"x-queue-type": "classic", "x-expires": 60_000},
 }
-"""A non-durable shared subscription. RabbitMQ 4.3 refuses transient queues; the expiry removes one that a broker crash left."""
+"""The queue settings for a non-durable shared subscription.
+
+RabbitMQ 4.3 refuses transient queues, so the queue is durable. The expiry removes a queue that a broker crash left behind.
+"""
 _ALARM_INTERVAL: Final = 0.5
 _CONSUMER_EXIT_TIMEOUT: Final = 2.0
-"""Seconds in which the consumer of a subscription may go that was closed, or whose link was lost, a moment ago."""
+"""Seconds to wait for the broker to remove a subscription's consumer that was just closed or lost its connection."""
 _ELECTION_TIMEOUT: Final = 10.0
-"""Seconds in which a quorum queue may get its leader. Then the link is tried anyway, and the broker says what is wrong."""
+"""Seconds to wait for a quorum queue to elect a leader. The link is then attached anyway, and the broker reports any error."""
 _POLL_INTERVAL: Final = 0.05
 
 
 class DeclaredQueues:
-    """Looks for queues, and makes those that are missing, for one connection; on any thread but its I/O thread."""
+    """Looks up queues and declares missing queues for one connection. Call it from any thread except the I/O thread."""
 
     def __init__(self, context: AmqpContext) -> None:
         self._context = context
@@ -57,7 +60,7 @@ class DeclaredQueues:
     # -- for links --------------------------------------------------------------------------------------------------
 
     def declare_for_sender(self, destination: Destination, deadline: float | None) -> None:
-        """See that there is something to send to."""
+        """Declare the queue of a sender if it is missing. Topics and exchanges need no declaration."""
         if not isinstance(destination, Topic) and not self._context.product.address_format.exchange(destination):
             self._ensure_queue(self._queue_name(destination), deadline)
 
@@ -138,7 +141,7 @@ class DeclaredQueues:
     # -- queues -----------------------------------------------------------------------------------------------------
 
     def _ensure_queue(self, name: str, deadline: float | None, *, stream: bool = False) -> Mapping[str, Any]:
-        """The queue of that name, made where it is missing."""
+        """Return the details of a queue, and declare it first if it is missing."""
         queue = self.get_queue(name, deadline)
         if queue is None and stream:
             if self._declare == "no":
@@ -157,8 +160,11 @@ class DeclaredQueues:
         return self._wait_for_leader(queue, deadline)
 
     def _wait_for_leader(self, queue: Mapping[str, Any], deadline: float | None) -> Mapping[str, Any]:
-        """Wait until a quorum queue has a leader. The broker shows a queue that another connection is still making, and ends the
-        session of a consumer that attaches to it (`noproc`)."""
+        """Wait until a quorum queue has a leader, and return its details.
+
+        The broker already reports a queue while another connection is still creating it. If a consumer attaches at that point, the
+        broker ends its session with `noproc`.
+        """
         clock = self._context.clock
         wait_until = clock.monotonic() + _ELECTION_TIMEOUT
         while queue.get("type") == "quorum" and "leader" not in queue and clock.monotonic() < wait_until:
@@ -167,7 +173,7 @@ class DeclaredQueues:
         return queue
 
     def get_queue(self, name: str, deadline: float | None) -> Mapping[str, Any] | None:
-        """What the broker tells of a queue; None: there is none of that name."""
+        """Return the broker's details of a queue, or None if the queue does not exist."""
         reply = self.request("GET", queue_path(name), None, deadline, f"to inspect queue {name!r}", allowed_statuses=(404,))
         return None if reply.status == 404 else reply.body
 
@@ -183,22 +189,22 @@ class DeclaredQueues:
             return reply.body  # type: ignore[no-any-return]
         return self.get_queue(name, deadline) or self._create(
             name, settings, deadline
-        )  # somebody else was faster, with other wishes
+        )  # Another client declared the queue first, with different settings.
 
     def declare(self, name: str, settings: Mapping[str, Any], deadline: float | None) -> RabbitMqReply:
-        """Ask for a queue. The reply's status is 201 for a new one, 200 where it was there, and 409 where it differs."""
+        """Declare a queue. The status is 201 if it was created, 200 if it already existed, and 409 if its settings differ."""
         put = partial(
             self.request, "PUT", queue_path(name), settings, deadline, f"to create queue {name!r}", allowed_statuses=(409,)
         )
         try:
             return put()
-        except IllegalStateError:  # of two connections that make one queue at the same moment, the second gets an internal error
+        except IllegalStateError:  # If two connections declare the same queue at the same time, the second gets an internal error.
             return put()
 
     def default_arguments(self, name: str) -> dict[str, Any]:
-        """The arguments with which a queue of that name is made, where nobody wants others."""
+        """Return the default arguments for a new queue with this name."""
         quorum = self._declare != "classic"
-        if name == DEAD_LETTER_QUEUE:  # nothing behind it would take what it gave up
+        if name == DEAD_LETTER_QUEUE:  # it has no dead letter queue of its own, so it must not have a delivery limit
             return {"x-queue-type": "quorum", "x-delivery-limit": -1} if quorum else {"x-queue-type": "classic"}
         at_least_once = {"x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish"} if quorum else {}
         routing = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": DEAD_LETTER_QUEUE}
@@ -234,8 +240,10 @@ class DeclaredQueues:
         return queue
 
     def _ensure_subscription_queue(self, name: str, spec: ReceiverSpec, deadline: float | None) -> Mapping[str, Any]:
-        """The queue of a subscription that others may have, or have had. One of that name to another topic is replaced when nobody
-        uses it."""
+        """Return the queue of a named subscription, and declare it if it is missing.
+
+        A queue of the same name that is bound to another topic is replaced, provided that it has no consumers.
+        """
         durable = spec.kind != "shared"
         queue = self.get_queue(name, deadline)
         if queue is not None:
@@ -250,7 +258,7 @@ class DeclaredQueues:
         return self._create(name, _SHARED_QUEUE_SETTINGS, deadline)
 
     def unsubscribe(self, name: str, deadline: float | None) -> None:
-        """Delete a subscription, as a session's `unsubscribe` does."""
+        """Delete the queue of a durable subscription. Implements `TransportSession.unsubscribe`."""
         queue = self._names.durable(name, None, deadline)
         if self.get_queue(queue, deadline) is None:
             raise InvalidDestinationError(f"there is no durable subscription {name!r}")
@@ -266,13 +274,13 @@ class DeclaredQueues:
             clock.wakeup().wait(_POLL_INTERVAL)
 
     def delete(self, name: str, deadline: float | None) -> None:
-        """Delete a queue, or nothing where it is gone, without asking whether anybody uses it."""
+        """Delete a queue even if it has consumers. Deleting a missing queue is not an error."""
         self.request("DELETE", queue_path(name), None, deadline, f"to delete queue {name!r}")
 
     # -- temporary destinations -------------------------------------------------------------------------------------
 
     def create_temporary(self, kind: Literal["queue", "topic"], deadline: float | None) -> Destination:
-        """Make a temporary destination: a queue that only this connection can consume from; a topic needs nothing."""
+        """Create a temporary destination. A queue is exclusive to this connection, and a topic needs no declaration."""
         name = f"jmsclient.temporary.{secrets.token_hex(8)}"
         if kind == "topic":
             return Topic(name)
@@ -280,11 +288,11 @@ class DeclaredQueues:
         return Queue(name)
 
     def delete_temporary(self, destination: Destination, deadline: float | None) -> None:
-        """Delete a temporary destination, once no receiver of this connection is open on it."""
+        """Delete a temporary destination. The caller has checked that this connection has no receiver on it."""
         if not isinstance(destination, Topic):
             self.delete(destination.name, deadline)
 
-    # -- questions --------------------------------------------------------------------------------------------------
+    # -- requests ---------------------------------------------------------------------------------------------------
 
     def request(
         self,
@@ -295,7 +303,7 @@ class DeclaredQueues:
         purpose: str,
         allowed_statuses: tuple[int, ...] = (),
     ) -> RabbitMqReply:
-        """Raises what says why the broker would not, unless its status is one of `allowed_statuses`."""
+        """Send a management request. An error status raises the matching error unless it is in `allowed_statuses`."""
         try:
             reply = self._pair.call(method, path, body, deadline)
         except BlockedError as error:
@@ -309,12 +317,15 @@ class DeclaredQueues:
 
 
 def queue_path(name: str) -> str:
-    """The queue in questions, and for links."""
+    """Return the path of a queue, which serves both in management requests and as a link address."""
     return f"/queues/{quote(name, safe='')}"
 
 
 def _may_drop(queue: Mapping[str, Any]) -> bool:
-    """Whether the queue deletes what came back too often, unless a policy, which a client cannot see, says otherwise."""
+    """Return whether the queue drops messages at its delivery limit.
+
+    A policy may prevent that, but clients cannot read policies.
+    """
     arguments = queue.get("arguments", {})
     return queue.get("type") == "quorum" and "x-dead-letter-exchange" not in arguments and arguments.get("x-delivery-limit") != -1
 

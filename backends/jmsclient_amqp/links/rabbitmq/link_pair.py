@@ -26,7 +26,7 @@ BLOCKS_PUBLISHERS: Final = "the broker blocks publishers because of a memory or 
 
 
 class BlockedError(ResourceAllocationError):
-    """A request was not sent: it is a message, so a resource alarm blocks it like any other."""
+    """A management request was not sent, because a resource alarm blocks it like any other message."""
 
 
 class RabbitMqRequest(NamedTuple):
@@ -45,7 +45,7 @@ class RabbitMqReply(NamedTuple):
 
 
 class RefusedError(Exception):
-    """The broker ended the session rather than answer."""
+    """The broker ended the session instead of responding to a request."""
 
     def __init__(self, condition: Condition | None) -> None:
         super().__init__(str(condition))

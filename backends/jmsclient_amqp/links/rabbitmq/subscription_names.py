@@ -17,13 +17,13 @@ from jmsclient.events import emit
 from jmsclient_amqp.links.rabbitmq.bindings import Binding, Bindings
 
 TOPIC_EXCHANGE: Final = "amq.topic"
-"""The exchange that every virtual host has, and that knows the wildcards * and #."""
+"""The topic exchange that every virtual host has. It supports the wildcards * and #."""
 _OWNER_KEY: Final = "jmsclient.owner"
 _ESCAPES: Final = str.maketrans({"%": "%25", ".": "%2E", ":": "%3A"})
 
 
 class SubscriptionNames:
-    """The queue names of one client id, which may be empty. `look` is `DeclaredQueues.look`."""
+    """Names the subscription queues of one client id, which may be empty. `get_queue` is `DeclaredQueues.get_queue`."""
 
     def __init__(self, client_id: str, get_queue: Callable[[str, float | None], object], bindings: Bindings) -> None:
         self._client_id = client_id
