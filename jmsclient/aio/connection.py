@@ -11,7 +11,7 @@ from types import TracebackType
 from typing import Any, Unpack
 
 from jmsclient.aio.calls import ProviderCalls, resolve
-from jmsclient.aio.default_producer import DefaultProducer, copy_now
+from jmsclient.aio.default_producer import DefaultProducer, copy_for_send
 from jmsclient.aio.driver import call_on_loop
 from jmsclient.aio.opening import opens
 from jmsclient.aio.session import Session
@@ -24,7 +24,7 @@ from jmsclient.jms.core.closing import PER_CALL, Timeout
 from jmsclient.jms.core.connection_core import ConnectionCore, ConnectionMetadata, open_connection
 from jmsclient.jms.receiving.totals import ReadAheadTotals
 from jmsclient.jms.sending.producer_pool import RequestArguments, SendArguments
-from jmsclient.jms.sending.replies import CHECK_INTERVAL, ReplyQueue, no_reply
+from jmsclient.jms.sending.replies import CHECK_INTERVAL, ReplyQueue, no_reply_error
 from jmsclient.message import Message
 from jmsclient.options import AcknowledgeMode, ConnectionOptions, check_seconds
 from jmsclient.transport.administration import Administration
@@ -191,7 +191,7 @@ class Connection:
         Raises:
             JmsClientError: As for `MessageProducer.send`.
         """
-        return copy_now(body, arguments, partial(self._send, destination))
+        return copy_for_send(body, arguments, partial(self._send, destination))
 
     async def _send(self, destination: str | Destination, body: object, arguments: SendArguments) -> str:
         self._calls.check_loop()
@@ -216,7 +216,7 @@ class Connection:
             RequestTimeoutError: No reply arrived in time.
             JmsClientError: As for `jmsclient.Connection.request`.
         """
-        return copy_now(body, arguments, partial(self._request, destination, timeout))
+        return copy_for_send(body, arguments, partial(self._request, destination, timeout))
 
     async def _request(self, destination: str | Destination, timeout: float, body: object, arguments: RequestArguments) -> Message:
         self._calls.check_loop()
@@ -235,7 +235,7 @@ class Connection:
                         await asyncio.wait([reply], timeout=CHECK_INTERVAL)
         except TimeoutError:
             if not reply.done():
-                raise no_reply(target, timeout) from None
+                raise no_reply_error(target, timeout) from None
         return reply.result()
 
     async def _reply_queue(self) -> ReplyQueue:

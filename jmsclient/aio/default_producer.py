@@ -58,7 +58,9 @@ class DefaultProducer:
             self._opening = None
 
 
-def copy_now(body: object, arguments: Mapping[str, Any], send: Callable[[object, Any], Awaitable[T]]) -> Coroutine[Any, Any, T]:
+def copy_for_send(
+    body: object, arguments: Mapping[str, Any], send: Callable[[object, Any], Awaitable[T]]
+) -> Coroutine[Any, Any, T]:
     """Copy a body and its properties at once, and return a coroutine that passes the copies to `send`."""
     copied = dict(arguments)
     if copied.get("properties") is not None:

@@ -156,10 +156,10 @@ class Intake:
             self.buffer.record_drain()
             lost = self.buffer.release(lambda arrival: not arrival.settled and arrival.receiver is not current)
             self.demand_unknown = False
-            counts_sent = not self.records_hand_over
+            counts_on_send = not self.records_hand_over
             if current is not None and self._get_records_hand_over is not None:
                 self.records_hand_over = self._get_records_hand_over()
-        if lost and counts_sent:
+        if lost and counts_on_send:
             self._on_lost(lost)
         self.top_up()
         self._on_arrival()
@@ -293,8 +293,8 @@ class Intake:
             if self._may_request():
                 with self._lock:
                     receiver = self._current_receiver
-                    wanted = receiver is not None and self.buffer.plan_single_request()
-                if wanted and receiver is not None:
+                    planned = receiver is not None and self.buffer.plan_single_request()
+                if planned and receiver is not None:
                     receiver.request(1)
         except BaseException:
             self.demand_unknown = True

@@ -28,7 +28,7 @@ from jmsclient.jms.core.session_core import SessionCore
 from jmsclient.jms.receiving.totals import CountersByDestination, ReadAheadTotals
 from jmsclient.jms.sending.outgoing import MessageIds
 from jmsclient.jms.sending.producer_pool import PooledProducers, RequestArguments, SendArguments
-from jmsclient.jms.sending.replies import CHECK_INTERVAL, ReplyQueue, no_reply
+from jmsclient.jms.sending.replies import CHECK_INTERVAL, ReplyQueue, no_reply_error
 from jmsclient.jms.sending.session_pool import SessionPool
 from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.message import Message
@@ -245,7 +245,7 @@ class ConnectionCore(Context):
                 with suppress(Empty):
                     return inbox.get(timeout=max(0.0, min(remaining, CHECK_INTERVAL)))
                 replies.check()
-        raise no_reply(target, timeout)
+        raise no_reply_error(target, timeout)
 
     def open_reply_queue(self) -> ReplyQueue:
         """Return the reply queue, creating it at first use and after a reconnect."""

@@ -15,7 +15,7 @@ from jmsclient.jms.receiving.consumer_core import ConsumerCore
 from jmsclient.options import ConsumerOptions
 from jmsclient.prefetch.overdue import MIN_CHECK_INTERVAL, OverdueReleaser
 
-IDLE_CHECKS = 30
+CHECKS_PER_IDLE_TIMEOUT = 30
 """The number of activity checks per `idle_timeout`."""
 
 
@@ -43,7 +43,9 @@ class BufferSweeper:
             owner=repr(consumer),
             fields={"destination": address, "consumer": repr(consumer)},
         )
-        self._interval = min(self._overdue.interval, max(options.idle_timeout / IDLE_CHECKS or math.inf, MIN_CHECK_INTERVAL))
+        self._interval = min(
+            self._overdue.interval, max(options.idle_timeout / CHECKS_PER_IDLE_TIMEOUT or math.inf, MIN_CHECK_INTERVAL)
+        )
 
     def schedule_check(self) -> None:
         """Schedule the next check, if any limit applies."""

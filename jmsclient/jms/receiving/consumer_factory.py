@@ -203,7 +203,7 @@ def open_consumer(
     def attach() -> ConsumerCore:
         if spec.name is None:
             return _attach(session, request)
-        with _hint_at_lingering(session):
+        with _explain_lingering_receivers(session):
             return _attach(session, request)
 
     return session.run_shielded(attach)
@@ -216,14 +216,14 @@ def delete_subscription(session: SessionCore, name: str) -> None:
         raise UnsupportedFeatureError("unsubscribe: this broker does not support durable subscriptions")
 
     def delete() -> None:
-        with _hint_at_lingering(session):
+        with _explain_lingering_receivers(session):
             session.transport_session.unsubscribe(name, session.request_deadline())
 
     session.run_shielded(delete)
 
 
 @contextmanager
-def _hint_at_lingering(session: SessionCore) -> Iterator[None]:
+def _explain_lingering_receivers(session: SessionCore) -> Iterator[None]:
     """Explain that a closed consumer keeps its subscription in use until its messages are settled."""
     try:
         yield

@@ -215,6 +215,6 @@ class ReplyQueue:
                 self._unmatched.append((self._requests, reply))
 
 
-def no_reply(destination: Destination, timeout: float) -> RequestTimeoutError:
+def no_reply_error(destination: Destination, timeout: float) -> RequestTimeoutError:
     """Return the error for a request that has timed out."""
     return RequestTimeoutError(f"no reply from {destination.address} within {timeout:g} s; the request may have been handled")

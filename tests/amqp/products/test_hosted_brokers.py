@@ -51,7 +51,7 @@ def test_a_service_bus_message_is_persistent_and_has_its_real_lock(peer, lock, e
         message = consumer.receive(20)
         assert message.persistent
         assert message.arrival.locked_until - connection._core.clock.monotonic() == pytest.approx(expected, abs=10)
-        assert session._core.longest_hold(1000) == pytest.approx(expected / 2, abs=5)
+        assert session._core.limit_hold_time(1000) == pytest.approx(expected / 2, abs=5)
         assert not connection.capabilities.release_without_count
 
 
