@@ -130,7 +130,7 @@ class MessageConsumer:
         self.selector = core.selector
         """The consumer's selector, or None."""
         self.read_ahead = core.read_ahead
-        """The read ahead state and buffer counters. Its `explain()` says why read ahead is on or off."""
+        """The read ahead state and buffer counters. Its `explain()` reports why read ahead is on or off."""
 
     @property
     def closed(self) -> bool:
@@ -182,7 +182,7 @@ class MessageConsumer:
             The body, or None if no message arrived.
 
         Raises:
-            MessageFormatError: The body has another type. The message stays first in line, unacknowledged.
+            MessageFormatError: The body has another type. The message stays at the head of the buffer, unacknowledged.
             JmsClientError: As for `receive`.
         """
         return self._receive_body(self._calling_task(), type, checked_timeout(timeout))

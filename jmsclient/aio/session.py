@@ -266,7 +266,7 @@ class Session:
         """Create a producer with defaults for the messages that it sends.
 
         Args:
-            destination: Where to send. With None, each send must name a destination.
+            destination: The queue or topic to send to. With None, each send must name a destination.
             persistent: Whether the broker stores the message durably.
             priority: From 0 (lowest) to 9.
             time_to_live: Seconds until the message expires; None for never.

@@ -134,7 +134,7 @@ class ReadAhead:
         """Explain the read ahead state.
 
         Returns:
-            A text that says which setting decided it and why.
+            A text that names the deciding setting and gives the reason.
         """
         used = "Read ahead is used" if self._decision.used else f"Read ahead is not used ({self.status.name})"
         if self.status is ReadAheadStatus.BACKLOG:

@@ -56,7 +56,7 @@ class Intake:
         refill: The percentage of the window at or below which more messages are requested.
         take_on_arrival: Accept non-persistent messages as they arrive, with one call per batch.
         counts_unsettled: Count messages from `take` against the window until they are settled, as triggers do (IF-17).
-        records_hand_over: The broker's capability of that name.
+        records_hand_over: Notify the broker before the application gets a persistent message.
         sent_settled: The broker may settle any message as it sends it, so persistent messages can be lost too.
         on_demand: Request nothing until `request_window` or `request_one` is called.
         wake_on_every_batch: Call `on_arrival` even if older messages are buffered, because the owner may take messages out of
@@ -425,12 +425,12 @@ class Intake:
         self._on_arrival()
 
     def recall(self) -> None:
-        """Release the kept messages at the broker's request, and request the window again so that delivery can resume later."""
+        """Release the kept messages for a consumption pause, and request the window again so that delivery can resume later."""
         self.release_buffered()
         self.top_up()
         self._on_arrival()
 
-    # -- taking messages, on the owner's thread -----------------------------------------------------------------------
+    # -- taking messages, on the owner's thread ---------------------------------------------------------------------
 
     def take(self, limit: int) -> list[Arrival]:
         """Return up to `limit` messages from the head of the buffer. Expired messages are settled and skipped (RA-11)."""

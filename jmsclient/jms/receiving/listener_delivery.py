@@ -47,7 +47,7 @@ class ListenerDelivery:
         return bool(feed.queue)
 
     def take(self) -> tuple[MessageListener, Message, Arrival] | None:
-        """Return the arguments for `call`, or None if there is no message or no listener. The caller holds the try-lock."""
+        """Take a message and return the arguments for `call`, or None without a message or listener. Needs the try-lock."""
         feed, session = self._feed, self._session
         if feed.pending is not None:
             feed.restore_pending()
@@ -71,7 +71,7 @@ class ListenerDelivery:
         """Call the listener. An exception from it counts as a failed delivery (IF-12)."""
         feed = self._feed
         self._current = arrival
-        forks_before = forks.number  # this inlines the fork check of `contained` to save a call
+        forks_before = forks.number  # this inlines the fork check of `call_contained` to save a call
         try:
             listener(message)
             if forks.number != forks_before:

@@ -175,7 +175,7 @@ class ReplyQueue:
                 self._end_send(request)
 
     def sent(self, request: PendingRequest, message_id: str) -> None:
-        """Also accept a reply that carries the request's message id."""
+        """Record that a request was sent, so that a reply correlated by its message id also matches."""
         with self._lock:
             self._register(request, message_id)
             self._deliver_early_replies(request, message_id)
