@@ -1,7 +1,4 @@
-"""Owns TestBroker: a broker for one test, and short words to send to it and look into it.
-
-Must not know a backend by name other than in its URL, nor what a worker is beyond its `url`, `start` and `stop`.
-"""
+"""`TestBroker`: a broker for one test, with short methods to send, receive and list messages."""
 
 from __future__ import annotations
 
@@ -27,10 +24,10 @@ from jmsclient.transport.registry import find_backend, parse_url
 from jmsclient.worker.worker import Worker, config_of
 
 MAX_LISTED_MESSAGES = 100_000
-"""Messages that `messages` returns at most."""
+"""The maximum number of messages that `messages` returns."""
 
 QUIET_PERIOD = 0.2
-"""Seconds after which nothing more comes from a provider that cannot drain."""
+"""Seconds without a delivery after which a provider that cannot drain is assumed to have no more messages."""
 
 
 class Startable(Protocol):
@@ -63,7 +60,7 @@ class TestBroker:
         request_timeout: Seconds to wait for each response from the broker.
     """
 
-    __test__ = False  # pytest would take it for a test, by its name
+    __test__ = False  # keeps pytest from collecting this class because of its name
 
     def __init__(self, worker: Worker | Startable | None = None, *, url: str | None = None, request_timeout: float = 30.0) -> None:
         self.url = url or f"embedded:test-{secrets.token_hex(8)}?private=yes"
@@ -106,7 +103,7 @@ class TestBroker:
             transport.close(self._deadline)
 
     def lost(self, error: Exception) -> None:
-        """The broker is gone (called by the backend): every further call raises ConnectionLostError."""
+        """Record the loss of the connection. The backend calls this, and all later calls raise ConnectionLostError."""
         self._connection_error = error
 
     @property
@@ -115,7 +112,7 @@ class TestBroker:
 
     @property
     def transport(self) -> Transport:
-        """The connection to the broker. Raises as every call here where there is none."""
+        """The connection to the broker. Raises ConnectionLostError if it was lost, and IllegalStateError outside the block."""
         self._require_session()
         assert self._transport is not None
         return self._transport
@@ -129,7 +126,7 @@ class TestBroker:
             raise IllegalStateError("a TestBroker can be used only inside its with block")
         return self._session
 
-    # -- what a test says ---------------------------------------------------------------------------------------------
+    # -- sending and receiving ----------------------------------------------------------------------------------------
 
     def send(
         self,
@@ -139,7 +136,7 @@ class TestBroker:
         properties: dict[str, PropertyValue] | None = None,
         correlation_id: str | None = None,
         reply_to: str | Destination | None = None,
-        type: str | None = None,  # noqa: A002  the JMS header is called so
+        type: str | None = None,  # noqa: A002  # named after the JMS header
         content_type: str | None = None,
         content_encoding: str | None = None,
         persistent: bool = True,
@@ -251,7 +248,7 @@ class TestBroker:
         return [Message.received(arrival.content, delivery_count=arrival.delivery_count) for arrival in sink.arrivals]
 
     def _drain(self, receiver: Receiver, sink: _CollectingSink) -> None:
-        """Until nothing more is on its way. Where the provider cannot say so, nothing is when nothing has come for a moment."""
+        """Wait until no more messages are in transit. If the provider cannot drain, wait for a quiet period instead."""
         if self.transport.capabilities.drain != "no":
             receiver.drain(self._deadline)
             return
@@ -261,7 +258,7 @@ class TestBroker:
 
 
 class _CollectingSink:
-    """A sink that keeps what comes and rings."""
+    """A sink that collects arrivals and wakes the waiting thread."""
 
     def __init__(self, wakeup: Wakeup) -> None:
         self.wakeup = wakeup
@@ -275,4 +272,4 @@ class _CollectingSink:
         self.wakeup.wake()
 
     def recall(self) -> None:
-        """Nothing is to be given back: a collector holds messages for one call only."""
+        """Do nothing, because this sink holds messages for one call only."""

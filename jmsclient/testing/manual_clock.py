@@ -1,7 +1,7 @@
-"""Owns time that a test moves by hand. Must not know what waits on it. Source: rules IF-1 to IF-3.
+"""A clock that a test advances manually (IF-1 to IF-3).
 
-A waiting thread looks at the manual time every millisecond of real time, so that `advance` needs no list of waiters and a waiter
-that is interrupted leaves nothing behind.
+A waiting thread polls the manual time every millisecond of real time. `advance` therefore needs no list of waiters, and an
+interrupted waiter leaves no state behind.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import threading
 from jmsclient.clock import MAX_WAIT, Clock, Wakeup
 
 POLL_INTERVAL = 0.001
-"""Seconds of real time between two looks of a waiting thread."""
+"""Seconds of real time between a waiting thread's checks of the clock."""
 
 
 class ManualClock(Clock):
@@ -82,7 +82,7 @@ class ManualClock(Clock):
 
 
 class ManualWakeup(Wakeup):
-    """A bell whose time-outs pass when its clock is moved."""
+    """A wakeup whose timeouts expire when its `ManualClock` is advanced."""
 
     __slots__ = ("_clock", "_lock")
 
@@ -94,7 +94,7 @@ class ManualWakeup(Wakeup):
     def wake(self) -> None:
         try:
             self._lock.release()
-        except RuntimeError:  # already rung: the ring that is there serves
+        except RuntimeError:  # a wakeup is already pending
             pass
 
     def wait(self, timeout: float | None = None) -> bool:

@@ -1,7 +1,7 @@
 """Lists the probe's scenarios in the order in which they run.
 
-Results are mostly named after the fields of `Capabilities` and `ProductProfile`. A scenario may use earlier results. If it fails, its
-own results remain unknown.
+Most results are named after the fields of `Capabilities` and of the product profile. A scenario may use earlier results. If it
+fails, its own results remain unknown.
 """
 
 from __future__ import annotations

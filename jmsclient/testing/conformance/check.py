@@ -15,7 +15,7 @@ from jmsclient.transport.contract import Arrival, Receiver
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """One check: the rule, a name for its test, the function."""
+    """A conformance check: the rule that it verifies, the name of its test, and its function."""
 
     rule: str
     name: str
@@ -29,7 +29,7 @@ CHECKS: list[Check] = []
 
 
 def check(rule: str) -> Callable[[Callable[[CheckContext], None]], Callable[[CheckContext], None]]:
-    """Add a function to the list, under the rule it comes from."""
+    """Return a decorator that registers a function as a check of this rule. The function's name becomes part of the test id."""
 
     def register(run: Callable[[CheckContext], None]) -> Callable[[CheckContext], None]:
         CHECKS.append(Check(rule, run.__name__, run))
@@ -39,7 +39,7 @@ def check(rule: str) -> Callable[[Callable[[CheckContext], None]], Callable[[Che
 
 
 def send_and_receive(context: CheckContext, *bodies: str, persistent: bool = True) -> tuple[Receiver, list[Arrival]]:
-    """Send these, and a receiver that got them all; nothing is settled or handed over."""
+    """Send and receive these bodies. Return the receiver and the arrivals, which are unsettled and unseen by the application."""
     context.send(*bodies, persistent=persistent)
     receiver, sink = context.open_receiver()
     receiver.request(len(bodies))
@@ -47,7 +47,7 @@ def send_and_receive(context: CheckContext, *bodies: str, persistent: bool = Tru
 
 
 def allowed_counts(context: CheckContext, failures: int) -> list[int]:
-    """What a delivery count may be after so many counted deliveries."""
+    """Return the delivery counts that are allowed after this many failed deliveries."""
     accuracy = context.capabilities.delivery_count
     if accuracy == "none":
         return [-1]
@@ -55,12 +55,15 @@ def allowed_counts(context: CheckContext, failures: int) -> list[int]:
 
 
 def allowed_unseen_counts(context: CheckContext) -> list[int]:
-    """What the count of one that came back unseen may be: unchanged, where the provider can give back without counting."""
+    """Return the delivery counts that are allowed for a message that was requeued unseen.
+
+    The count must be unchanged if the provider can release a message without counting a delivery.
+    """
     return allowed_counts(context, 0) + ([] if context.capabilities.release_without_count else allowed_counts(context, 1))
 
 
 def assert_only_seen_is_counted(context: CheckContext) -> None:
-    """Both came back, and only the one that was handed over has a higher count (IF-9)."""
+    """Assert that both messages were requeued, and that only the seen message has a higher delivery count (IF-9)."""
     remaining = context.consume_remaining()
     counts = dict(zip(remaining.bodies, remaining.counts, strict=True))
     assert counts.keys() == {"seen", "unseen"}

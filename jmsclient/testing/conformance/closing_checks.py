@@ -130,7 +130,7 @@ def sends_are_confirmed_in_order(context: CheckContext) -> None:
 
 @check("IF-30")
 def sends_that_begin_before_others_end_keep_their_order(context: CheckContext) -> None:
-    """Where a sender has no `begin`, it says so, and `send_many` sends one part after the other."""
+    """Check that pipelined sends keep their order. A sender without pipelining must refuse `begin`."""
     sender = context.session.open_sender(context.queue, context.deadline)
     parts = [[context.content(f"{part} {number}") for number in range(30)] for part in range(3)]
     if not sender.most_ahead:
@@ -150,6 +150,7 @@ def sends_that_begin_before_others_end_keep_their_order(context: CheckContext) -
 
 @check("IF-10")
 def a_lost_link_is_told_once_and_its_messages_come_back(context: CheckContext) -> None:
+    """Check that a lost connection is reported to the listener once, and that its unsettled messages are requeued."""
     receiver, arrivals = send_and_receive(context, "seen", "unseen")
     context.hand_over(arrivals[:1])
     context.harness.lose_link(context.transport)
@@ -166,6 +167,7 @@ def a_lost_link_is_told_once_and_its_messages_come_back(context: CheckContext) -
 
 @check("IF-10")
 def a_lost_link_is_dead_for_good(context: CheckContext) -> None:
+    """Check that a transport does not recover from a lost connection, and that its calls raise ConnectionLostError."""
     receiver, _ = context.open_receiver()
     sender = context.session.open_sender(context.queue, context.deadline)
     context.harness.lose_link(context.transport)

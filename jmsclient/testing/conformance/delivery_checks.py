@@ -89,7 +89,7 @@ def request_from_inside_delivered(context: CheckContext) -> None:
 
 @check("RA-9")
 def what_is_refused_comes_again_in_order(context: CheckContext) -> None:
-    """Together with all that was asked for behind it, uncounted, and only when more is asked for."""
+    """Check that refused messages are redelivered in order and uncounted, and only after a new request."""
     receivers: list[Receiver] = []
     refusals: list[int | None] = []
 
@@ -116,7 +116,7 @@ def what_is_refused_comes_again_in_order(context: CheckContext) -> None:
 
 
 def _typed(value: object) -> str:
-    """Show the widths of numbers, but not the order of a map, which JMS leaves open."""
+    """Return a representation that shows the types of numbers but ignores the order of a map, which JMS leaves undefined."""
     return repr(sorted(value.items()) if isinstance(value, dict) else value)
 
 
@@ -179,7 +179,7 @@ def drain_delivers_what_is_on_its_way_and_leaves_no_demand(context: CheckContext
 
 @check("RA-9")
 def what_is_withdrawn_brings_nothing(context: CheckContext) -> None:
-    """Where a backend can take demand back at once; elsewhere it says 0, and the demand stands."""
+    """Check that withdrawn demand delivers no messages. A backend that cannot withdraw demand returns 0 and keeps it."""
     receivers: list[Receiver] = []
     withdrawn: list[int] = []
 
@@ -226,6 +226,7 @@ def drain_of_an_empty_queue_returns(context: CheckContext) -> None:
 
 @check("IF-18")
 def what_waits_respects_its_deadline(context: CheckContext) -> None:
+    """Check that a drain times out at its deadline while the delivery thread is blocked."""
     entered, gate = threading.Event(), threading.Event()
 
     def block(batch: list[Arrival]) -> None:

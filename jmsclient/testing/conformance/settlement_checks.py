@@ -124,7 +124,10 @@ def pre_settled_deliveries_are_settled_or_refused(context: CheckContext) -> None
 
 @check("IF-25")
 def what_is_all_taken_is_not_lost_by_an_orderly_end(context: CheckContext) -> None:
-    """Whether the backend settles when it sends or has each settled on arrival: what did not arrive is still there."""
+    """Check that closing a `takes_all` receiver loses nothing: messages that did not arrive are still on the queue.
+
+    This must hold whether the backend pre-settles messages or settles each message on arrival.
+    """
     receivers: list[Receiver] = []
 
     def take(batch: list[Arrival]) -> None:
@@ -148,7 +151,10 @@ def what_is_all_taken_is_not_lost_by_an_orderly_end(context: CheckContext) -> No
 
 @check("IF-19")
 def what_is_called_expired_does_not_come_again(context: CheckContext) -> None:
-    """Whether the provider's clock says so too or not: released, it would go round between the two."""
+    """Check that a message settled as expired is not redelivered, even if it has not expired by the provider's clock.
+
+    Otherwise it would pass back and forth between the provider and the client.
+    """
     context.send("over", "b")
     receiver, sink = context.open_receiver()
     receiver.request(1)
@@ -183,7 +189,7 @@ def a_delayed_release_comes_back_later_and_not_before(context: CheckContext) -> 
 
 @check("IF-12")
 def what_failed_waits_at_least_so_long(context: CheckContext) -> None:
-    """Where the provider can delay; the core holds it elsewhere, and asks for no delay."""
+    """Check that a retried message waits for its backoff delay. Without `delayed_release`, the core requests no delay."""
     back_off = 0.15
     receiver, arrivals = send_and_receive(context, "failed", "other")
     context.hand_over(arrivals)
@@ -203,6 +209,7 @@ def what_failed_waits_at_least_so_long(context: CheckContext) -> None:
 
 @check("TR-45")
 def a_dead_letter_does_what_reject_says(context: CheckContext) -> None:
+    """Check that a rejected message is requeued, discarded or dead-lettered, as the capability `reject` declares."""
     receiver, arrivals = send_and_receive(context, "dead", "alive")
     context.hand_over(arrivals[:1])
     receiver.settle(arrivals[:1], Outcome(verb=Verb.DEAD_LETTER, reason="unreadable", properties={"why": "test"}))

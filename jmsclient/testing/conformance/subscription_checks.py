@@ -16,7 +16,7 @@ NAME_PREFIX = "conformance"
 def subscribe(
     context: CheckContext, topic: Topic, kind: SubscriptionKind = "topic", *, window: int = 50
 ) -> tuple[Receiver, RecordingSink]:
-    """A receiver of the topic, with demand."""
+    """Open a receiver on the topic, and request `window` messages."""
     sink = RecordingSink()
     context.sinks.append(sink)
     name = None if kind == "topic" else f"{NAME_PREFIX}.{topic.name}"
@@ -27,7 +27,7 @@ def subscribe(
 
 
 def accept_and_close(context: CheckContext, receiver: Receiver, sink: RecordingSink) -> None:
-    """Accept what came, and close."""
+    """Accept all received messages, and close the receiver."""
     receiver.settle(sink.arrivals, ACCEPT)
     context.session.flush(context.deadline)
     receiver.close(context.deadline)
@@ -85,7 +85,7 @@ def a_shared_durable_subscription_collects_until_it_is_unsubscribed(context: Che
     accept_and_close(context, receiver, sink)
     try:
         context.session.unsubscribe(name, context.deadline)
-    except UnsupportedFeatureError:  # a provider may find it by client identifier only
+    except UnsupportedFeatureError:  # some providers can find a subscription only by its client id
         return
     with pytest.raises(InvalidDestinationError):
         context.session.unsubscribe(name, context.deadline)

@@ -9,7 +9,7 @@
     class TestMine(ConformanceSuite):
         def make_harness(self): return MyHarness()
 
-Must not know any backend. Only this module and the checks that it imports import pytest. Source: transport/contract.py.
+The checks verify the contract in `jmsclient/transport/contract.py`. Only this module and the checks import pytest.
 """
 
 from __future__ import annotations
@@ -20,9 +20,10 @@ from collections.abc import Iterator
 import pytest
 
 _CHECKS = ("check", "trial", "closing_checks", "delivery_checks", "settlement_checks", "subscription_checks", "transaction_checks")
-pytest.register_assert_rewrite(*(f"jmsclient.testing.conformance.{name}" for name in _CHECKS))  # so that a failure shows the values
+# Makes failed assertions show their values.
+pytest.register_assert_rewrite(*(f"jmsclient.testing.conformance.{name}" for name in _CHECKS))
 
-from jmsclient.testing.conformance import (  # noqa: E402  each registers its checks
+from jmsclient.testing.conformance import (  # noqa: E402  # importing a module registers its checks
     closing_checks,  # noqa: F401
     delivery_checks,  # noqa: F401
     settlement_checks,  # noqa: F401
@@ -36,11 +37,14 @@ __all__ = ["CHECKS", "Check", "CheckContext", "ConformanceSuite", "Harness", "Re
 
 
 class ConformanceSuite:
-    """Subclass it in a test module under a name that pytest collects, and say how to make a harness."""
+    """The base class of a backend's conformance tests.
+
+    Subclass it in a test module, under a name that pytest collects, and implement `make_harness`.
+    """
 
     @abstractmethod
     def make_harness(self) -> Harness:
-        """A fresh harness for one check."""
+        """Create a new harness for one check."""
 
     @pytest.fixture
     def trial(self) -> Iterator[CheckContext]:

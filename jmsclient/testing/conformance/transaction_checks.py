@@ -16,7 +16,7 @@ from jmsclient.transport.contract import ACCEPT, RELEASE, Arrival, Receiver, Rec
 
 
 def open_transacted(context: CheckContext) -> TransportSession | None:
-    """A transacted session; None where there is none, and the refusal is as it should be."""
+    """Open a transacted session. If the backend has no transactions, assert that it refuses, and return None."""
     if context.capabilities.transactions:
         return context.transport.open_session(transacted=True, deadline=context.deadline)
     with pytest.raises(UnsupportedFeatureError):
@@ -27,7 +27,7 @@ def open_transacted(context: CheckContext) -> TransportSession | None:
 def receive_and_accept(
     context: CheckContext, session: TransportSession, number: int
 ) -> tuple[Receiver, RecordingSink, list[Arrival]]:
-    """Have `number` messages handed over and accepted into the transaction."""
+    """Receive `number` messages, mark them as seen, and accept them in the transaction."""
     receiver, sink = context.open_receiver(session=session)
     receiver.request(number)
     arrivals = context.wait_for_arrivals(sink, number)
@@ -69,7 +69,7 @@ def what_is_accepted_is_gone_after_the_commit(context: CheckContext) -> None:
     context.send("a", "b", "c")
     receiver, _, _ = receive_and_accept(context, session, 2)
     session.commit(context.deadline)
-    session.rollback(redelivery_delay=0.0, deadline=context.deadline)  # the next transaction, which is empty
+    session.rollback(redelivery_delay=0.0, deadline=context.deadline)  # rolls back the next transaction, which is empty
     receiver.close(context.deadline)
     session.close(context.deadline)
     assert context.consume_remaining().bodies == ["c"]
@@ -150,7 +150,7 @@ def a_browser_shows_all_in_order_and_changes_nothing(context: CheckContext) -> N
     sink = RecordingSink()
     spec = ReceiverSpec(destination=context.queue, kind="browse")
     if not context.capabilities.browse:
-        return  # the core refuses by the capability
+        return  # the core refuses to browse if the capability is missing
     context.send("a", "b", "c")
     browser = context.session.open_receiver(spec, sink, context.deadline)
     browser.request(2)
@@ -177,7 +177,8 @@ def a_temporary_queue_is_its_connections_own(context: CheckContext) -> None:
         return
     other = context.open_session(context.connect())
     context.send("a", session=other, queue=queue)
-    with contextlib.suppress(InvalidDestinationError, IllegalStateError):  # where the provider can tell whose it is
+    # Only some providers track which connection owns a temporary queue.
+    with contextlib.suppress(InvalidDestinationError, IllegalStateError):
         context.open_receiver(session=other, queue=queue)[0].close(context.deadline)
     receiver, sink = context.open_receiver(queue=queue)
     receiver.request(1)

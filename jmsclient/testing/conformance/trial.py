@@ -1,6 +1,6 @@
-"""Tools for conformance checks: a recording sink that verifies the contract, and common steps.
+"""Tools for conformance checks: the harness, a recording sink that verifies the contract, and common steps.
 
-Every wait is for a condition and lasts at most `patience` seconds.
+Every wait is for a condition and lasts at most `Harness.wait_timeout` seconds.
 """
 
 from __future__ import annotations
@@ -35,37 +35,43 @@ _AMPLE_CREDIT = 1000
 
 @forward_deprecated_members
 class Harness(ABC):
-    """What the author of a backend writes: how to reach it, how to break it. One is made for each check."""
+    """Connects to the backend under test and breaks its connections.
+
+    Backend authors subclass it. Each check gets a new instance.
+    """
 
     wait_timeout: float = 10.0
-    """Seconds that a check waits for something that must happen."""
+    """The maximum time in seconds that a check waits for an expected event."""
 
     @abstractmethod
     def connect(self, listener: TransportListener) -> Transport:
-        """A new live transport, on the system's clock."""
+        """Open a new transport that uses the system clock."""
 
     @abstractmethod
     def lose_link(self, transport: Transport) -> None:
-        """Break this transport's link as a pulled cable does: without `close`, without its doing. May return before it is felt."""
+        """Break the transport's connection as a network failure would, without calling `close`.
+
+        This may return before the transport detects the loss.
+        """
 
     def queue(self) -> Destination:
-        """A queue that exists, is empty, and is used by nobody else."""
+        """Return an existing, empty queue that no other client uses."""
         return Queue(f"conformance.{next(_numbers)}.{time.monotonic_ns()}")
 
     def topic(self) -> Topic:
-        """A topic that nobody else uses (asked where `topics` is declared)."""
+        """Return a topic that no other client uses. Called only if the backend declares `topics`."""
         return Topic(f"conformance.{next(_numbers)}.{time.monotonic_ns()}")
 
     def error_destination(self, queue: Destination) -> Destination | None:
-        """Where a dead letter of `queue` goes (asked where `reject` is `dead_letter`); None: it can't be read."""
+        """Return the dead letter queue of `queue`, or None if it cannot be read. Called only if `reject` is `dead_letter`."""
         return None
 
-    def close(self) -> None:  # noqa: B027  most need nothing
-        """End whatever was started. The transports of the check are closed by then."""
+    def close(self) -> None:  # noqa: B027  # most harnesses need no cleanup
+        """Release the harness's resources. The check's transports are already closed."""
 
 
 class RecordingSink:
-    """A sink that keeps what it gets and notes every breach of the contract in `faults`."""
+    """A sink that stores its arrivals, and records every violation of the contract in `faults`."""
 
     def __init__(self, on_batch: Callable[[list[Arrival]], None] | None = None) -> None:
         self.arrivals: list[Arrival] = []
@@ -88,11 +94,11 @@ class RecordingSink:
         finally:
             try:
                 self._entered.release()
-            except RuntimeError:  # the overlapping call, noted above, has released it
+            except RuntimeError:  # an overlapping call, recorded above, has already released the lock
                 pass
 
     def recall(self) -> None:
-        """What this sink holds, it settles by itself."""
+        """Do nothing, because each check settles its own messages."""
 
     def closed(self, error: Exception | None) -> None:
         self.closings.append(error)
@@ -107,7 +113,7 @@ class RecordingSink:
 
 
 class RecordingListener:
-    """Counts how often a transport was lost."""
+    """A transport listener that records each connection loss."""
 
     def __init__(self) -> None:
         self.losses: list[Exception] = []
@@ -118,7 +124,7 @@ class RecordingListener:
 
 @forward_deprecated_members
 class CheckContext:
-    """One check at work: a transport, a session, a queue of its own."""
+    """The resources of one running check: a transport, a session and a private queue."""
 
     def __init__(self, harness: Harness) -> None:
         self.harness = harness
@@ -139,7 +145,7 @@ class CheckContext:
         return self.clock.deadline(self.harness.wait_timeout)
 
     def connect(self, listener: TransportListener | None = None) -> Transport:
-        """Another transport; closed by the suite."""
+        """Open another transport, which `finish` closes."""
         transport = self.harness.connect(listener or RecordingListener())
         self._transports.append(transport)
         return transport
@@ -168,7 +174,7 @@ class CheckContext:
         session: TransportSession | None = None,
         queue: Destination | None = None,
     ) -> list[Receipt]:
-        """Send texts in one call, to the trial's queue unless told otherwise."""
+        """Send text messages in one call. The destination defaults to the check's queue."""
         flags = [persistent] * len(bodies) if isinstance(persistent, bool) else persistent
         target = queue or self.queue
         contents = [self.content(body, persistent=flag) for body, flag in zip(bodies, flags, strict=True)]
@@ -191,7 +197,7 @@ class CheckContext:
         )
 
     def hand_over(self, arrivals: Sequence[Arrival]) -> None:
-        """Do what the core does before application code sees the messages."""
+        """Mark the messages as delivered to the application, as the core does before application code sees them."""
         for arrival in arrivals:
             arrival.handed_over = True
         persistent = [arrival for arrival in arrivals if arrival.persistent]
@@ -199,7 +205,7 @@ class CheckContext:
             persistent[0].receiver.handing_over(persistent)
 
     def wait_for(self, condition: Callable[[], object], description: str) -> None:
-        """Wait until the condition holds; an AssertionError says what did not happen."""
+        """Wait until the condition is true. On a timeout, raise AssertionError with the description."""
         end = time.monotonic() + self.harness.wait_timeout
         while not condition():
             assert time.monotonic() < end, f"within {self.harness.wait_timeout:g} s: {description}"
@@ -210,9 +216,10 @@ class CheckContext:
         return sink.arrivals[:number]
 
     def consume_remaining(self, queue: Destination | None = None) -> RecordingSink:
-        """What the queue still holds, read to a mark sent now by a transport of its own, and accepted.
+        """Consume the messages that remain on the queue, and return the sink that holds them.
 
-        Reading on to a mark proves that nothing else is there without waiting for time to pass.
+        A new transport sends an end marker and receives until the marker arrives. This proves that the queue has no other messages,
+        without waiting for a timeout.
         """
         session = self.open_session(self.connect())
         self.send(_END_MARKER, session=session, queue=queue)
@@ -226,7 +233,7 @@ class CheckContext:
         return sink
 
     def finish(self) -> None:
-        """Close everything and raise AssertionError if a sink saw a breach of the contract."""
+        """Close all transports, and raise AssertionError if a sink recorded a violation of the contract."""
         for transport in self._transports:
             transport.close(self.deadline)
         faults = [fault for sink in self.sinks for fault in sink.faults]

@@ -35,7 +35,7 @@ DEFAULT_CAPABILITIES = Capabilities(
     transactions=True,
     browse=True,
 )
-"""No `delayed_release`: the core then holds messages itself (TR-67)."""
+"""The default capabilities. They omit `delayed_release`, so the core holds delayed messages itself (TR-67)."""
 
 _schemes = (f"scripted-{number}" for number in itertools.count(1))
 
@@ -52,7 +52,7 @@ class ScriptedBackend(Backend):
 
     __test__ = False
     error_destination = ERROR_DESTINATION
-    """Where rejected messages go if the capability `reject` is "dead_letter"."""
+    """The destination of rejected messages if the capability `reject` is "dead_letter"."""
 
     def __init__(self, capabilities: Capabilities = DEFAULT_CAPABILITIES, *, scheme: str | None = None) -> None:
         check_capabilities(capabilities)
@@ -175,7 +175,7 @@ class ScriptedBackend(Backend):
             self._state.refused_commit = None if error is None else (error, applied)
 
     def hold_confirmations(self) -> None:
-        """Take sends, but confirm none until `release_confirmations`."""
+        """Accept sends, but do not confirm them until `release_confirmations` is called."""
         with self._state.lock:
             self._state.holding = True
 
@@ -209,7 +209,7 @@ class ScriptedBackend(Backend):
             for receiver in receivers:
                 transport.post(lambda receiver=receiver: receiver.close_by_peer(error))  # type: ignore[misc]
 
-    # -- what happened ------------------------------------------------------------------------------------------------
+    # -- recorded activity --------------------------------------------------------------------------------------------
 
     @property
     def settlements(self) -> list[Settlement]:
@@ -237,13 +237,13 @@ class ScriptedBackend(Backend):
 
     @property
     def stale_settlements(self) -> int:
-        """Settlements on dead receivers."""
+        """The number of settlements that were made on closed or lost receivers."""
         with self._state.lock:
             return self._state.stale
 
     @property
     def sent(self) -> int:
-        """Messages written by senders."""
+        """The number of messages that senders have written."""
         with self._state.lock:
             return self._state.sent
 

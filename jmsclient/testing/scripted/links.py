@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class ScriptedReceiver(Receiver):
-    """One receiving link. Its fields are guarded by the state's lock; `push` runs on the transport's thread only."""
+    """A scripted receiver. The state's lock guards its fields, and `push` runs only on the transport's thread."""
 
     def __init__(self, session: ScriptedSession, spec: ReceiverSpec, sink: Sink) -> None:
         self.session = session
@@ -65,7 +65,11 @@ class ScriptedReceiver(Receiver):
             self.transport.wake_all()
 
     def _accept(self, transaction: ScriptedTransaction, arrival: Arrival) -> None:
-        """Into the transaction first: struck in between, it is in both, and the transaction has it."""
+        """Move a message into the transaction.
+
+        It is added there before it is removed from `unsettled`. If a signal handler interrupts in between, the message is in both,
+        and the transaction takes precedence.
+        """
         message, _ = transaction.accepted[arrival.tag] = self.unsettled[arrival.tag]
         del self.unsettled[arrival.tag]
         arrival.settled = True
@@ -100,7 +104,7 @@ class ScriptedReceiver(Receiver):
         self.transport.wake_all()
 
     def close_by_peer(self, error: Exception | None) -> None:
-        """The other end detached this receiver (on the thread)."""
+        """Close the receiver from the broker's side. Runs on the transport's thread."""
         with self.state.lock:
             if not self.open:
                 return
@@ -110,7 +114,7 @@ class ScriptedReceiver(Receiver):
         self.transport.wake_all()
 
     def push(self) -> bool:
-        """Deliver what was asked for and is there (on the thread, so that close and drain exclude it)."""
+        """Deliver available messages up to the demand. Runs on the transport's thread, so it never overlaps a close or drain."""
         with self.state.lock:
             if not self.open or not self.demand:
                 return False
@@ -125,7 +129,7 @@ class ScriptedReceiver(Receiver):
         return [self._arrival(message, settled=self.spec.pre_settled) for message in taken]
 
     def _browse_next(self) -> list[Arrival]:
-        """What a browser sees next; it holds nothing."""
+        """Return a browser's next messages, without removing them from the queue."""
         seen = self.state.queues.visible_after(self.address, self.last_seen, self.demand, self.transport.clock.monotonic())
         self.last_seen = seen[-1].number if seen else self.last_seen
         return [self._arrival(message, settled=True) for message in seen]
@@ -153,14 +157,17 @@ class ScriptedReceiver(Receiver):
         return arrival
 
     def detach(self) -> None:
-        """No more demand, no more pushes (under the state's lock)."""
+        """Cancel the demand and stop deliveries. The caller holds the state's lock."""
         self.open = False
         self.demand = 0
         if self in self.transport.receivers:
             self.transport.receivers.remove(self)
 
     def requeue(self, *, counted: bool) -> None:
-        """Return what is unsettled: handed over ones `counted`, others as they were (under the state's lock)."""
+        """Requeue the unsettled messages. The caller holds the state's lock.
+
+        If `counted` is true, the delivery count rises for the messages that the application has seen.
+        """
         transaction = self.session.transaction
         for tag, (message, arrival) in self.unsettled.items():
             if transaction is not None and tag in transaction.accepted:
@@ -170,7 +177,7 @@ class ScriptedReceiver(Receiver):
 
 
 class ScriptedSender(Sender):
-    """One sending link: written at once, confirmed by the transport's thread."""
+    """A scripted sender. It writes messages at once, and the transport's thread confirms them."""
 
     def __init__(self, session: ScriptedSession, address: str) -> None:
         self._session = session

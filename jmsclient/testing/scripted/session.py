@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class ScriptedSession(TransportSession):
-    """Receivers and senders, and what closed receivers left unsettled where the capability says so."""
+    """A scripted session. It keeps closed receivers, whose messages may stay unsettled until the session closes."""
 
     def __init__(self, transport: ScriptedTransport, transaction: ScriptedTransaction | None) -> None:
         self.transport = transport
@@ -108,13 +108,13 @@ class ScriptedSession(TransportSession):
             state.temporaries.pop(destination.address, None)
             state.queues.drop(destination.address)
 
-    # -- the end ------------------------------------------------------------------------------------------------------
+    # -- closing ------------------------------------------------------------------------------------------------------
 
     def close(self, deadline: float | None) -> None:
         self.transport.call(self.end, deadline)
 
     def end(self) -> None:
-        """Close all of it (on the thread)."""
+        """Close the receivers, requeue their messages and roll back the transaction. Runs on the transport's thread."""
         with self.transport.state.lock:
             if not self.open:
                 return
@@ -128,7 +128,7 @@ class ScriptedSession(TransportSession):
         self.transport.wake_all()
 
     def lose(self, counted: bool) -> None:
-        """The link died (under the state's lock)."""
+        """Handle the loss of the connection. The caller holds the state's lock."""
         self.open = False
         for receiver in self.receivers:
             receiver.detach()

@@ -21,20 +21,23 @@ ERROR_DESTINATION = "queue:///scripted.error"
 
 
 class ScriptedTransaction:
-    """Not thread-safe. An accept may be repeated: an exception from a signal handler can strike between its steps."""
+    """The sends and accepts of an open transaction. Not thread-safe.
+
+    An accept may be repeated, because an exception from a signal handler can interrupt it between its steps.
+    """
 
     def __init__(self) -> None:
         self.sent: list[tuple[str, PlainContent]] = []
         self.accepted: dict[int, tuple[ScriptedMessage, Arrival]] = {}
 
     def commit(self, queues: Queues) -> None:
-        """What was sent is there, in order; what was accepted is gone."""
+        """Enqueue the sent messages in order, and discard the accepted messages."""
         for address, content in self.sent:
             queues.put(address, content)
         self._clear()
 
     def roll_back(self, queues: Queues, *, due: float = 0.0, counted: bool = True) -> None:
-        """What was sent is gone, what was accepted is back, deliverable from `due` (monotonic) on."""
+        """Discard the sent messages, and requeue the accepted messages for delivery at the monotonic time `due`."""
         for message, arrival in self.accepted.values():
             queues.requeue(message, counted=counted and arrival.handed_over, due=due)
         self._clear()
@@ -45,7 +48,7 @@ class ScriptedTransaction:
 
 
 class ScriptedMessage:
-    """One message of the backend. `delivery_count` is what its next delivery says (-1: unknown, and stays so)."""
+    """A stored message. `delivery_count` is the count of its next delivery, and stays -1 if it is unknown."""
 
     __slots__ = ("address", "content", "delivery_count", "due", "excluded_receivers", "number")
 
@@ -71,7 +74,7 @@ class Queues:
         self._waiting.setdefault(address, []).append(ScriptedMessage(address, self._number, content, delivery_count))
 
     def take(self, address: str, receiver: int, count: int, now: float) -> list[ScriptedMessage]:
-        """Up to `count` messages that this receiver may have at this monotonic time, from the head on."""
+        """Remove and return the first `count` messages that this receiver may get at the monotonic time `now`."""
         taken: list[ScriptedMessage] = []
         remaining: list[ScriptedMessage] = []
         for message in self._waiting.get(address, ()):
@@ -82,7 +85,10 @@ class Queues:
         return taken
 
     def requeue(self, message: ScriptedMessage, *, counted: bool, due: float = 0.0, excluded_receiver: int | None = None) -> None:
-        """Return a message to its place; `counted` raises its delivery count, `excluded_receiver` keeps it from that receiver."""
+        """Return a message to its original position.
+
+        `counted` raises its delivery count. `excluded_receiver` is the number of a receiver that must not get it again.
+        """
         if counted and message.delivery_count > 0:
             message.delivery_count += 1
         message.due = due
@@ -91,15 +97,15 @@ class Queues:
         insort(self._waiting.setdefault(message.address, []), message, key=lambda queued: queued.number)
 
     def contents(self, address: str) -> list[PlainContent]:
-        """What waits there, head first."""
+        """Return the waiting messages of a queue, starting at the head."""
         return [message.content for message in self._waiting.get(address, ())]
 
     def drop(self, address: str) -> None:
-        """Delete a queue with all that waits there."""
+        """Delete a queue and its waiting messages."""
         self._waiting.pop(address, None)
 
     def visible_after(self, address: str, number: int, count: int, now: float) -> list[ScriptedMessage]:
-        """Up to `count` messages behind the one of that number that a receiver could take now; they stay."""
+        """Return up to `count` available messages that follow the message with this number, without removing them."""
         waiting = self._waiting.get(address, ())
         return [message for message in waiting if message.number > number and message.due <= now][:count]
 
@@ -135,7 +141,7 @@ class DeadLetter:
 
 
 class Confirmation:
-    """A send that was written and waits to be confirmed; `error` says that its link died first."""
+    """The pending confirmation of a send. `error` is set if the connection was lost first."""
 
     __slots__ = ("error", "wakeup")
 
@@ -146,7 +152,7 @@ class Confirmation:
 
 @dataclass(slots=True)
 class ScriptedState:
-    """See the module."""
+    """The state that a `ScriptedBackend` shares with its transports. `lock` guards all fields."""
 
     capabilities: Capabilities
     lock: threading.Lock = field(default_factory=threading.Lock)
@@ -161,7 +167,7 @@ class ScriptedState:
     refused_connect: Exception | None = None
     refused_send: Exception | None = None
     refused_commit: tuple[Exception, bool] | None = None
-    temporaries: dict[str, object] = field(default_factory=dict)  # address: the transport that made it
+    temporaries: dict[str, object] = field(default_factory=dict)  # the owning transport of each temporary queue, by address
     holding: bool = False
     number: int = 0
 
@@ -172,16 +178,16 @@ class ScriptedState:
     def settle(
         self, message: ScriptedMessage, outcome: Outcome, *, receiver: int, handed_over: bool, now: float, wall: float
     ) -> None:
-        """Carry one outcome out and log it (under the lock); `now` is monotonic time, `wall` what the provider's clock says."""
+        """Apply and log an outcome. The caller holds the lock. `now` is the monotonic time, and `wall` is the provider's time."""
         self.log(message, outcome, handed_over=handed_over)
         if (outcome.delay or outcome.back_off) and not self.capabilities.delayed_release:
             self.violations.append(f"{outcome} with a delay, though delayed_release is not declared")
         expires_at = message.content.expiration
-        if outcome.verb is not Verb.EXPIRE or expires_at is None or expires_at > wall:  # what is over is gone
+        if outcome.verb is not Verb.EXPIRE or expires_at is None or expires_at > wall:  # An expired message is discarded.
             self._apply(message, outcome, receiver, now)
 
     def log(self, message: ScriptedMessage, outcome: Outcome, *, handed_over: bool) -> None:
-        """One line of the settle log; an accept in a transaction gets no more than that until the commit."""
+        """Record a settlement. An accept in a transaction is recorded at once, but takes effect at the commit."""
         self.settlements.append(
             Settlement(
                 destination=message.address,
@@ -223,7 +229,7 @@ class ScriptedState:
 
 
 def check_capabilities(capabilities: Capabilities) -> None:
-    """Refuse what this backend cannot imitate. Raises ConfigurationError."""
+    """Raise ConfigurationError for capabilities that this backend cannot simulate."""
     unsupported = (
         "records_hand_over",
         "selectors",

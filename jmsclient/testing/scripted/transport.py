@@ -28,17 +28,17 @@ from jmsclient.transport.contract import (
 )
 
 JOIN_TIMEOUT = 5.0
-"""Seconds that a closing transport waits for its thread, which has then nothing left to do."""
+"""Seconds that a closing transport waits for its thread to exit."""
 
 
 class ScriptedTransport(Transport):
-    """One link. `wake` lets its thread look for something to push."""
+    """A connection to the scripted backend. `wake` makes its thread check for messages to deliver."""
 
     peer = Peer(product="scripted", version="1")
 
     def __init__(self, state: ScriptedState, wake_all: Callable[[], None], endpoint: Endpoint, listener: TransportListener):
         self.capabilities = state.capabilities
-        self.error_destination = None  # there is none but what a trigger names
+        self.error_destination = None  # no default; each trigger must name its own error destination
         self.clock: Clock = endpoint.clock
         self.state = state
         self.wake_all = wake_all
@@ -48,8 +48,8 @@ class ScriptedTransport(Transport):
         self.dead: ConnectionLostError | None = None
         self._listener = listener
         self._jobs: deque[Callable[[], None]] = deque()
-        self._stopping = False  # no further job will come; set under the state's lock
-        self._ended = False  # the thread takes no further job; set under the state's lock
+        self._stopping = False  # whether the thread exits after its remaining jobs; set under the state's lock
+        self._ended = False  # whether the thread has stopped taking jobs; set under the state's lock
         self._wakeup = self.clock.wakeup()
         self._thread = threading.Thread(target=self._run, name="jmsclient-scripted", daemon=True)
         self._thread.start()
@@ -60,13 +60,13 @@ class ScriptedTransport(Transport):
         self._wakeup.wake()
 
     def post(self, job: Callable[[], None]) -> None:
-        """Have the thread do something next."""
+        """Queue a job for the transport's thread."""
         with self.state.lock:
             self._jobs.append(job)
         self._wakeup.wake()
 
     def call(self, job: Callable[[], None], deadline: float | None) -> None:
-        """Have the thread do it and wait for that; done at once by a caller who is the thread, or where the thread is over."""
+        """Run a job on the transport's thread and wait for it. Run it directly if called on that thread or after it has exited."""
         if threading.current_thread() is self._thread:
             job()
             return
@@ -100,7 +100,7 @@ class ScriptedTransport(Transport):
                 self._wakeup.wait(None if due is None else max(0.0, due - self.clock.monotonic()))
 
     def _push(self) -> bool:
-        """Push to each receiver what it has asked for; True if anything was pushed."""
+        """Deliver the requested messages to each receiver. Return whether any message was delivered."""
         with self.state.lock:
             receivers = list(self.receivers)
         pushed = False
@@ -142,10 +142,10 @@ class ScriptedTransport(Transport):
                 del self.state.temporaries[address]
                 self.state.queues.drop(address)
 
-    # -- what the script does to it ---------------------------------------------------------------------------------
+    # -- fault injection --------------------------------------------------------------------------------------------
 
     def die(self, error: Exception) -> None:
-        """The link is lost now; the listener hears of it on the thread, once."""
+        """Simulate the loss of the connection. The transport's thread notifies the listener once."""
         with self.state.lock:
             if self.dead is not None:
                 return
@@ -165,7 +165,7 @@ class ScriptedTransport(Transport):
         self.unconfirmed.clear()
 
     def confirm(self) -> None:
-        """Confirm everything that was written (on the thread)."""
+        """Confirm all written messages, unless confirmations are being held. Runs on the transport's thread."""
         with self.state.lock:
             if self.state.holding:
                 return
