@@ -1,4 +1,4 @@
-"""`jmsclient browse QUEUE`: print what waits on a queue, head first. It takes nothing and changes nothing."""
+"""`jmsclient browse QUEUE`: prints a queue's messages in order, without consuming them."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""`jmsclient config [MODULE:WORKER]`: each setting as `jmsclient run` would have it, and where it comes from.
+"""`jmsclient config [MODULE:WORKER]`: prints the settings that `jmsclient run` would use, and their sources (OP-4).
 
-Nothing is connected to, and no secret is shown. Source: rule OP-4.
+The command opens no connection and hides all secrets.
 """
 
 from __future__ import annotations

@@ -22,15 +22,18 @@ url_option = click.option(
 
 
 def checked_url(url: str | None, command: str, *, create: bool = False) -> str:
-    """The URL to connect to. Raises ConfigurationError where what it names lives in this process only, and, unless the command may
-    `create` one, where there is no such store."""
+    """Validate `url`, and return the URL that the command connects to.
+
+    Raises:
+        ConfigurationError: The URL is missing or names an in-memory broker, or its store does not exist and `create` is false.
+    """
     from jmsclient.transport.failover import is_failover
     from jmsclient.transport.registry import parse_failover_urls, parse_url
 
     if url is None:
         raise ConfigurationError(f"{command} needs a broker URL: give --url, such as embedded:?store=FILE, or set JMSCLIENT_URL")
     if is_failover(url):
-        parse_failover_urls(url)  # wrong ones are told before anything is reached
+        parse_failover_urls(url)  # report an invalid URL before connecting to any broker
         return url
     endpoint = parse_url(url)
     if endpoint.scheme != "embedded":
@@ -47,12 +50,12 @@ def checked_url(url: str | None, command: str, *, create: bool = False) -> str:
 
 
 def open_connection(url: str | None, command: str, **options: Any) -> Connection:
-    """Connect for a command that looks or takes, not one that makes a store."""
+    """Connect for a command that must not create a store."""
     from jmsclient import connect
 
     return connect(checked_url(url, command), **options)
 
 
 def is_store_owner(connection: Connection) -> bool:
-    """Whether this very command holds the store, so that what is not stored ends with it."""
+    """Return whether this command's process holds the embedded store, so that state in memory ends with the command."""
     return core_of(connection).transport.in_process

@@ -1,7 +1,8 @@
-"""`jmsclient dead-letters list|show|retry|drop`: what failed for good, why, and having it run again (TR-45, TR-70).
+"""`jmsclient dead-letters list|show|retry|drop`: inspects, requeues and deletes dead letters (TR-45, TR-70).
 
-`list` and `show` take nothing where the broker lets them browse. `retry` puts a message back where it came from, and its trigger
-runs it once. Which messages are meant is said by id, reason or time; a message that fails again meanwhile is not taken twice.
+`list` and `show` consume nothing if the broker supports browsing. `retry` requeues a message on its original destination, and its
+trigger runs it once. Messages are selected by id, reason or time. A message that fails again while the command runs is not retried
+a second time.
 """
 
 from __future__ import annotations
@@ -51,11 +52,11 @@ def dead_letters() -> None:
     """List, inspect, retry or delete dead letters."""
 
 
-# -- which are meant ------------------------------------------------------------------------------------------------------
+# -- filters --------------------------------------------------------------------------------------------------------------
 
 
 def read_time(context: click.Context, parameter: click.Parameter, text: str | None) -> float | None:
-    """A time of the day or a date, or how long ago; in seconds since 1970."""
+    """Parse an ISO date and time, or an age such as `2h`, into a Unix timestamp."""
     if text is None:
         return None
     if ago := re.fullmatch(r"(\d+(?:\.\d+)?)([smhd])", text):
@@ -78,7 +79,7 @@ def read_address(context: click.Context, parameter: click.Parameter, text: str |
 
 
 def filter_options(command: Any) -> Any:
-    """The options by which messages are chosen: where they are, and the `criteria` of a DeadLetterFilter."""
+    """Add the options for the broker, the queue and the fields of a `DeadLetterFilter`."""
     for option in (
         click.option("--before", metavar="TIME", callback=read_time, help="Only messages that failed before TIME."),
         click.option(
@@ -95,7 +96,7 @@ def filter_options(command: Any) -> Any:
     return command
 
 
-# -- looking --------------------------------------------------------------------------------------------------------------
+# -- list and show --------------------------------------------------------------------------------------------------------
 
 
 @dead_letters.command("list")
@@ -141,7 +142,7 @@ def show_dead_letter(id: str, url: str | None, queue: str | None, form: str) -> 
 
 
 def _search(connection: Connection, destination: Destination, letter_filter: DeadLetterFilter, limit: int) -> list[Message]:
-    """The first ones that are wanted. Where the broker cannot browse, they are taken for a moment and given back."""
+    """Return the first `limit` matching messages. If the broker cannot browse, they are received and requeued."""
     messages: list[Message] = []
     searched = 0
     for message in peek_messages(connection, destination, limit):
@@ -160,11 +161,11 @@ def _search(connection: Connection, destination: Destination, letter_filter: Dea
     return messages
 
 
-# -- acting ---------------------------------------------------------------------------------------------------------------
+# -- retry and drop -------------------------------------------------------------------------------------------------------
 
 
 def selection_options(command: Any) -> Any:
-    """What `retry` and `drop` have in common."""
+    """Add the arguments and options that `retry` and `drop` share."""
     for option in (
         click.option("--limit", type=click.IntRange(min=1), metavar="N", help="Only the first N matching messages."),
         click.option("--all", "everything", is_flag=True, help="All dead letters on the queue."),
@@ -230,7 +231,7 @@ def retry(
 
 
 class _TriggerHistory(ExitStack):
-    """Gives messages from a topic to their triggers. It opens the history when the first one needs it."""
+    """Parks dead letters from topics for their triggers. The history is opened on first use."""
 
     def __init__(self, url: str | None, namespace: str) -> None:
         super().__init__()
@@ -239,7 +240,7 @@ class _TriggerHistory(ExitStack):
         self._opened: tuple[DocumentHistory, HistoryScope] | None = None
 
     def park_for_trigger(self, message: Message) -> str | None:
-        """Return None, or why the message stays."""
+        """Park the message in the history. Return None on success, or the reason why it remains a dead letter."""
         from jmsclient.cli.in_doubt import current_user, open_store
 
         if self._url is None:
@@ -285,7 +286,7 @@ def drop(
 
 
 def _check_selection(letter_filter: DeadLetterFilter, everything: bool) -> DeadLetterFilter:
-    """Raises ConfigurationError where nobody said which are meant."""
+    """Return the filter. Raises ConfigurationError unless the user gave either a filter or `--all`."""
     if everything == (letter_filter != DeadLetterFilter()):
         raise ConfigurationError("select messages by ID, --from, --reason, --since or --before, or give --all")
     return letter_filter
@@ -295,7 +296,10 @@ def _check_selection(letter_filter: DeadLetterFilter, everything: bool) -> DeadL
 def _select_messages(
     connection: Connection, queue: str | None, letter_filter: DeadLetterFilter, limit: int | None
 ) -> Iterator[tuple[DeadLetterQueue, list[Message]]]:
-    """The messages that are meant, which nobody else gets meanwhile. Raises where an id is not there."""
+    """Yield the open queue and the selected messages, which are hidden from other consumers unless the queue is browsed.
+
+    Raises ClickException if the queue or a requested id does not exist.
+    """
     destination = _dead_letter_queue(connection, queue)
     if is_missing_queue(connection, destination):
         raise click.ClickException(f"there is no {destination.address}")
@@ -318,7 +322,7 @@ def _dead_letter_queue(connection: Connection, name: str | None) -> Destination:
 
 
 def _edit_body(message: Message) -> bool:
-    """Have somebody mend the text. False: it was not saved, or cannot be read any more, so the message stays."""
+    """Open the body in the user's editor. Return False if the body is not text, was not saved or is invalid JSON."""
     from jmsclient.message.json_text import JSON, from_json
 
     text = unparsed_body(message)
@@ -331,7 +335,7 @@ def _edit_body(message: Message) -> bool:
     if edited is None:
         echo(f"{message.message_id} was not requeued: nothing was saved", err=True)
         return False
-    if not text.endswith("\n"):  # which editors add
+    if not text.endswith("\n"):  # editors append a final newline
         edited = edited.removesuffix("\n")
     try:
         if is_json:
@@ -345,7 +349,7 @@ def _edit_body(message: Message) -> bool:
     return True
 
 
-# -- how it looks ---------------------------------------------------------------------------------------------------------
+# -- formatting -----------------------------------------------------------------------------------------------------------
 
 
 def _summary(message: Message) -> dict[str, Any]:

@@ -1,8 +1,8 @@
-"""`jmsclient demo`: each departure is announced once or put aside for a person, although the worker is killed three times.
+"""`jmsclient demo`: shows that each departure is announced once or parked for review, despite three worker kills.
 
-It sends real departures into a durable embedded queue, or to a broker, runs the worker of `examples/departures` as a process of
-its own, kills it with SIGKILL while handlers run, starts it again, and balances the books at the end. It knows the public API and
-the command line only.
+The demo sends real flight departures to a durable embedded queue or to a broker. It runs the worker of `examples/departures` as a
+subprocess, kills it with SIGKILL while handlers run, and restarts it. At the end it compares the announcements with the departures.
+It uses only the public API and the command line.
 """
 
 from __future__ import annotations
@@ -35,19 +35,21 @@ from jmsclient.settings import CONFIG_VARIABLE, VARIABLES
 from jmsclient.system.lifeline import StoppableProcess
 
 KILLS = 3
-REPEAT_EVERY = 3  # the unreliable gateway sends every third departure again
+REPEAT_EVERY = 3  # simulates an unreliable gateway that sends every third departure twice
 TRIGGER = "departures"
 TIME_LIMIT = 300.0
 CONSOLE_RESTART_DELAY = 4.0
-"""Seconds without a worker after each kill, where somebody watches the messages come back."""
+"""Seconds before a killed worker is restarted with `--console`, so that the viewer can see its messages being requeued."""
 RECEIVE_TIMEOUT = 1.0
-"""Seconds in which a broker sends what is on a queue."""
+"""Seconds to wait for a message from a remote broker before the queue counts as empty."""
 
 
 @dataclass(frozen=True, slots=True)
 class DemoEndpoints:
-    """Where the messages go: which URL, which queue, and the one for those that failed. A run has queues of its own on a broker,
-    which others use too and which may remember an earlier run."""
+    """The broker URL, queue and error queue of one demo run.
+
+    On a remote broker each run uses new queue names, because the broker may be shared or hold messages from an earlier run.
+    """
 
     url: str
     queue: str
@@ -62,13 +64,13 @@ class DemoEndpoints:
         return cls(broker, queue, f"{queue}.errors", RECEIVE_TIMEOUT)
 
     def environment(self) -> dict[str, str]:
-        """What the worker reads; not its command line, which everybody on this machine sees."""
+        """Return the worker's environment variables. Its command line would expose the URL's password to other users."""
         return {"DEPARTURES_BROKER": self.url, "DEPARTURES_QUEUE": self.queue, "DEPARTURES_ERRORS": self.errors}
 
 
 @dataclass(frozen=True, slots=True)
 class DemoResult:
-    """What the demo's table says."""
+    """The counts that the demo prints at the end."""
 
     departures: int
     messages: int
@@ -87,7 +89,7 @@ class DemoResult:
 
     @property
     def outcome(self) -> str:
-        """What became of the departures, in a line."""
+        """A one-line summary of the departures that were announced, parked or lost."""
         summary = f"{self.once:,} announced once, {self.parked:,} parked for review"
         problems = [f"{number:,} {label}" for number, label in ((self.twice, "announced twice"), (self.lost, "lost")) if number]
         return ", ".join([summary, *problems])
@@ -99,7 +101,7 @@ class DemoResult:
 
 
 def example_folder() -> Path:
-    """Where the example lives: beside the code in a checkout, inside the package in a wheel."""
+    """Return the example's folder, which is next to the package in a checkout and inside the package in a wheel."""
     for folder in (
         Path(__file__).resolve().parents[2] / "examples" / "departures",
         Path(__file__).resolve().parents[1] / "examples" / "departures",
@@ -119,7 +121,7 @@ def departure_id(row: dict[str, str]) -> str:
 
 
 def messages_to_send(rows: list[dict[str, str]], rng: random.Random) -> list[Message]:
-    """One message a departure in order, and every third again, at most a hundred places later."""
+    """Return one message per departure, and for a third of them a duplicate at most 100 departures later."""
     order = [(float(index), row) for index, row in enumerate(rows)]
     repeats = rng.sample(order, len(rows) // REPEAT_EVERY)
     order += [(position + rng.uniform(0.5, 100.0), row) for position, row in repeats]
@@ -135,11 +137,11 @@ def send_all(endpoints: DemoEndpoints, messages: list[Message]) -> None:
 
 
 EXCLUDED_VARIABLES = {variable for key, variable in VARIABLES.items() if not key.startswith("password")}
-"""The user's settings are meant for the user's own worker, whose port and socket the demo must not take."""
+"""The settings variables that the demo's worker does not inherit, so that it cannot take the port or socket of a real worker."""
 
 
 class WorkerProcess(StoppableProcess):
-    """The example's worker as a process of its own."""
+    """A subprocess that runs the example's worker."""
 
     def __init__(self, folder: Path, settings: dict[str, str]) -> None:
         inherited = {name: value for name, value in os.environ.items() if name not in EXCLUDED_VARIABLES}
@@ -155,7 +157,7 @@ class WorkerProcess(StoppableProcess):
 
 
 def last_line(log: Path) -> str:
-    """What the worker said last; its folder may be gone when this is read."""
+    """Return the last line of the worker's log, for an error message that outlives the temporary folder."""
     lines = log.read_text(encoding="utf-8", errors="replace").split("\n")
     return next((line for line in reversed(lines) if line.strip()), "no output")
 
@@ -163,7 +165,7 @@ def last_line(log: Path) -> str:
 def run_until_finished(
     folder: Path, settings: dict[str, str], history: DocumentHistory, total: int, rng: random.Random, pause: float
 ) -> int:
-    """Run the worker, kill it at three random points with a handler running, let it finish. Returns the number of kills."""
+    """Run the worker to the end, and kill it at three random points while a handler runs. Return the number of kills."""
     kills = 0
     kill_points = sorted(rng.uniform(0.08 + 0.3 * part, 0.28 + 0.3 * part) for part in range(KILLS))
     worker = WorkerProcess(folder, settings)
@@ -202,7 +204,7 @@ def run_until_finished(
 
 
 def drain_queue(endpoints: DemoEndpoints, queue: str) -> int:
-    """Messages that nobody took: there must be none."""
+    """Consume the messages that remain on a queue, and return their number."""
     with connect(endpoints.url) as connection:
         consumer = connection.create_session().create_consumer(queue)
         count = 0
@@ -244,7 +246,7 @@ def reconcile(
 
 
 def print_result(result: DemoResult, seconds: float) -> None:
-    """The table, and whether the books balance."""
+    """Print the table of counts and the verdict."""
     table = Table(title=result.outcome, show_header=False)
     table.add_column()
     table.add_column(justify="right")
@@ -273,10 +275,17 @@ def print_result(result: DemoResult, seconds: float) -> None:
 
 
 def run_demo(*, seed: int | None, broker: str | None, history_url: str | None, keep: str | None, console: bool = False) -> int:
-    """The whole demo; returns the exit code. `broker` is a URL as for `connect`, None the embedded one; `keep` a folder, made if
-    need be, that is left there afterwards. With `console` it can be watched in a browser."""
-    seed = random.randrange(1_000_000) if seed is None else seed  # noqa: S311  dice, not a secret
-    rng = random.Random(seed)  # noqa: S311  the same
+    """Run the demo, and return the exit code.
+
+    Args:
+        seed: The random seed, or None to choose one.
+        broker: A broker URL, or None for the embedded broker.
+        history_url: A history URL, or None for a SQLite file.
+        keep: An empty or new folder in which to keep the demo's files.
+        console: Whether to serve the web console.
+    """
+    seed = random.randrange(1_000_000) if seed is None else seed  # noqa: S311  # not used for security
+    rng = random.Random(seed)  # noqa: S311  # not used for security
     started = time.monotonic()
     rows = read_departures(example_folder() / "departures.csv")
     with tempfile.TemporaryDirectory(prefix="departures-") as scratch:

@@ -1,4 +1,4 @@
-"""`jmsclient demo`: the command around `cli.demo`, which is imported when it runs."""
+"""Declares the `jmsclient demo` command. Its implementation, `cli.demo`, is imported only when the command runs."""
 
 from __future__ import annotations
 

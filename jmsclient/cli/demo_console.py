@@ -1,4 +1,4 @@
-"""`jmsclient demo --console`: the console of the demo, served by the demo's own process, so that it stays while workers die."""
+"""`jmsclient demo --console`: serves the console from the demo's own process, so that it survives the worker kills."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from jmsclient.web.tokens import VARIABLE, tokens_from
 
 @contextmanager
 def demo_console(url: str, history: DocumentHistory, label: str, journal: Path) -> Iterator[None]:
-    """Serve on a free port of this machine while the block lasts, and hold the store. Raises ConfigurationError."""
+    """Serve the console on a free local port and hold the store until the block ends. Raises ConfigurationError."""
     with importing_extra("--console", "console"):
         from jmsclient.web.console import ConsoleApplication
         from jmsclient.web.server import HttpServer
@@ -38,12 +38,12 @@ def demo_console(url: str, history: DocumentHistory, label: str, journal: Path) 
 
 
 def damaged_departures(rows: list[dict[str, str]]) -> list[Message]:
-    """Messages that the example's handler fails on: some lack their id, and some are a line of text and no record."""
+    """Return messages that make the example's handler fail: nine without an id, and three with a plain text body."""
     return [Message(dict(row)) for row in rows[:9]] + [Message(",".join(row.values())) for row in rows[9:12]]
 
 
 def wait_for_interrupt(wait: Callable[[], object]) -> None:
-    """Call `wait`, which Ctrl-C and SIGTERM end."""
+    """Call `wait`, and return when it does or when Ctrl-C or SIGTERM interrupts it."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with suppress(KeyboardInterrupt):
         echo("the console stays open, with some dead letters to inspect; press Ctrl-C to exit", err=True)

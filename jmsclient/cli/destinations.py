@@ -1,9 +1,9 @@
-"""`jmsclient destinations list|stats|pause|resume|move`: what a broker has, and what its keeper may do to it. (`stuck` and
-`release` are in `holding.py`.)
+"""`jmsclient destinations list|stats|pause|resume|move`: inspects and administers destinations (IF-15, IF-35).
 
-What a broker does not tell is shown as `?`, never as 0. A store may be held by a worker or by nobody. A pause is a flag of the
-process that holds the store: on a store that nobody holds it would end with this command, so it is refused. A move there needs
-none: this command is the only one at the store meanwhile. Source: rules IF-15, IF-35; "The three pauses".
+`stuck` and `release` are in `holders.py`. A value that the broker does not report is shown as `?`, never as 0.
+
+The embedded broker keeps a pause in the memory of the process that holds the store. If no worker holds the store, a pause would end
+with this command, so `pause` is refused. `move` then needs no earlier pause, because this command is the store's only user.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ def show_statistics(destination: str | None, url: str | None, form: str) -> None
         administration = connection.administration
         if parsed is not None and is_store_owner(connection) and is_missing_queue(connection, parsed):
             echo(f"the store has no data for {parsed.address}: it was emptied, or never used", err=True)
-            list(connection.create_session().create_browser(parsed.address))  # makes the queue, until this command ends
+            list(connection.create_session().create_browser(parsed.address))  # creates the queue until this command ends
         results = _all_statistics(administration) if parsed is None else [(parsed, administration.statistics(parsed))]
     if form == "json":
         print_json_lines({"destination": source.address, **asdict(statistics)} for source, statistics in results)
@@ -79,7 +79,7 @@ def show_statistics(destination: str | None, url: str | None, form: str) -> None
 def _all_statistics(administration: Administration) -> list[tuple[Destination, DestinationStatistics]]:
     results = []
     for destination in administration.destinations():
-        with contextlib.suppress(InvalidDestinationError):  # somebody has deleted it meanwhile
+        with contextlib.suppress(InvalidDestinationError):  # the destination was deleted after it was listed
             results.append((destination, administration.statistics(destination)))
     return results
 
@@ -126,7 +126,7 @@ def move(source: str, target: str, *, selector: str | None, ids: tuple[str, ...]
     with open_connection(url, "destinations move") as connection:
         administration = connection.administration
         if is_store_owner(connection):
-            administration.pause_consumption(origin)  # ends with this command
+            administration.pause_consumption(origin)  # the pause ends with this command
         try:
             result = administration.move(origin, destination, selector, message_ids=list(ids) or None)
         except IllegalStateError as error:
@@ -161,7 +161,7 @@ def _require_running_owner(connection: Connection, verb: str) -> None:
         )
 
 
-# -- how it looks --------------------------------------------------------------------------------------------------------
+# -- formatting ----------------------------------------------------------------------------------------------------------
 
 
 def _print_move_result(result: ManagementResult, form: str) -> None:
@@ -197,6 +197,6 @@ def _cells(destination: Destination, statistics: DestinationStatistics) -> list[
 
 
 def _format_sum(*numbers: int | None) -> str:
-    """The sum of several figures, or that nobody knows it."""
+    """Return the sum as text, or `?` if any of the numbers is unknown."""
     known = [number for number in numbers if number is not None]
     return str(sum(known)) if len(known) == len(numbers) else UNKNOWN

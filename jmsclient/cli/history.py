@@ -1,6 +1,7 @@
-"""`jmsclient history show|stats|purge|forget|trust|check`: what a history knows, and what a journal proves.
+"""`jmsclient history show|stats|purge|forget|trust|check`: inspects and maintains a history, and checks journals.
 
-All but the last need the history only, not a broker and no running worker, and make no file; `check` needs the journals only.
+`check` needs only the journals. The other commands need only the history, and never create its file. No command needs a broker or a
+running worker.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ def history() -> None:
 
 
 def history_options(command: Any) -> Any:
-    """The options by which a command is told which history to open."""
+    """Add the options `--history` and `--namespace`."""
     for option in (
         namespace_option,
         click.option(
@@ -173,11 +174,11 @@ def check(journals: tuple[str, ...], history_ttl: float, form: str) -> int:
     from jmsclient.exporters.journal_check import JournalCheck
 
     journal_check = JournalCheck(history_ttl=history_ttl)
-    journals = tuple({os.path.realpath(name): name for name in journals}.values())  # each once, however often it is named
+    journals = tuple({os.path.realpath(name): name for name in journals}.values())  # read each file only once
     for name in journals:
         with open(name, encoding="utf-8", errors="replace") as file:
             readable_lines = journal_check.read(file)
-        if not readable_lines and os.path.getsize(name):  # nothing would be found in it, and that would be taken for clean
+        if not readable_lines and os.path.getsize(name):  # an unreadable file has no findings, and would be reported as clean
             raise ConfigurationError(f"{name!r} is not a journal: none of its lines can be read")
     report = journal_check.report()
     if not report.ids:

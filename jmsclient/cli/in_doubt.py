@@ -1,7 +1,7 @@
-"""`jmsclient in-doubt list|show|decide`: what a trigger parked because nobody could say whether it was done (TR-34).
+"""`jmsclient in-doubt list|show|decide`: inspects and resolves parked In Doubt messages (TR-34).
 
-It needs the history only, not a broker and no running worker, and makes no file. `decide` writes down what somebody decided; a
-worker of the trigger carries it out.
+The commands need only the history, and never create its file. `decide` records the operator's decision in the history, and a worker
+that runs the trigger applies it.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ def in_doubt() -> None:
 
 
 def history_options(command: Any) -> Any:
-    """The options that all of them have."""
+    """Add the options `--trigger`, `--namespace` and `--history`."""
     for option in (
         click.option("--trigger", metavar="NAME", help="Only messages of this trigger."),
         namespace_option,
@@ -127,7 +127,7 @@ def decide_parked(
     user = by if by is not None else current_user()
     with open_store(history, namespace) as store:
         scope = HistoryScope(store)
-        messages = [_find(store, scope, trigger, source, id_) for id_ in ids]  # all or, where one cannot be found, none
+        messages = [_find(store, scope, trigger, source, id_) for id_ in ids]  # an unknown id fails before any message is decided
         if send:
             for message in messages:
                 check_can_send_again(message)
@@ -140,12 +140,12 @@ def decide_parked(
 
 
 def current_user() -> str:
-    """Who runs this, and where."""
+    """Return the user who runs this command, as `USER@HOST`."""
     return f"{getpass.getuser()}@{socket.gethostname()}"
 
 
 def _find(store: DocumentHistory, scope: HistoryScope, trigger: str | None, source: str | None, id_: str) -> ParkedMessage:
-    """The one parked message that is meant, undecided or decided. Raises where there is none, or more than one."""
+    """Return the parked message with this id, whether decided or not. Raises an error unless exactly one matches."""
     from jmsclient.history.contract import stored_id
 
     trigger = scope.resolve(trigger, id_) if trigger else None
@@ -157,7 +157,7 @@ def _find(store: DocumentHistory, scope: HistoryScope, trigger: str | None, sour
     ]
     matches = [message for message in listed if message.id in names] or [
         message for message in listed if printable(message.id) == id_
-    ]  # as it was shown
+    ]  # The user may have copied the id from `list`, which escapes control characters.
     unique = {(message.trigger, message.source): message for message in matches}
     candidates = list(unique.values())
     if not candidates:
@@ -174,7 +174,7 @@ def _find(store: DocumentHistory, scope: HistoryScope, trigger: str | None, sour
 
 
 def open_store(url: str | None, namespace: str) -> DocumentHistory:
-    """The history that is meant. Raises ConfigurationError where it cannot hold anything, and makes no file that is not there."""
+    """Open an existing history. Raises ConfigurationError for a missing URL, a memory history or a missing SQLite file."""
     from jmsclient.history import open_history
 
     if not url:

@@ -15,10 +15,12 @@ from jmsclient.worker import Worker
 
 
 def load_worker(address: str, app_dir: str) -> Worker:
-    """Import `MODULE` from `app_dir` (or wherever Python finds it) and return its `WORKER`, which may be a dotted path.
+    """Import `MODULE` from `app_dir` or `sys.path`, and return its attribute `WORKER`, which may be a dotted path.
 
-    Raises ConfigurationError where there is no such module, attribute or worker, or where the module fails to import; what the
-    module raises on purpose (JmsClientError) passes through.
+    A JmsClientError that the module raises during the import propagates unchanged.
+
+    Raises:
+        ConfigurationError: The module or the worker does not exist, or the import fails.
     """
     name, colon, path = address.partition(":")
     if not colon or not name or not path:
@@ -56,7 +58,7 @@ def _import(name: str, app_dir: str) -> ModuleType:
 
 
 def _describe_import_error(name: str, error: Exception) -> str:
-    """The error and the line of the application's own code that it came from."""
+    """Return a message with the error and the line of application code that caused it."""
     if isinstance(error, SyntaxError):
         return f"module {name!r} cannot be imported: {error.msg} ({error.filename}, line {error.lineno})"
     frames = traceback.extract_tb(error.__traceback__)

@@ -1,7 +1,7 @@
-"""How a program run from the command line logs: one line a record on stderr, for people or as JSON.
+"""Configures logging for the command line: one line per record on stderr, as text or JSON.
 
-The library itself only speaks to `logging`; this is the one place that installs a handler. Never a body, never a secret: what is
-logged is what `events.emit` was given.
+This is the only module that installs a log handler. Records contain the fields passed to `events.emit`, which never include message
+bodies or secrets.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from jmsclient.errors import printable
 from jmsclient.events import as_json, omits_traceback
 from jmsclient.trigger.execution.call_context import FIELDS, HandlerLogFilter
 
-_PREFIX = "jms_"  # events.emit puts it before each field, so that none can hide an attribute of LogRecord
+_PREFIX = "jms_"  # `events.emit` prefixes each field, so that it cannot overwrite an attribute of LogRecord
 
 
 class JsonFormatter(logging.Formatter):
-    """A record as one JSON object: time, level, logger, message, the event's name and its fields, the traceback if there is one."""
+    """Formats a record as one JSON object with its time, level, logger, message, event fields and traceback."""
 
     def format(self, record: logging.LogRecord) -> str:
         line: dict[str, Any] = {
@@ -40,8 +40,11 @@ class JsonFormatter(logging.Formatter):
 
 
 class LineFormatter(logging.Formatter):
-    """A record as one line: what it says has ids and texts of others in it, which must neither steer a terminal nor look like
-    records of their own. What the library logs is so already (`jmsclient.events`); this is for others'."""
+    """Formats a record as one line, and escapes control characters.
+
+    A record may contain untrusted ids and text, which must not control the terminal or forge further records. The library escapes
+    its own records in `jmsclient.events`, and this formatter does the same for other loggers.
+    """
 
     def format(self, record: logging.LogRecord) -> str:
         if omits_traceback(record):
@@ -49,15 +52,16 @@ class LineFormatter(logging.Formatter):
             record.exc_info = record.exc_text = None
         return super().format(record)
 
-    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802  the name of logging's
+    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802  # overrides a method of logging.Formatter
         record.message = printable(record.message)
-        if not hasattr(record, "event") and all(hasattr(record, name) for name in FIELDS):  # an event names its message itself
+        # The text of an event already identifies the message.
+        if not hasattr(record, "event") and all(hasattr(record, name) for name in FIELDS):
             record.message += " [trigger {jms_trigger}, message {jms_message_id}, attempt {jms_attempt}]".format_map(vars(record))
         return super().formatMessage(record)
 
 
 def set_up_logging(level: str, form: str) -> None:
-    """Send what this process logs from `level` on to stderr. Once, at the start of a command."""
+    """Send log records of at least `level` to stderr. Call this once, at the start of a command."""
     handler = logging.StreamHandler(sys.stderr)
     handler.addFilter(HandlerLogFilter(default=None))
     if form == "json":
@@ -68,5 +72,5 @@ def set_up_logging(level: str, form: str) -> None:
 
 
 def json_line(level: int, text: str) -> str:
-    """A text that does not pass through `logging`, in the form of the JSON records around it."""
+    """Format a line that bypasses `logging` in the same way as the JSON log records."""
     return JsonFormatter().format(logging.LogRecord("jmsclient", level, "", 0, text, None, None))

@@ -1,8 +1,8 @@
-"""The command line: which commands there are, and how their failures look.
+"""The entry point of the command line: lists the commands, and turns errors into messages and exit codes.
 
-One file a command, imported when it is asked for. A failure is one line on stderr that begins with `jmsclient:` and says what was
-given and what to do; no traceback for what the library raises on purpose. It knows nothing of what the commands do.
-Exit codes: 0 done, 1 failed, 2 usage, 130 interrupted.
+Each command has its own module, which is imported on demand. A failure prints one line on stderr that begins with `jmsclient:`. The
+library's own errors print no traceback. The exit codes are 0 for success, 1 for a failure, 2 for a usage error and 130 for an
+interruption.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ READ_ONLY = {
 
 
 class LazyGroup(click.Group):
-    """A group that imports a command's module when the command is asked for, so that no command pays for another."""
+    """A command group that imports each command's module on demand, to keep startup fast."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(COMMANDS)
@@ -70,7 +70,9 @@ class LazyGroup(click.Group):
     def resolve_command(self, ctx: click.Context, args: list[str]) -> tuple[str | None, click.Command | None, list[str]]:
         if args[0] in READ_ONLY or " ".join(args[:2]) in READ_ONLY:
             ctx.with_resource(without_migration("store", "history"))
-        elif args[0] == "config":  # It imports the application, which opens its history and may really send to a store.
+        # `config` imports the application, which opens its history. The store may still be migrated, because the application may
+        # send.
+        elif args[0] == "config":
             ctx.with_resource(without_migration("history"))
         return super().resolve_command(ctx, args)
 
@@ -86,7 +88,7 @@ def jmsclient() -> None:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run one command line (None: the process's own arguments); returns the exit code."""
+    """Run a command and return its exit code. `arguments` defaults to those of the process."""
     use_utf8_output()
     try:
         result = jmsclient.main(arguments, prog_name="jmsclient", standalone_mode=False, windows_expand_args=False)
@@ -109,7 +111,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def print_error(text: str) -> None:
-    """One line on stderr, whatever the text has in it."""
+    """Print an error on stderr as a single line, with control characters escaped."""
     click.echo(f"jmsclient: {printable(' '.join(text.split()))}", err=True)
 
 

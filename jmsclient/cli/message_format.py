@@ -31,14 +31,14 @@ format_option = click.option(
 
 
 def format_message(message: Message, form: str) -> str:
-    """The message in a form. Raises MessageFormatError for a body that cannot be decoded."""
+    """Return the message as one line of text or JSON. Raises MessageFormatError if the body cannot be decoded."""
     if form == "json":
         return format_json(fields_of(message))
     return printable(_text_of(unparsed_body(message)))
 
 
 def print_fields(fields: Mapping[str, Any]) -> None:
-    """A whole message for people, a field a line. Its properties are indented, so that none passes for a header or the body."""
+    """Print a message with one field per line. Properties are indented, so that they cannot be mistaken for headers."""
     for name, value in fields.items():
         if name == "properties":
             echo(name)
@@ -54,13 +54,13 @@ def _print_field(name: str, value: object, *, is_time: bool) -> None:
 
 
 def local_time(value: object) -> str | None:
-    """A time that a sender gave, as this machine's date and time with their offset from UTC; None where it is no time."""
+    """Format a message's timestamp as local time with its UTC offset. Return None if the value is not a valid timestamp."""
     timestamp = valid_timestamp(value)
     return None if timestamp is None else datetime.fromtimestamp(timestamp).astimezone().isoformat(" ", "seconds")
 
 
 def write_line(text: str) -> None:
-    """When it returns, the line has left this process. Raises BrokenPipeError where nobody reads any more."""
+    """Write a line to stdout and flush it. Raises BrokenPipeError if the reader has closed the pipe."""
     rest = text.encode(sys.stdout.encoding, "backslashreplace") + b"\n"
     while rest:  # with PYTHONUNBUFFERED, a signal or a closed pipe ends a write early without an error
         rest = rest[sys.stdout.buffer.write(rest) :]
@@ -68,7 +68,7 @@ def write_line(text: str) -> None:
 
 
 def discard_stdout() -> None:
-    """Stdout is closed at the other end: let the end of the process not stumble over it."""
+    """Redirect stdout to the null device, so that the flush at exit cannot fail or block on the pipe."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 

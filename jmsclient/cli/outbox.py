@@ -78,7 +78,7 @@ def run_relay(url: str | None, database: str | None, namespace: str) -> int:
         try:
             with Relay(store, transport, None, on_failed=listener.wakeup.wake) as relay:
                 echo(f"relaying the outbox of namespace {namespace}", err=True)
-                with suppress(HistoryUnavailableError):  # the relay reports an outage and waits for its end
+                with suppress(HistoryUnavailableError):  # the relay reports an outage and waits until it ends
                     _print_other_namespaces(store)
                 listener.wakeup.wait()
         finally:

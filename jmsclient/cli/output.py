@@ -12,7 +12,7 @@ import click
 from jmsclient.errors import printable
 
 UNKNOWN = "?"
-"""What a cell shows where the provider does not tell the value."""
+"""The table cell for a value that the broker does not report."""
 table_option = click.option(
     "--format",
     "form",
@@ -22,23 +22,23 @@ table_option = click.option(
     help="Print a table, or one JSON object per line.",
 )
 _STRING_OR_NON_FINITE = re.compile(r'("(?:[^"\\]+|\\.)*")|NaN|-?Infinity')
-PIPED_TABLE_WIDTH = 10_000  # columns of a table that is not shown on a terminal: nothing is cut, so that grep finds it
+PIPED_TABLE_WIDTH = 10_000  # wide enough that no cell of a piped table is truncated, so grep can find it
 
 
 def echo(*lines: str, err: bool = False) -> None:
-    """Lines for people: on stdout, or on stderr. All that a command says goes this way, but for JSON and messages."""
+    """Print lines on stdout or stderr, with control characters escaped. Use this for all human-readable text."""
     if lines:
         click.echo("\n".join(map(printable, lines)), err=err)
 
 
 def print_json_lines(rows: Iterable[Mapping[str, object]]) -> None:
-    """A list for programs, on stdout: one JSON object a line, and nothing at all for an empty list."""
+    """Print one JSON object per line on stdout. An empty list prints nothing."""
     for row in rows:
         click.echo(format_json(row))
 
 
 def format_json(value: object, *, ensure_ascii: bool = True) -> str:
-    """One line of JSON, whatever a sender has put in: bytes become `{"$bytes": BASE64}`, and NaN and the infinities texts."""
+    """Return any value as one line of valid JSON. Bytes become `{"$bytes": BASE64}`, and NaN and infinities become strings."""
     text = json.dumps(value, ensure_ascii=ensure_ascii, default=_json_default)
     if "NaN" in text or "Infinity" in text:
         return _STRING_OR_NON_FINITE.sub(lambda match: match[1] or f'"{match[0]}"', text)
@@ -50,7 +50,7 @@ def _json_default(value: object) -> object:
 
 
 def print_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
-    """A table on stdout."""
+    """Print a table on stdout, with control characters escaped."""
     from rich.console import Console
     from rich.table import Table
     from rich.text import Text

@@ -1,4 +1,4 @@
-"""`jmsclient probe URL`: measure what a broker really does, and write a file by which connections then go."""
+"""`jmsclient probe URL`: measures a broker's behaviour, and writes a capabilities file that connections can use."""
 
 from __future__ import annotations
 

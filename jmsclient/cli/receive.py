@@ -1,7 +1,7 @@
-"""`jmsclient receive DESTINATION`: take messages and print them. Each is acknowledged when its line is written, never before.
+"""`jmsclient receive DESTINATION`: consumes messages and prints them (IF-7, IF-18, IF-39).
 
-So nothing is lost, whenever the command is interrupted, killed, or its reader goes away: what was not written comes again, and
-what was written comes again only if the command is killed before it could say so. Rules IF-7, IF-18, IF-39.
+A message is acknowledged only after its line is written, so no message is lost if the command is interrupted or killed, or its pipe
+is closed. A printed message is redelivered only if the command is killed before it acknowledges the message.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ if TYPE_CHECKING:
     from jmsclient.message import Message
 
 PREFETCH = 10
-"""Messages that wait for this command at most: others may be quicker than a terminal."""
+"""The maximum number of prefetched messages. It is small because other consumers may be faster than a terminal."""
 ACK_BATCH_SIZE = 100
-"""Written lines after which their messages are acknowledged, at the latest; at once where none follows."""
+"""The maximum number of printed messages to acknowledge together. A smaller batch is acknowledged if no message is waiting."""
 _FAILED = 1
 
 
@@ -82,7 +82,7 @@ def receive(
 
 
 def _limit_and_timeout(count: int | None, everything: bool, follow: bool, timeout: float | None) -> tuple[int | None, float | None]:
-    """How many (None: no limit), and how long each is waited for (None: for ever). Raises ConfigurationError."""
+    """Return the message limit and the timeout per message, where None means unlimited. Raises ConfigurationError."""
     if everything and (count is not None or follow):
         raise ConfigurationError("--all cannot be combined with --count or --follow")
     if follow:
@@ -98,12 +98,12 @@ def _is_paused(connection: Connection, destination: Destination) -> bool:
         return False
     try:
         return bool(connection.administration.statistics(destination).consumption_paused)
-    except JmsClientError:  # a topic that nobody has used, or a user without the right to look: it would only have said more
+    except JmsClientError:  # an unused topic or a missing permission; the result only improves an error message
         return False
 
 
 def _interrupt_on_sigterm() -> None:
-    """SIGTERM ends the command as Ctrl-C does."""
+    """Make SIGTERM raise KeyboardInterrupt, as Ctrl-C does."""
 
     def interrupt(number: int, frame: FrameType | None) -> None:
         raise KeyboardInterrupt
@@ -121,7 +121,7 @@ class _MessagePrinter:
         self._written: list[Message] = []
 
     def run(self, limit: int | None, wait: float | None) -> int:
-        """Take so many, waiting so long for each; returns how many there were."""
+        """Print up to `limit` messages, waiting `wait` seconds for each. Return the number of messages printed."""
         received = 0
         try:
             while limit is None or received < limit:
@@ -153,8 +153,8 @@ class _MessagePrinter:
         return self._interrupts.wait(self._consumer.receive, wait)
 
     def _acknowledge(self) -> None:
-        """Acknowledge the messages that were written; the one that may just be in hand was not."""
+        """Acknowledge the printed messages, but not a message that was received and not yet printed."""
         written, self._written = self._written, []
         if written:
             settle_by_receiver([message.arrival for message in written[:-1]], ACCEPT)
-            written[-1].acknowledge()  # returns when all of them are as safe as the provider makes it
+            written[-1].acknowledge()  # also waits until the earlier acknowledgements have reached the broker

@@ -1,7 +1,7 @@
-"""`jmsclient run MODULE:WORKER`: run a worker until a signal ends it.
+"""`jmsclient run MODULE:WORKER`: runs a worker until a signal stops it.
 
-It loads the worker, applies what the command line says, and leaves the rest to `worker.shutdown`, whose signals and exit codes
-these are. With `--workers` or `--reload` the process becomes a parent, whose children run this same command.
+The command loads the worker and applies the flags. `worker.shutdown` handles the signals and chooses the exit code. With
+`--workers` or `--reload`, this process becomes a parent whose children run the same command.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def run(address: str, *, reload: bool, **flags: object) -> int:
     set_up_logging(settings["log_level"], settings["log_format"])
     if assignment := take_assignment():
         return _run_as_child(address, settings["app_dir"], flags, assignment)
-    command = _child_command(address, flags)  # before the module is imported, which may change the folder and the path
+    command = _child_command(address, flags)  # before the import, which may change the working directory and sys.path
     if reload:
         return _run_reloading(command, settings["app_dir"])
     worker = _load(address, settings["app_dir"], flags)
@@ -68,7 +68,7 @@ def _run_in_process(worker: Worker) -> int:
 
 
 def _child_command(address: str, flags: dict[str, object]) -> ChildCommand:
-    """This command without `--reload`. The current folder is on the child's path only where it is on ours."""
+    """Return this command without `--reload`. The child gets the working directory on its `sys.path` only if the parent has it."""
     source = flags_source(flags)
     python = [sys.executable, *(f"-W{option}" for option in sys.warnoptions), *([] if os.getcwd() in sys.path else ["-P"])]
     arguments = [f"{source.origin(key)}={value}" for key, value in source.values.items()]

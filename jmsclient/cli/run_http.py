@@ -1,7 +1,7 @@
-"""What `jmsclient run --http` adds to a run: the server beside the worker, and whose tokens open it.
+"""Starts the HTTP server of `jmsclient run --http`, and sets up its access tokens (OP-3).
 
-A token that nobody gave is made at the start and shown on the terminal, never in a log: whoever reads the log of a service need not
-be one who may read its figures. Source: rule OP-3.
+If no token is configured, one is generated and printed on the terminal. It is never logged, because readers of the log may not be
+allowed to use the console.
 """
 
 from __future__ import annotations
@@ -16,14 +16,16 @@ from jmsclient.supervisor.parent import Supervisor
 from jmsclient.worker import Worker
 from jmsclient.worker.worker import config_of
 
-TERMINAL_TOKEN = "_JMSCLIENT_TERMINAL_TOKEN"  # noqa: S105  the name of a variable
-"""The parent of `--reload` makes the token for the terminal, so that it stays the same from one restart to the next."""
+TERMINAL_TOKEN = "_JMSCLIENT_TERMINAL_TOKEN"  # noqa: S105  # a variable name, not a secret
+"""The environment variable in which the parent of `--reload` passes a generated token, so that restarts keep the same token."""
 
 
 @contextmanager
 def serve_http(worker: Worker, supervisor: Supervisor | None = None) -> Iterator[None]:
-    """Answer where the setting `http` says, if it is set, until the run is over: for the worker, or for all children of its
-    `supervisor`. Raises ConfigurationError where that cannot be, before the worker has begun."""
+    """Serve HTTP at the address in the `http` setting, if any, until the block ends.
+
+    With a `supervisor`, the endpoints cover all of its children. Raises ConfigurationError on entry if the server cannot start.
+    """
     settings = config_of(worker).settings()
     address = settings["http"]
     if address is None:

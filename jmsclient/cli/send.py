@@ -18,7 +18,7 @@ from jmsclient.message import Body, Message, MessageKind, PropertyValue
 from jmsclient.message.json_text import JSON
 
 BATCH = 500
-"""Messages a `send_many`: enough to pipeline, few enough that an interrupted command has printed most ids."""
+"""Messages per `send_many` call: enough for pipelining, and few enough that an interrupted command has printed most ids."""
 
 _BOOLEANS = {"true": True, "false": False}
 _TYPES: dict[str, Callable[[str], PropertyValue]] = {
@@ -30,7 +30,7 @@ _TYPES: dict[str, Callable[[str], PropertyValue]] = {
 
 
 def read_properties(context: click.Context, parameter: click.Parameter, pairs: tuple[str, ...]) -> dict[str, PropertyValue]:
-    """`NAME=VALUE`, a text, or `NAME:TYPE=VALUE`."""
+    """Parse `NAME=VALUE` as a string property, and `NAME:TYPE=VALUE` as a typed property."""
     properties: dict[str, PropertyValue] = {}
     for pair in pairs:
         name, equals, text = pair.partition("=")
@@ -47,7 +47,7 @@ def read_properties(context: click.Context, parameter: click.Parameter, pairs: t
 
 
 def read_seconds(context: click.Context, parameter: click.Parameter, text: str | None) -> float | None:
-    """A duration: a number >= 0 (NaN is none)."""
+    """Parse a duration in seconds. Negative numbers and NaN are rejected."""
     if text is None:
         return None
     try:
@@ -148,7 +148,7 @@ def send(
         return
     parsed = read_body(body, kind)
     try:
-        message(*parsed)  # what cannot be sent is refused before anything is connected to
+        message(*parsed)  # validate the message before connecting
     except MessageFormatError as error:
         raise ConfigurationError(str(error)) from error
     with open_producer() as producer:
@@ -157,7 +157,7 @@ def send(
 
 
 def read_body(argument: str, kind: str | None) -> tuple[Body, MessageKind, str | None]:
-    """The body, its kind, and its content type where it is JSON text. Raises ConfigurationError."""
+    """Read the BODY argument, and return the body, its kind and its inferred content type. Raises ConfigurationError."""
     return _parse_body(sys.stdin.buffer.read() if argument == "-" else argument.encode("utf-8", "surrogateescape"), kind)
 
 
@@ -185,5 +185,5 @@ def _parse_body(data: bytes, kind: str | None) -> tuple[Body, MessageKind, str |
 
 
 def _reject_constant(name: str) -> None:
-    """Python reads NaN and Infinity, which JSON does not have."""
+    """Reject NaN and Infinity, which Python's parser accepts although they are not valid JSON."""
     raise ValueError(f"{name} is not a JSON number")

@@ -47,7 +47,7 @@ def _copy(path: str, target: IO[str]) -> None:
 def _messages(file: IO[str], parse: Callable[[str], Message]) -> Iterator[tuple[int, Message]]:
     file.seek(0)
     for number, line in enumerate(file, 1):
-        text = line.removeprefix(BOM).removesuffix("\n")  # concatenated files have several marks
+        text = line.removeprefix(BOM).removesuffix("\n")  # concatenated files have several byte order marks
         if text.strip():
             try:
                 yield number, parse(text)

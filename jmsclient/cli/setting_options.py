@@ -1,4 +1,4 @@
-"""Options that stand for settings: where the flag is not given, the environment and the settings file count. Source: rule OP-4."""
+"""Command line options that fall back to the environment and the settings file (OP-4)."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ class _FromSettings(click.Parameter):
 
 
 class SettingOption(_FromSettings, click.Option):
-    """An option whose `envvar` is the variable of a setting, so that its `_FILE` form and the settings file count, too."""
+    """An option that defaults to the setting named by `envvar`, including its `_FILE` variable and the settings file."""
 
 
 class SettingArgument(_FromSettings, click.Argument):
-    """An argument that is found as a `SettingOption` is."""
+    """An argument that defaults to a setting, in the same way as a `SettingOption`."""
 
 
 history_option = click.option(
@@ -69,13 +69,16 @@ _RUN_FLAGS = (
 
 
 def run_flags(command: Callable[..., Any]) -> Callable[..., Any]:
-    """The flags of `run`. They have no defaults here, because what the module says comes between a flag and the environment."""
+    """Add the flags of `jmsclient run`.
+
+    They have no defaults, because a default would override the values in the worker's module.
+    """
     for option in reversed(_RUN_FLAGS):
         command = option(command)
     return command
 
 
 def flags_source(flags: Mapping[str, object]) -> SettingsSource:
-    """The flags of `run_flags` that were given."""
+    """Return a settings source with the flags that the user passed."""
     values = {key: value for key, value in flags.items() if value not in (None, "")}
     return SettingsSource(values, lambda key: f"--{key.replace('_', '-')}")

@@ -1,7 +1,7 @@
-"""`jmsclient top`: the console's first view in a terminal, once a second. It changes nothing.
+"""`jmsclient top`: shows the console's overview in a terminal, and refreshes it every second (OP-9).
 
-It asks a running console, which also knows workers without a history; or, where none is served, the broker and the history
-themselves. Source: rule OP-9.
+The data comes from a running console, which also covers workers without a history. Without a console, the command queries the
+broker and the history directly. It changes nothing.
 """
 
 from __future__ import annotations
@@ -84,13 +84,13 @@ def _from_console(address: str) -> Iterator[Callable[[], Json]]:
 
 
 def _fetch_overview(address: str, token: str) -> Json:
-    """The token goes to this address only: through no proxy, and after no redirect."""
+    """Fetch the overview from a console. The token is never sent to a proxy or to the target of a redirect."""
     from http.client import HTTPException
     from urllib.error import HTTPError
     from urllib.request import ProxyHandler, Request, build_opener
 
     try:
-        request = Request(f"{address}/api/now")  # noqa: S310  its scheme is http or https
+        request = Request(f"{address}/api/now")  # noqa: S310  # the scheme is http or https
         request.add_unredirected_header("Authorization", f"Bearer {token}")
         with build_opener(ProxyHandler({})).open(request, timeout=TIMEOUT) as response:
             overview: Json = json.load(response)

@@ -1,4 +1,4 @@
-"""How `jmsclient top` draws the console's first view. Every text is escaped, so nothing in it steers the terminal."""
+"""Renders the overview for `jmsclient top`. All text is escaped, so that it cannot control the terminal."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from jmsclient.operations.console.text import Json, format_duration
 
 BARS = "▁▂▃▄▅▆▇█"
 MIN_CHART_SCALE = 60
-"""The scale of a chart never ends below so many messages, so that a quiet queue is flat."""
+"""The minimum message count at the top of a chart, so that the chart of a quiet queue looks flat."""
 LEVELS = {"wrong": ("✖ ", "bold red"), "look": ("▲ ", "bold yellow")}
 _TEXT_COLUMNS = ("10 minutes", "in-flight detail", "state")
 
 
 def render_overview(overview: Json, *, stale: bool = False) -> RenderableType:
-    """`stale`: the console has not answered since it gave these figures."""
+    """Render the overview. `stale` dims it and adds a warning that the console has stopped responding."""
     at, clock = overview["at"], time.strftime("%H:%M:%S", time.localtime(overview["at"]))
     destinations = ("destination", "10 minutes", "waiting", "in/s", "out/s", "in flight", "in-flight detail")
     triggers = ("trigger", "state", "running", "longest", "done/s", "median", "p99", "buffered")

@@ -1,4 +1,4 @@
-"""`jmsclient trace ID`: what became of one message, in the order of time, from journals, a broker and a history."""
+"""`jmsclient trace ID`: prints the timeline of one message from journals, the broker and the history."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from jmsclient.operations.trace import Trace, TraceStep
 
 _FAILED = 1
 _JSON_ONLY_FIELDS = {"fencing_token", "claimed", "recorded", "history_lost"}
-"""Fields that tell people nothing."""
+"""Internal fields that the table omits."""
 
 
 @click.command(short_help="Show the timeline of a message.")

@@ -1,6 +1,6 @@
-"""`jmsclient triggers list|suspend|resume|disable|enable`: the triggers of a worker that runs, by its control socket.
+"""`jmsclient triggers list|suspend|resume|disable|enable`: controls a running worker's triggers through its control socket.
 
-Source: rules TR-59, TR-61, TR-65.
+Rules: TR-59, TR-61, TR-65.
 """
 
 from __future__ import annotations

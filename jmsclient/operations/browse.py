@@ -18,7 +18,7 @@ YEAR_3000 = 32_503_680_000
 
 
 def is_missing_queue(connection: Connection, destination: Destination) -> bool:
-    """Whether nobody has used the queue yet, so that looking at it would make it."""
+    """Return whether the destination is a queue that does not exist yet, so that browsing would create it."""
     capabilities = connection.capabilities
     if not isinstance(destination, Queue) or not capabilities.administration or not capabilities.browse:
         return False
@@ -26,19 +26,19 @@ def is_missing_queue(connection: Connection, destination: Destination) -> bool:
         connection.administration.statistics(destination)
     except InvalidDestinationError:
         return True
-    except JmsClientError:  # such as a user without the right to ask
+    except JmsClientError:  # for example, the user may not read statistics
         return False
     return False
 
 
 def parked_message(parked: ParkedMessage) -> Message:
-    """The message of which a history keeps this copy. Raises MessageFormatError where the copy cannot be read."""
+    """Decode the copy of a message that a history has parked. Raises MessageFormatError if the copy is unreadable."""
     content = SetContent(parked.id, parked.envelope) if parked.source == SET_SOURCE else envelope.decode(parked.envelope)
     return Message.received(content, parked.delivery_count)
 
 
 def properties_of(message: Message) -> Mapping[str, Any]:
-    """Return the properties, or none if they cannot be decoded."""
+    """Return the message's properties, or an empty mapping if they cannot be decoded."""
     try:
         return message.content.properties()
     except JmsClientError:
@@ -46,12 +46,12 @@ def properties_of(message: Message) -> Mapping[str, Any]:
 
 
 def fields_of(message: Message) -> dict[str, Any]:
-    """The headers, properties and body of a message, by name."""
+    """Return the message's headers, properties and body by name."""
     return {**headers_of(message), "properties": dict(message.properties), "kind": message.kind.name, "body": body_of(message)}
 
 
 def headers_of(message: Message) -> dict[str, Any]:
-    """The headers of a message, by name. Those that JMS does not define appear only if they are set."""
+    """Return the message's headers by name. Headers that JMS does not define are included only if they are set."""
     optional = {name: getattr(message, name) for name in ("content_type", "content_encoding", "exchange", "routing_key")}
     optional["annotations"] = {name: value for name, value in message.annotations.items() if not name.startswith("x-opt-jms")}
     return {
@@ -72,7 +72,7 @@ def headers_of(message: Message) -> dict[str, Any]:
 
 
 def body_of(message: Message) -> Any:
-    """What its JSON holds, where it is JSON; one that only says so is shown as the text that it is."""
+    """Return the body, with JSON parsed. Invalid JSON is returned as text."""
     try:
         return message.body
     except MessageFormatError:
@@ -91,5 +91,5 @@ def unparsed_body(message: Message) -> Body:
 
 
 def valid_timestamp(value: object) -> float | None:
-    """A time that a sender gave, in seconds since 1970; None where it is none."""
+    """Return a value from a message as a Unix timestamp, or None if it is not a plausible timestamp."""
     return float(value) if isinstance(value, int | float) and 0 < value < YEAR_3000 else None

@@ -1,10 +1,12 @@
-"""A queue of dead letters, as an operator works it off: some messages are put back or dropped, the others stay as they are.
+"""Requeues or drops selected messages of a dead letter queue, and leaves the other messages on it.
 
-What is put back keeps its id and properties, by which its trigger knows the run that failed (TR-70). Where the provider has
-transactions, a message is on its queue and gone from here in one; elsewhere it is sent first and acknowledged then, so that a kill
-in between leaves it in both places, and the history runs it once. What goes back uncounted elsewhere, some providers count.
+A requeued message keeps its id and properties, from which its trigger identifies the failed run (TR-70). If the broker supports
+transactions, the send and the removal are atomic. Otherwise the message is sent first and acknowledged afterwards. A crash in
+between leaves it on both queues, and the history ensures that it runs only once. Some brokers increase the delivery count of the
+messages that are received and released.
 
-A Java client cannot hold some messages while it commits others. There the queue is browsed, and each group is received by its ids.
+A Java client cannot hold some messages while it commits others. With such a client, the queue is browsed, and each group of
+messages is then received by id.
 """
 
 from __future__ import annotations
@@ -33,20 +35,24 @@ if TYPE_CHECKING:
 
 PREFETCH = 100
 TRANSACTION_SIZE = 100
-"""Messages of one transaction."""
+"""The maximum number of messages per transaction."""
 SELECTION_TIMEOUT = 5.0
 """Seconds to wait for the next message that was selected by its id."""
 BROWSE_LIMIT = 400
-"""The most messages that ActiveMQ Classic shows a browser by default."""
+"""The maximum number of messages that ActiveMQ Classic shows to a browser by default."""
 IDLE_TIMEOUT = 1.0
-"""Seconds without a message after which no more are expected, of a provider that does not say so."""
+"""Seconds without a message after which the queue counts as empty, if the broker does not support draining."""
 
 
 class DeadLetterQueue:
-    """A context manager: what was looked at and not settled goes back when it is left."""
+    """An open dead letter queue. As a context manager, it releases the unsettled messages on exit."""
 
     def __init__(self, connection: Connection, queue: Destination) -> None:
-        """Raises what opening a receiver does, and UnsupportedFeatureError where the broker may delete what is given back."""
+        """Open a session on the queue. Errors from opening the receiver propagate.
+
+        Raises:
+            UnsupportedFeatureError: The broker may delete messages that are released.
+        """
         self._core = core_of(connection)
         transport = self._core.transport
         self._connection = connection
@@ -79,8 +85,13 @@ class DeadLetterQueue:
         self._intake.start()
 
     def find(self, predicate: Callable[[Message], bool], limit: int | None, *, search_limit: int | None = None) -> list[Message]:
-        """The first `limit` messages that are wanted, in their order, of the first `search_limit`. Nobody else gets what was looked at
-        before this is closed, unless the queue is browsed. Raises UnsupportedFeatureError if the receiver cannot hold enough."""
+        """Return the first `limit` messages that match `predicate`, among the first `search_limit` messages of the queue.
+
+        Unless the queue is browsed, all examined messages are hidden from other consumers until `close`.
+
+        Raises:
+            UnsupportedFeatureError: The receiver cannot hold enough unsettled messages.
+        """
         if self._receives_by_id:
             with self._connection.create_session() as session:
                 return list(islice(filter(predicate, islice(session.create_browser(str(self._queue)), search_limit)), limit))
@@ -104,12 +115,14 @@ class DeadLetterQueue:
         return origin_of(message.content, self._queue, **self._origin_evidence(message))
 
     def was_removed(self, message: Message) -> bool:
-        """Return whether a message has left the queue although its group failed, as it can without transactions."""
+        """Return whether a message was removed although requeuing its group failed, which can happen without transactions."""
         return not self._transacted and message.arrival is not None and message.arrival.settled
 
     def requeue(self, messages: Sequence[Message], target: Destination, delay: float = 0.0) -> None:
-        """Send these to `target` under their own ids, and take them from here. Raises what a send or
-        `Transport.check_queue` does: then the unsent messages are still here."""
+        """Send the messages to `target` with their original ids, and remove them from this queue.
+
+        Errors from sending or from `Transport.check_queue` propagate. The unsent messages then stay on this queue.
+        """
         for start in range(0, len(messages), TRANSACTION_SIZE):
             group = messages[start : start + TRANSACTION_SIZE]
             contents = [message.content for message in group]
@@ -123,18 +136,18 @@ class DeadLetterQueue:
                 raise
 
     def publish(self, messages: Sequence[Message], target: Destination, delay: float = 0.0) -> None:
-        """Send copies to a topic or exchange, and leave the originals here."""
+        """Send copies to a topic or exchange, and leave the originals on this queue."""
         self._send_and_accept([], partial(self._senders.send, target, self._copies(messages, target, delay)))
 
     def drop(self, messages: Sequence[Message]) -> None:
-        """Take these from here."""
+        """Delete the messages from this queue."""
         for start in range(0, len(messages), TRANSACTION_SIZE):
             self._send_and_accept(messages[start : start + TRANSACTION_SIZE])
 
     def close(self) -> None:
-        """What is left goes back, uncounted where the provider can do that. Idempotent."""
+        """Release the unsettled messages, without counting a delivery if the broker allows that. Idempotent."""
         unsettled, self._received = [arrival for arrival in self._received if not arrival.settled], []
-        self._intake.stop_and_drain(self._deadline())  # or what goes back would come again, and be counted twice
+        self._intake.stop_and_drain(self._deadline())  # otherwise released messages would be redelivered here and counted twice
         self._intake.settle(unsettled, RELEASE)
         self._intake.close(self._deadline())
         self._session.close(self._deadline())
@@ -143,7 +156,7 @@ class DeadLetterQueue:
         return Intake(window=window, clock=self._clock, on_arrival=self._wakeup.wake, on_batch=_ignore_expiry)
 
     def _next(self, number: int) -> list[Arrival]:
-        """What comes next; nothing: there is no more."""
+        """Return up to `number` further messages, or an empty list if the queue has no more."""
         arrivals = self._intake.take(number)
         if not arrivals:
             self._intake.drain(self._deadline())
@@ -172,7 +185,7 @@ class DeadLetterQueue:
         return arrivals
 
     def _send_and_accept(self, messages: Sequence[Message], send: Callable[[], None] | None = None) -> None:
-        """Send, then accept these; in one transaction, where the provider has transactions."""
+        """Call `send`, then accept the messages. Use one transaction for both if the broker supports transactions."""
 
         def send_and_accept() -> None:
             if self._receives_by_id and messages:
@@ -193,10 +206,11 @@ class DeadLetterQueue:
         try:
             self._core.background.call_shielded(send_and_accept)
         except JmsClientError as error:
-            if self._receives_by_id and self._transacted:  # or the received messages would block the next commit
+            if self._receives_by_id and self._transacted:  # unreleased messages would block the next commit
                 self._intake.stop_and_drain(self._deadline())
                 self._intake.settle([*self._intake.buffer.checked_out.values(), *self._intake.queue], RELEASE)
-            if self._transacted and not isinstance(error, ConnectionLostError):  # or the next commit would include its sends
+            # Without a rollback, the next commit would include the sends of this failed attempt.
+            if self._transacted and not isinstance(error, ConnectionLostError):
                 self._session.rollback(redelivery_delay=0.0, deadline=self._deadline())
             raise
 
@@ -221,7 +235,7 @@ class DeadLetterQueue:
         return {"hidden_moves": self._capabilities.hidden_moves, "marked": self._is_marked(message)}
 
     def _is_marked(self, message: Message) -> bool:
-        """Return whether a message that names an origin may have been moved here, according to the broker's hidden marker."""
+        """Return whether the broker's hidden marker indicates that the broker may have moved this message to the queue."""
         if (marker := self._capabilities.move_marker) is None:
             return False
         if self._marked_ids is None:
@@ -241,12 +255,12 @@ class DeadLetterQueue:
 
 
 def _ignore_expiry(arrivals: Sequence[Arrival]) -> None:
-    """Leave expiry to the broker. A message that it moved here may still carry its old time to live, and must not be deleted."""
+    """Disable client-side expiry. A dead letter may still carry its old time to live, and must not be deleted because of it."""
     for arrival in arrivals:
         arrival.expires_at = None
 
 
 def _confirmed(messages: Sequence[Message], copies: Sequence[PlainContent], error: SendError) -> list[Message]:
-    """Return the messages whose copies the broker has. An id that several share counts only if all of them were confirmed."""
+    """Return the messages whose copies the broker confirmed. Messages that share an id count only if all were confirmed."""
     unconfirmed = Counter(copy.message_id for copy in copies) - Counter(error.confirmed)
     return [message for message, copy in zip(messages, copies, strict=True) if copy.message_id not in unconfirmed]

@@ -39,20 +39,20 @@ if TYPE_CHECKING:
     from jmsclient.message import Message
 
 SEARCH_LIMIT = 1000
-"""Messages that are taken for a look at most, where a broker cannot show them otherwise."""
+"""The maximum number of messages to receive and requeue for a listing, if the broker cannot browse."""
 LEASE = 5.0
-"""Seconds; the claim is over with the same call."""
+"""The lease in seconds for parking a dead letter. It is short because the same history call also ends the claim."""
 PUT_BACK = "put_back"
-"""The reason of a parked copy that is a requeued dead letter."""
+"""The reason stored with a parked copy of a requeued dead letter."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class DeadLetterFilter:
-    """Chooses dead letters: with one of the `ids`, if there are any, that failed for this `reason` and in this time."""
+    """A predicate that selects dead letters by id, origin, reason and failure time. Unset fields match every message."""
 
     ids: tuple[str, ...] = ()
     origin: str | None = None
-    """The address of the destination that they came from."""
+    """The address of the messages' original destination."""
     reason: str | None = None
     since: float | None = None
     before: float | None = None
@@ -69,19 +69,22 @@ class DeadLetterFilter:
         return (self.since is None or failure_time >= self.since) and (self.before is None or failure_time < self.before)
 
     def ids_of(self, message: Message) -> list[str]:
-        """Which of `ids` mean this message: its present or first id, its `uuid` property or its business key."""
+        """Return those `ids` that equal the message's current id, original id, `uuid` property or business key."""
         properties = properties_of(message)
         names = (message.message_id, properties.get(ORIGINAL_ID), str(properties.get("uuid")), properties.get(KEY))
         return [id_ for id_ in self.ids if id_ in names]
 
     def missing(self, messages: Sequence[Message]) -> list[str]:
-        """The ids that none of these has."""
+        """Return those `ids` that match none of the messages."""
         present = {id_ for message in messages for id_ in self.ids_of(message)}
         return [id_ for id_ in self.ids if id_ not in present]
 
 
 def peek_messages(connection: Connection, queue: Destination, max_received: int) -> Iterator[Message]:
-    """The messages of a queue, which stay there. Where the broker cannot browse, the first ones are taken and given back."""
+    """Yield a queue's messages without consuming them.
+
+    If the broker cannot browse, the first `max_received` messages are received and requeued.
+    """
     if is_missing_queue(connection, queue):
         return
     if connection.capabilities.browse:
@@ -94,7 +97,7 @@ def peek_messages(connection: Connection, queue: Destination, max_received: int)
 
 
 def failed_at(message: Message) -> float:
-    """When the message failed, in seconds since 1970; when it was sent, where whoever dead-lettered it does not say."""
+    """Return the Unix timestamp of the message's failure, or its send time if no failure time is recorded."""
     failed = properties_of(message).get(FAILED_AT)
     if isinstance(failed, int | float):
         return failed
@@ -104,7 +107,7 @@ def failed_at(message: Message) -> float:
 
 
 def displayed_origin(message: Message) -> str | None:
-    """Return the origin to list and filter by. If none can be trusted, it is the one that the message states."""
+    """Return the message's original destination for display and filtering. Fall back to its unverified property."""
     with suppress(JmsClientError):
         return origin_of(message.content).destination.address
     stated = properties_of(message).get(ORIGINAL_DESTINATION)
@@ -113,7 +116,10 @@ def displayed_origin(message: Message) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class RetryResult:
-    """The outcome of a retry. Without a `problem` it was requeued on `target`, or for its trigger if that is None."""
+    """The outcome of retrying one message.
+
+    If `problem` is None, the message was requeued on `target`, or parked for its trigger if `target` is None.
+    """
 
     message: Message
     target: Destination | None = None
@@ -122,9 +128,9 @@ class RetryResult:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class DeadLetterRetry:
-    """Requeues dead letters, each on its origin unless `target` is given.
+    """Requeues dead letters on their original destinations, or on `target` if it is set.
 
-    `to_trigger` parks a message from a topic for its trigger, and returns None or why it did not.
+    `to_trigger` parks a message from a topic for its trigger. It returns None on success, or the reason for the failure.
     """
 
     letters: DeadLetterQueue
@@ -135,7 +141,7 @@ class DeadLetterRetry:
     """The advice for a message without a usable origin."""
 
     def run(self, messages: Sequence[Message]) -> Iterator[RetryResult]:
-        """Yield a result for each message. One that cannot be requeued stays, and the others go on.
+        """Retry the messages, and yield a result for each. A message that cannot be requeued does not stop the others.
 
         Raises:
             ConnectionLostError: The messages without a result may or may not have been requeued.
@@ -172,7 +178,7 @@ class DeadLetterRetry:
                 yield RetryResult(message, problem=f"it cannot be sent to {target.address}: {failure}")
 
     def _retry_to_non_queue(self, message: Message, target: Destination, error: NotAQueueError) -> str | None:
-        """Handle a message whose target is a topic or may discard it. Return None, or why it stays."""
+        """Retry a message whose target is a topic or may discard it. Return None on success, or the reason for the failure."""
         try:
             if self.target is not None:
                 self.letters.publish([message], target, self.delay)
@@ -189,7 +195,10 @@ class DeadLetterRetry:
 
 
 def park_for_trigger(history: DocumentHistory, message: Message, by: str) -> str | None:
-    """Have a worker of the trigger run a worker's dead letter, once. Return None, or why none will.
+    """Park a dead letter in the history and mark it New, so that a worker of its trigger runs it once.
+
+    Returns:
+        None on success, or the reason for the failure.
 
     Raises:
         HistoryUnavailableError: The history did not respond.

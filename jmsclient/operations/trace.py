@@ -1,8 +1,8 @@
-"""What became of one message, in the order of time, from journals, a broker and a history.
+"""Reconstructs the timeline of one message from journals, a broker and a history (TR-32, TR-34).
 
-Each of the three tells what it knows, and one that cannot be reached keeps the others from nothing. A message has an id of its own
-and, where its sender gave it a `uuid`, one that its copies share. Journals and the broker know which belong together, and which
-triggers there are, so they are asked first. Nothing is taken or changed. Source: docs/reference/events.md; rules TR-32, TR-34.
+An unavailable source does not prevent the use of the others. A message has a message id and may have a `uuid` property, which its
+copies share. Query the journals and the broker before the history, because they reveal the related ids and the triggers. Tracing
+consumes and changes nothing. docs/reference/events.md describes the journal's events.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _NOT_IN_DETAILS = {"time", "run", "event", "area", "trigger", "id", "text", "mes
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class TraceStep:
-    """One thing that is known of the message. `time` is in seconds since 1970; `source` is journal, broker or history."""
+    """One event in a message's timeline. `time` is a Unix timestamp, and `source` is for example "journal" or "broker"."""
 
     time: float
     source: str
@@ -44,16 +44,16 @@ class TraceStep:
 
 
 class Trace:
-    """What is known of one message so far; it grows with each source that is asked. For one thread."""
+    """Collects the steps of one message from each source that is queried. Not thread-safe."""
 
     def __init__(self, ids: Iterable[str], triggers: Iterable[str]) -> None:
         self.names = {name for id_ in ids for name in (id_, stored_id_from_listing(id_))}
         self.triggers = dict.fromkeys(triggers)
-        """The triggers that may have had the message."""
+        """The names of the triggers that may have received the message."""
         self.gaps: list[str] = []
-        """A sentence for each source that could not tell all it knows."""
+        """An explanation for each source that failed or gave incomplete results."""
         self.message: Message | None = None
-        """The message itself, where the broker has shown it."""
+        """The message, if it was found by browsing the broker."""
         self._steps: list[TraceStep] = []
 
     @property
@@ -62,7 +62,7 @@ class Trace:
 
     @contextmanager
     def querying(self, source: str) -> Iterator[None]:
-        """A source that fails inside this leaves a gap, and what it told before is kept. A mistake of the caller's raises."""
+        """Record a failure of `source` in `gaps`, and keep the steps found before it. ConfigurationError propagates."""
         try:
             yield
         except ConfigurationError:
@@ -71,11 +71,14 @@ class Trace:
             self.gaps.append(f"{source} gave incomplete results: {error}")
 
     def read_journals(self, journals: Iterable[str], last_bytes: int | None = None) -> None:
-        """Read the files, or the end of each, until no line gives the message a further name. Raises OSError."""
+        """Add the message's steps from the journals, or from their `last_bytes`. Raises OSError.
+
+        The files are read again until they reveal no further id of the message.
+        """
         files = list(dict.fromkeys(journals))
         lines: list[dict[str, Any]] = []
         known_count = 0
-        while len(self.names) > known_count:  # a uuid has several messages, and each of them is the message
+        while len(self.names) > known_count:  # a uuid links several message ids, whose lines are needed too
             known_count = len(self.names)
             lines = [line for file in files for line in _matching_lines(file, self.names, last_bytes)]
             self.names.update(str(line[name]) for line in lines for name in ("id", "message_id") if line.get(name) is not None)
@@ -85,23 +88,23 @@ class Trace:
             self.add_sent(line.get("sent"), "journal", line.get("message_id"))
 
     def add_sent(self, timestamp: object, source: str, message_id: str | None) -> None:
-        """Note when a message was sent, once however many know it. A sender may give any time, or none."""
+        """Add a "sent" step, unless the message id already has one or the sender's timestamp is invalid."""
         if (sent := valid_timestamp(timestamp)) and not any(
             step.event == "sent" and step.details["message_id"] == message_id for step in self._steps
         ):
             self._steps.append(TraceStep(time=sent, source=source, event="sent", details={"message_id": message_id}))
 
     def query_broker(self, connection: Connection, destinations: Iterable[Destination]) -> None:
-        """Find out where the message is now. A destination that refuses to be looked at leaves a gap."""
+        """Add a step for each copy of the message on these destinations. Destinations that cannot be browsed go to `gaps`."""
         for destination in destinations:
-            self.triggers[str(destination)] = None  # as a trigger is called that has no name of its own
+            self.triggers[str(destination)] = None  # a trigger without `name=` is named after its destination
             try:
                 self._steps += list(self._broker_steps(connection, destination))
             except JmsClientError as error:
                 self.gaps.append(f"{destination} cannot be browsed: {error}")
 
     def query_history(self, history: DocumentHistory) -> bool:
-        """Find out how each trigger's record of the message stands, and since when. False: there is none."""
+        """Add the steps from each trigger's history entry for the message. Return whether there was any entry."""
         step_count = len(self._steps)
         keys = [(name, source) for name in sorted(self.names) for source in SOURCES]
         for trigger in self.triggers:
@@ -137,7 +140,7 @@ class Trace:
 
 
 def _matching_lines(file: str, names: set[str], last_bytes: int | None) -> Iterator[dict[str, Any]]:
-    """The lines that have one of these names. Most lines have none, and are not even parsed."""
+    """Yield the journal lines that refer to one of these ids. A substring test avoids parsing most lines."""
     encoded_names = [as_json({"": name})[5:-2].encode() for name in names]
     with open(file, "rb") as opened:
         if last_bytes is not None:
@@ -150,7 +153,7 @@ def _matching_lines(file: str, names: set[str], last_bytes: int | None) -> Itera
                     line_ids = {str(value) for value in (line.get("id"), line.get("message_id"), *listed_ids) if value is not None}
                     float(line["time"]), line["run"], line["event"]
                 except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
-                    continue  # torn by a kill
+                    continue  # the line was truncated by a crash
                 if line_ids & names:
                     yield line
 
@@ -172,7 +175,7 @@ def _selector(names: Iterable[str]) -> str:
 
 
 def _browse_by_id(connection: Connection, destination: Destination, ids: set[str | None]) -> dict[str | None, Message]:
-    """The messages with these ids, as far as a browser shows them: a dead letter says which trigger it failed in, and why."""
+    """Browse a queue for the messages with these ids. A dead letter's properties reveal its trigger and its failure."""
     messages: dict[str | None, Message] = {}
     if ids and connection.capabilities.browse and isinstance(destination, Queue):
         with connection.create_session() as session:

@@ -1,4 +1,4 @@
-"""What the parent of `--workers` tells a child at its start. It travels in the child's environment and holds no secret."""
+"""The startup parameters that the parent of `--workers` passes to a child in its environment. They contain no secrets."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ class Assignment:
     """The part of a worker that one child runs."""
 
     triggers: dict[str, TriggerState]
-    """The child's triggers, each with the state that it begins in."""
+    """The child's triggers with their initial states."""
     urls: dict[str, str]
-    """What the child connects to in place of these URLs, so that its handlers reach the parent's store, too."""
+    """Maps the embedded broker's URLs to their replacements, so that handlers also connect to the parent's store."""
     socket_prefix: str
 
     def socket(self, purpose: str) -> str:
-        """Where the child answers its parent. Each purpose has a socket, so that a slow answer holds up no other kind."""
+        """Return the path of one of the child's sockets. Each purpose has its own, so that a slow request blocks no other kind."""
         return f"{self.socket_prefix}.{purpose}"
 
     @property
@@ -33,15 +33,18 @@ class Assignment:
 
     @property
     def parent_socket(self) -> str:
-        """Where the parent listens to all its children."""
+        """The path of the socket on which the parent accepts requests from its children."""
         return os.path.join(os.path.dirname(self.socket_prefix), "parent")
 
     def as_variables(self) -> dict[str, str]:
-        """What the parent adds to the child's environment."""
+        """Return the environment variables that pass this assignment to a child."""
         return {_VARIABLE: json.dumps(asdict(self))}
 
 
 def take_assignment() -> Assignment | None:
-    """The assignment of this process, which the programs that it starts do not inherit; None: it is no child of `--workers`."""
+    """Return this process's assignment, or None if it is not a child of `--workers`.
+
+    The variable is removed from the environment, so that subprocesses do not inherit it.
+    """
     text = os.environ.pop(_VARIABLE, None)
     return None if text is None else Assignment(**json.loads(text))

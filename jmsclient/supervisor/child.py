@@ -1,8 +1,8 @@
-"""One process that a parent has started, and the pipe by which the parent tells it to stop.
+"""Starts a child process, and sends stop requests to it through a pipe (OP-6).
 
-A child is a new interpreter and no fork, for the parent has threads and perhaps a store. A stop travels by the pipe and not as a
-signal, because a terminal and systemd signal the child themselves, which would count one request twice. When the parent dies the
-pipe ends, and the child stops (`worker.shutdown`). Must not know what the child runs. Source: rule OP-6.
+The child is a new interpreter instead of a fork, because the parent has threads and may hold a store. Stop requests use a pipe
+instead of signals, because a terminal or systemd also signals the child, which would then count one request twice. If the parent
+dies, the pipe closes and the child stops (see `worker.shutdown`).
 """
 
 from __future__ import annotations
@@ -19,19 +19,19 @@ from jmsclient.system.signals import STOPPED_EXIT_CODES, kill_self
 from jmsclient.worker.shutdown import INTERRUPTED, KILL, LIFELINE
 
 POLL_INTERVAL = 0.1
-"""Seconds between two looks at the pipe while the application is imported."""
+"""Seconds between checks of the pipe while the application is imported."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ChildCommand:
-    """How a child is started."""
+    """The command line and working directory of a child process."""
 
     arguments: tuple[str, ...] = field(repr=False)
     folder: str
 
 
 class ChildProcess:
-    """Runs from the moment it is made; `join` once. Raises OSError where no process can be started."""
+    """A child process, which the constructor starts. Call `join` once. Raises OSError if the process cannot be started."""
 
     def __init__(self, command: ChildCommand, variables: Mapping[str, str]) -> None:
         self._process, self._lifeline = spawn(command.arguments, {**os.environ, **variables}, cwd=command.folder)
@@ -39,33 +39,35 @@ class ChildProcess:
 
     @property
     def exit_code(self) -> int | None:
-        """None while the process runs; negative where a signal has ended it."""
+        """The exit code, which is None while the process runs and negative if a signal killed it."""
         return self._process.poll()
 
     @property
     def exit_description(self) -> str:
-        """How the process has ended, for people."""
+        """A description of how the process ended, such as "exited with code 1"."""
         code = self._process.returncode
         return f"exited with code {code}" if code >= 0 else f"was killed by signal {-code} ({signal.strsignal(-code)})"
 
     def stop(self, requests: int) -> None:
-        """Have the child do as after so many signals. Returns at once; a signal handler may call it."""
+        """Make the child behave as if it had received `requests` stop signals. Does not block, and is safe in a signal handler."""
         if requests >= KILL:
             self._process.kill()
         else:
-            with suppress(OSError, ValueError):  # it has ended
+            with suppress(OSError, ValueError):  # the child has already exited
                 self._lifeline.write(bytes([requests]))
 
     def join(self) -> bool:
-        """Wait for the end. True where it was a clean one, or where Ctrl-C or SIGTERM came before the child had begun."""
+        """Wait for the child to exit. Return True if it stopped cleanly, or if Ctrl-C or SIGTERM ended it during startup."""
         with self._lifeline:
             return self._process.wait() in (0, INTERRUPTED, *STOPPED_EXIT_CODES)
 
 
 @contextmanager
 def terminate_on_stop_request() -> Iterator[None]:
-    """In a child, around the import of the application, which may never return: nobody reads the pipe yet, so the parent's
-    request to stop becomes the SIGTERM that would end a single process there."""
+    """Turn the parent's stop request into SIGTERM while a child imports the application.
+
+    The import may hang, and `Signals` does not read the pipe yet. SIGTERM ends the child as it would end a standalone worker.
+    """
     finished = threading.Event()
 
     def watch(lifeline: int) -> None:

@@ -1,6 +1,6 @@
-"""The console under `--workers`: the parent asks each child on a private socket, so it sees and steers them without a history.
+"""Connects the console in the parent of `--workers` to the children (OP-7, OP-10).
 
-Source: rules OP-7 and OP-10.
+The parent queries and controls each child through a private socket, so the console works without a history.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ STATUS_TIMEOUT, REQUEST_TIMEOUT = 1.0, 15.0
 
 
 def console_socket(worker: Worker, assignment: Assignment) -> ControlSocket:
-    """Where a child answers the console of its parent."""
+    """Create the socket on which a child serves the requests of its parent's console."""
 
     def handle(message: Any) -> dict[str, Any]:
         if worker.starting:
@@ -41,11 +41,11 @@ def console_socket(worker: Worker, assignment: Assignment) -> ControlSocket:
 
 
 class ChildStatuses:
-    """The `ProcessQuery` of a parent. A child that does not answer, or has died, is shown as it was last. Thread-safe."""
+    """The `ProcessQuery` of a parent process. An unresponsive or dead child is shown with its last status. Thread-safe."""
 
     def __init__(self, slots: Sequence[ProcessSlot]) -> None:
         self._slots = slots
-        self._lock = threading.Lock()  # guards what was seen; nobody waits under it
+        self._lock = threading.Lock()  # guards `_snapshots`; never held while waiting
         self._snapshots: dict[str, ProcessSnapshot] = {}
 
     def __call__(self, request: OperatorRequest | None) -> tuple[list[ProcessSnapshot], list[str]]:

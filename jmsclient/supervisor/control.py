@@ -22,11 +22,11 @@ from jmsclient.worker.status import OperatorRequest
 
 _VERBS = {"suspend": ["suspend"], "resume": ["enable", "resume"], "free": []}
 TriggerSummary = dict[str, Any]
-"""A trigger as `worker.control` shows it."""
+"""A trigger's state and counters, in the format that `worker.control` returns."""
 
 
 def remember_request(slots: Sequence[ProcessSlot], request: OperatorRequest) -> dict[str, Any]:
-    """Note the request in each slot that has its trigger, also in one that waits for a restart. Returns the answer to a child."""
+    """Record the request in each slot that has its trigger, even if the slot awaits a restart. Return an empty response."""
     for slot in slots:
         if request["trigger"] in slot.assignment.triggers:
             for verb in _VERBS[request["act"]]:
@@ -35,13 +35,17 @@ def remember_request(slots: Sequence[ProcessSlot], request: OperatorRequest) -> 
 
 
 def pass_to_parent(assignment: Assignment, request: OperatorRequest) -> None:
-    """Have the parent of this child remember the request."""
-    with suppress(StoreError):  # a parent that does not answer must not keep an operator from suspending
+    """Forward a request to this child's parent, which applies it to children that start later."""
+    with suppress(StoreError):  # an unresponsive parent must not prevent the operator's request
         call(assignment.parent_socket, dict(request), SOCKET_TIMEOUT)
 
 
 def forward_to_children(slots: Sequence[ProcessSlot], message: Any) -> dict[str, Any]:
-    """As `worker.control.future`, for all children at once. Raises StoreError where a change has not reached one that runs."""
+    """Forward a control request to all children concurrently, and merge their responses.
+
+    Raises:
+        StoreError: A running child did not receive a state change.
+    """
     request = TriggerRequest.read(message, list(dict.fromkeys(name for slot in slots for name in slot.assignment.triggers)))
     with ThreadPoolExecutor(len(slots), "jmsclient-control") as threads:
         futures = [threads.submit(_forward, request, slot) for slot in slots]
@@ -77,6 +81,6 @@ def _unreachable_summary(slot: ProcessSlot, name: str, reason: str) -> TriggerSu
 
 
 def _merge_summaries(parts: list[TriggerSummary]) -> TriggerSummary:
-    """One trigger in all its processes: the sum of their counters, with the state of one where it does not run, if there is any."""
+    """Merge one trigger's summaries from all processes. Add up the counters, and prefer the state of a stopped trigger."""
     counters = {name: sum(part["counters"][name] for part in parts) for name in COUNTERS}
     return {**min(parts, key=lambda part: part["running"]), "counters": counters}

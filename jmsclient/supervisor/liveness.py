@@ -40,7 +40,10 @@ def reporting_liveness(worker: Worker, file: Path) -> Iterator[None]:
 
 
 class LivenessMonitor:
-    """Watches one child from its first report on, because importing the application may take any time."""
+    """Detects that a child has stopped touching its liveness file.
+
+    Monitoring begins when the file first appears, because importing the application may take any amount of time.
+    """
 
     def __init__(self, file: Path) -> None:
         file.unlink(missing_ok=True)

@@ -1,7 +1,7 @@
-"""The parent of `jmsclient run --workers`: it holds the store, keeps its children running, and hands signals on to them.
+"""The parent process of `jmsclient run --workers` (OP-5, OP-6).
 
-The parent has the worker that the module declares, and never starts it: no handler runs here, so none can take the store down
-with it. Must not know of HTTP. Source: rules OP-5 and OP-6.
+The parent holds the embedded store, restarts children that exit, and forwards signals to them. It loads the worker but never starts
+it, so a crashing handler cannot take down the store.
 """
 
 from __future__ import annotations
@@ -25,12 +25,15 @@ from jmsclient.worker.shutdown import GRACEFUL_STOP, Signals
 from jmsclient.worker.worker import config_of
 
 POLL_INTERVAL = 0.1
-"""Seconds between two looks at the children."""
+"""Seconds between checks of the children."""
 
 
 class Supervisor:
-    """A context manager, inside which the main thread calls `run` once; any thread may read the attributes. Entering raises
-    ConfigurationError or StoreError, before any process has been started."""
+    """Runs a worker in several child processes.
+
+    Enter it as a context manager, then call `run` once on the main thread. Any thread may read the attributes. Entering raises
+    ConfigurationError or StoreError before any child is started.
+    """
 
     def __init__(self, worker: Worker, command: ChildCommand) -> None:
         self.worker = worker
@@ -44,7 +47,7 @@ class Supervisor:
         settings = config_of(self.worker).settings()
         urls = attach_urls(self.worker)
         with ExitStack() as opened:
-            if settings["journal"] is not None:  # what an embedded broker tells, it tells in this process
+            if settings["journal"] is not None:  # the embedded broker emits its events in this process
                 journal = SharedJournal(settings["journal"])
                 journal.start()
                 opened.callback(journal.stop)
@@ -64,8 +67,11 @@ class Supervisor:
         self._resources.close()
 
     def run(self) -> int:
-        """Run until a signal has ended all children; returns the exit code as `run_with_signals` does. Raises ConfigurationError
-        where a child cannot start."""
+        """Supervise the children until a signal has stopped them all. Return the same exit codes as `run_with_signals`.
+
+        Raises:
+            ConfigurationError: A child cannot start.
+        """
         with Signals(self._stop) as signals:
             try:
                 while not self.stopping:
@@ -73,7 +79,8 @@ class Supervisor:
                         slot.supervise(SYSTEM_CLOCK.monotonic())
                     self._wakeup.wait(POLL_INTERVAL)
             finally:
-                self._stop(max(GRACEFUL_STOP, signals.requests))  # also the child that was being started when the signal came
+                # Also stop a child that was being started when the signal arrived.
+                self._stop(max(GRACEFUL_STOP, signals.requests))
                 clean = [child.join() for child in self._children()]
         return signals.exit_code(clean=all(clean))
 

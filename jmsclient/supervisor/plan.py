@@ -1,7 +1,7 @@
-"""Which process runs which trigger, and how all of them reach one broker.
+"""Assigns triggers to processes, and determines the URL through which the processes share a broker (OP-5).
 
-More processes must change nothing but the rate: a trigger that would lose its order or run a message twice stays in one process,
-and what cannot be shared at all is refused. Must not know how processes are started. Source: rule OP-5.
+Adding processes must change only the throughput. A trigger that would lose its ordering or run a message twice therefore stays in
+one process. A broker that cannot be shared is rejected.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ from jmsclient.worker.worker import config_of
 
 
 def distribute_triggers(worker: Worker, processes: int) -> list[list[str]]:
-    """The triggers of each process. Those that stay in one process are dealt out in turn; a process without any is left out."""
+    """Return the trigger names for each process.
+
+    Triggers that must run in a single process are assigned round-robin. Processes without any trigger are omitted.
+    """
     shares: list[list[str]] = [[] for _ in range(processes)]
     single_count = 0
     for name, declared in config_of(worker).declared().items():
@@ -33,7 +36,7 @@ def distribute_triggers(worker: Worker, processes: int) -> list[list[str]]:
             single_count += 1
             text = f"trigger {name!r} runs in one process only, because {reason}"
             emit("worker", "not_spread", text, level=logging.WARNING, trigger=name)
-    return [share for share in shares if share] or [[]]  # a worker without triggers says so itself
+    return [share for share in shares if share] or [[]]  # without triggers, start one child, which reports the error
 
 
 def _single_process_reason(declared: Mapping[str, Any]) -> str | None:
@@ -52,8 +55,10 @@ def _single_process_reason(declared: Mapping[str, Any]) -> str | None:
 
 
 def attach_urls(worker: Worker) -> dict[str, str]:
-    """For a worker on an embedded broker: each URL that names this broker, with the one by which a child attaches to the parent.
-    Empty for a server. Raises ConfigurationError where several processes cannot share the worker's broker."""
+    """Map each URL of the worker's embedded broker to the URL with which a child attaches to the parent.
+
+    The result is empty for a remote broker. Raises ConfigurationError if several processes cannot share the broker.
+    """
     url = config_of(worker).settings()["url"] or "embedded:"
     urls = parse_failover_urls(url, client_id=config_of(worker).options.client_id)
     if urls.client_id is not None:

@@ -24,7 +24,7 @@ POLL_MILLISECONDS = 200
 
 
 class Reloader:
-    """The main thread calls `run` once. `variables` are added to the environment of each child."""
+    """Runs a child and restarts it when a file changes. `variables` are added to each child's environment."""
 
     def __init__(self, command: ChildCommand, variables: Mapping[str, str]) -> None:
         self._command = command
@@ -32,10 +32,12 @@ class Reloader:
         self._child: ChildProcess | None = None
 
     def run(self, folder: Path) -> int:
-        """Watch `folder` and the settings file until a signal comes; returns the exit code as `run_with_signals` does. Raises
-        ConfigurationError where they cannot be watched."""
+        """Watch `folder` and the settings file until a signal arrives. Call this once, on the main thread.
+
+        Returns the same exit codes as `run_with_signals`. Raises ConfigurationError if the files cannot be watched.
+        """
         with Signals(self._stop) as signals, closing(_watch_changes(folder.resolve())) as changes:
-            next(changes)  # from here on no change is missed
+            next(changes)  # start the watcher before the child, so that no change is missed
             clean = True
             while not signals.requests:
                 self._child = child = ChildProcess(self._command, self._variables)
@@ -78,14 +80,14 @@ def _display_path(path: str) -> str:
 
 
 def _delete_bytecode(paths: list[str]) -> None:
-    """Python would run the old code of a file that was saved twice within a second and has kept its length."""
+    """Delete the files' cached bytecode. Python would reuse it if a file changed within a second and kept its size."""
     for path in paths:
         with suppress(OSError):
             os.unlink(cache_from_source(path))
 
 
 def _watch_changes(folder: Path) -> Generator[list[str], None, None]:
-    """The files that have changed, and several times a second an empty list."""
+    """Yield lists of changed files. While nothing changes, yield an empty list several times per second."""
     settings = (settings_file() or Path("jmsclient.toml")).resolve()
     extra_folders = [settings.parent] if settings.is_file() and not settings.is_relative_to(folder) else []
     is_source = PythonFilter()
@@ -98,7 +100,7 @@ def _watch_changes(folder: Path) -> Generator[list[str], None, None]:
         for changed in watch(
             folder,
             *extra_folders,
-            watch_filter=None,  # with a filter nothing at all is yielded for as long as a store in the folder is written to
+            watch_filter=None,  # With a filter, `watch` yields nothing for as long as a store in the folder is being written.
             debounce=POLL_MILLISECONDS,
             rust_timeout=POLL_MILLISECONDS,
             yield_on_timeout=True,

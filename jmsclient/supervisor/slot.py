@@ -1,7 +1,4 @@
-"""One of the N places of `--workers`: the process that is in it now, and when the next one starts after that has died.
-
-Source: rule OP-6.
-"""
+"""Keeps one child of `--workers` running, and restarts it with backoff when it exits (OP-6)."""
 
 from __future__ import annotations
 
@@ -21,9 +18,9 @@ from jmsclient.worker.shutdown import KILL
 
 RESTART_POLICY = ReconnectPolicy(initial_delay=0.5, max_delay=30.0)
 MISCONFIGURED = 2
-"""The exit code of a command whose settings are wrong."""
+"""The exit code of a child with invalid settings."""
 STARTUP_PERIOD = 90.0
-"""Seconds within which that exit code is taken for a failed start. Later it is a death like any other, such as on a full disk."""
+"""Seconds after the first start in which `MISCONFIGURED` is fatal. Later it may mean a full disk, so the child is restarted."""
 _TRANSITIONS: dict[tuple[TriggerState, str], TriggerState] = {
     ("enabled", "suspend"): "suspended",
     ("suspended", "resume"): "enabled",
@@ -34,23 +31,34 @@ _TRANSITIONS: dict[tuple[TriggerState, str], TriggerState] = {
 
 
 class ProcessSlot:
-    """`supervise` belongs to the supervisor's thread; any thread may read the attributes and call `remember`."""
+    """Manages one child process and its replacements.
+
+    Only the supervisor's thread may call `supervise`. Any thread may read the attributes and call `remember`.
+    """
 
     def __init__(self, number: int, command: ChildCommand, assignment: Assignment) -> None:
         self.number = number
         self.assignment = assignment
         self.child: ChildProcess | None = None
-        """None during the pause before a restart."""
+        """The current process, or None during the delay before a restart."""
         self.restarts = 0
         self._liveness: LivenessMonitor | None = None
         self._command = command
         self._backoff = Backoff(RESTART_POLICY, random.random)
         self._restart_at = self._started = 0.0
-        self._lock = threading.Lock()  # held while a child starts: after `remember`, one with the older assignment is in `child`
+        # Held while a child starts. When `remember` returns, a child that got the old assignment is therefore already in `child`,
+        # and the caller can forward the request to it.
+        self._lock = threading.Lock()
 
     def supervise(self, now: float) -> None:
-        """Notice that the process has ended, or start the next when it is due (`now`: monotonic seconds). Raises
-        ConfigurationError where the very first one finds its settings wrong, which no restart mends."""
+        """Schedule a restart if the child has exited, start it when that is due, and kill it if it is frozen.
+
+        Args:
+            now: The monotonic time in seconds.
+
+        Raises:
+            ConfigurationError: The first child exited because of invalid settings, which a restart cannot fix.
+        """
         child = self.child
         if child is None:
             if now >= self._restart_at:
@@ -67,7 +75,7 @@ class ProcessSlot:
             child.stop(KILL)
 
     def remember(self, verb: str, names: list[str]) -> None:
-        """Have later processes begin as an operator's `verb` leaves these triggers: a crash must not resume what was suspended."""
+        """Apply an operator's command to the initial states of later children, so that a crash does not resume a trigger."""
         with self._lock:
             states = self.assignment.triggers
             changed = {name: _TRANSITIONS.get((states[name], verb), states[name]) for name in names}

@@ -1,8 +1,8 @@
-"""Who may read the console, and who may act on it. Source: rule OP-12.
+"""Authenticates the console's requests (OP-12).
 
-A token in the header `Authorization` allows both. A browser's `EventSource` sends no header, so the page trades the token for a
-cookie, which allows reading only. A page of another origin is refused whatever it sends along. A name that a stranger has pointed
-at this port (DNS rebinding) needs no list of hosts: the browser has neither token nor cookie for that name.
+A token in the `Authorization` header permits reading and actions. A browser's `EventSource` cannot send headers, so the page
+exchanges the token for a cookie that permits only reading. Cross-origin requests are always refused. DNS rebinding needs no list of
+allowed hosts, because the browser has neither a token nor a cookie for the attacker's host name.
 """
 
 from __future__ import annotations
@@ -16,22 +16,22 @@ from starlette.requests import Request
 from jmsclient.web.tokens import VARIABLE, AccessTokens
 
 COOKIE_TTL = 12 * 3600
-"""Seconds for which a cookie is good."""
+"""Seconds for which a session cookie is valid."""
 
 
 class ConsoleAccess:
-    """Each check returns the person's name, or raises HTTPException with a sentence for them."""
+    """Checks a request's credentials. Each check returns the user name, or raises HTTPException with an explanation."""
 
     def __init__(self, tokens: AccessTokens) -> None:
         self._tokens = tokens
 
     def actor(self, request: Request) -> str:
-        """Who has sent their token."""
+        """Return the name of the user whose token is in the request."""
         _refuse_other_origins(request)
         return self._require_user(self._tokens.name_of(request.headers.get("authorization")))
 
     def reader(self, request: Request) -> str:
-        """Who has sent their token or their cookie."""
+        """Return the name of the user whose token or session cookie is in the request."""
         if "authorization" in request.headers:
             return self.actor(request)
         _refuse_other_origins(request)
@@ -40,8 +40,11 @@ class ConsoleAccess:
         return self._require_user(name if name is not None and int(until) > time.time() else None)
 
     def cookie(self, request: Request) -> str:
-        """The header `Set-Cookie` for who has sent their token. The token signs it, so it holds in every process and through
-        restarts, and ends with the token. Without `Path` a browser keeps it for the console's own folder, wherever that is."""
+        """Return the `Set-Cookie` header for a request that has a valid token.
+
+        The cookie is signed with the token, so it is valid in every process and across restarts, until the token is revoked. It has
+        no `Path`, so the browser limits it to the path at which the console is mounted.
+        """
         until = str(int(time.time()) + COOKIE_TTL)
         signature = self._tokens.sign(self.actor(request), _signed_text(request, until))
         secure = "; Secure" if request.headers.get("origin", request.scope["scheme"]).startswith("https") else ""
@@ -59,7 +62,11 @@ class ConsoleAccess:
 
 
 def _refuse_other_origins(request: Request) -> None:
-    """The browser's own word counts first, for a proxy may have changed `Host`. A program sends neither header."""
+    """Raise HTTPException for a cross-origin request.
+
+    `Sec-Fetch-Site` takes precedence over `Origin`, because a proxy may have changed `Host`. Clients other than browsers send
+    neither header, and are accepted.
+    """
     site, origin = request.headers.get("sec-fetch-site"), request.headers.get("origin")
     same = origin is None or origin.partition("://")[2] == request.headers.get("host")
     if not (same if site is None else site in ("same-origin", "none")):
@@ -67,7 +74,7 @@ def _refuse_other_origins(request: Request) -> None:
 
 
 def _cookie_name(request: Request) -> str:
-    """A browser shares cookies among all ports of a host, so two consoles there would overwrite each other's."""
+    """Return a cookie name that is unique to the host and port, because browsers share cookies among the ports of a host."""
     return "jmsclient-" + hashlib.sha256(request.headers.get("host", "").encode()).hexdigest()[:8]
 
 

@@ -1,7 +1,7 @@
-"""The ASGI application of a worker: `/livez` and `/readyz` for whoever supervises it, `/metrics` for Prometheus, and the console.
+"""A worker's ASGI application, which serves `/livez`, `/readyz`, `/metrics` and the console (OP-1 to OP-3).
 
-The first two answer anybody, under any `Host`, with a status and one word. `/metrics` names destinations and takes a token, in a
-header that no page of another origin can send. It must not know how it is served. Source: rules OP-1 to OP-3.
+The health checks need no authentication and accept any `Host`. `/metrics` reveals destination names, so it requires a token in a
+header that cross-origin pages cannot send.
 """
 
 from __future__ import annotations
@@ -22,15 +22,17 @@ HEADERS = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
 
 
 def application(health_source: HealthSource, tokens: Sequence[AccessTokens], console: ConsoleApplication) -> Starlette:
-    """One application a worker, before it starts or while it runs. Its requests belong to one event loop. Any of `tokens`
-    opens `/metrics`; the console checks its own."""
+    """Create the application for one worker, before or after the worker starts. Serve it on a single event loop.
+
+    Any of `tokens` grants access to `/metrics`. The console checks its own tokens.
+    """
     endpoints = _HealthEndpoints(health_source, tokens)
     routes = [Route("/livez", endpoints.livez), Route("/readyz", endpoints.readyz), Route("/metrics", endpoints.metrics)]
     return Starlette(routes=[*routes, Mount("", console)])
 
 
 class _HealthEndpoints:
-    """What is answered at each address."""
+    """The request handlers for `/livez`, `/readyz` and `/metrics`."""
 
     def __init__(self, health_source: HealthSource, tokens: Sequence[AccessTokens]) -> None:
         self._health_source = health_source

@@ -1,7 +1,7 @@
-"""The console as an ASGI application: the files of its page, and the API behind it. All addresses are relative.
+"""Serves the console's static files and its JSON API as an ASGI application (OP-12, docs/reference/console.md).
 
-The files hold no data, and anybody gets them. The loop that serves this may be the application's, so whatever can wait is done on
-a thread. It must not know what is shown. Source: rule OP-12; docs/reference/console.md.
+All URLs are relative. The static files contain no data and need no authentication. Blocking calls run on a thread, because the
+event loop may belong to the user's application.
 """
 
 from __future__ import annotations
@@ -38,18 +38,22 @@ HEADERS = {
 }
 MEDIA_TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 REQUEST_TIMEOUT = 60.0
-"""Seconds that a request waits for its answer."""
+"""Seconds that a request waits for its result before it fails with status 504."""
 EVENT_INTERVAL = 1.0
 EVENTS_PER_STREAM = 5
-"""A stream ends after so many events, and the browser opens the next. So a server that waits for its requests can shut down, and
-a cookie that has ended is noticed."""
+"""The number of events after which a stream ends and the browser reconnects.
+
+Short streams let a server that waits for open requests shut down, and ensure that an expired cookie is noticed.
+"""
 MAX_REQUEST_SIZE = 4 << 20
 Query = Mapping[str, str]
 
 
 class ConsoleApplication:
-    """An ASGI application, to be served or mounted. It lets go of the broker by itself when its worker stops; `close` ends it for
-    good."""
+    """The console as an ASGI application, which can be served or mounted.
+
+    It disconnects from the broker automatically when its worker stops. `close` shuts it down permanently.
+    """
 
     def __init__(self, service: ConsoleService, tokens: AccessTokens) -> None:
         self._service = service
@@ -76,7 +80,7 @@ class ConsoleApplication:
         await self._application(scope, receive, send)
 
     def close(self) -> None:
-        """End the streams, the thread and the connection of the console. Idempotent; from any thread."""
+        """Stop the console's event streams and background thread, and close its connection. Idempotent and thread-safe."""
         self._service.close()
 
     async def _view(self, view: Callable[[Query], Json], request: Request) -> Response:

@@ -1,6 +1,6 @@
-"""Health and metrics under `--workers`: each child tells its own on private sockets, and the parent answers for all.
+"""Health checks and metrics for `--workers`: the parent queries its children and combines their responses (OP-7).
 
-Children are asked only when somebody asks the parent, and all at once. Source: rule OP-7.
+Each child responds on private sockets. The children are queried concurrently, and only when the parent receives a request.
 """
 
 from __future__ import annotations
@@ -28,16 +28,16 @@ from jmsclient.web.vitals import SCRAPE_TIMEOUT, HealthSource
 from jmsclient.worker.control_socket import ControlSocket, call
 
 QUERY_TIMEOUTS = {"liveness": 0.8, "readiness": 1.5, "metrics": SCRAPE_TIMEOUT}
-"""What a child is asked, and the seconds that it has for the answer."""
+"""Maps each kind of query to the seconds that a child has to respond."""
 UNRESPONSIVE_TIMEOUT = 90.0
-"""Seconds without an answer after which a child stands. It also has to import its module within them."""
+"""Seconds without a response after which a child counts as stuck. This includes the time to import the application."""
 CACHE_TTL = 0.1
-"""Seconds for which the children's answers hold, so that strangers who ask without an end do not keep them from their work."""
+"""Seconds to cache the children's responses, so that a flood of unauthenticated requests cannot overload the children."""
 
 
 @contextmanager
 def serve_health_to_parent(health_source: HealthSource, assignment: Assignment) -> Iterator[None]:
-    """In a child: answer the parent's questions while the block lasts."""
+    """Respond to the parent's health and metrics queries until the block ends. Runs in a child."""
 
     def respond(query: str, _: object) -> dict[str, Any]:
         return {"pid": os.getpid(), "text": asyncio.run(getattr(health_source, query)())}
@@ -49,7 +49,7 @@ def serve_health_to_parent(health_source: HealthSource, assignment: Assignment) 
 
 
 class SupervisorHealthSource:
-    """The `HealthSource` of all children. Its calls belong to one event loop, and take as long as QUESTIONS says at most."""
+    """The combined `HealthSource` of all children. Use it on a single event loop. `QUERY_TIMEOUTS` limits each call."""
 
     def __init__(self, supervisor: Supervisor) -> None:
         self._supervisor = supervisor
@@ -75,7 +75,10 @@ class SupervisorHealthSource:
         return "stands" if stuck else "alive"
 
     def _is_stuck(self, slot: ProcessSlot, response: dict[str, Any] | None) -> bool:
-        """A child that has died does not stand, for the parent mends that itself; nor does one that has stopped before others."""
+        """Return whether the slot's child reports that it is stuck, or has been unresponsive for too long.
+
+        A dead child is not stuck, because the parent restarts it. No child counts as stuck during shutdown.
+        """
         child, now = slot.child, time.monotonic()
         if child is None or self._supervisor.stopping:
             return False
@@ -101,13 +104,13 @@ class SupervisorHealthSource:
         return self._combined_metrics.aggregate(responses, restarts=sum(slot.restarts for slot in self._supervisor.slots)).decode()
 
     def _query_children(self, query: str) -> dict[int, dict[str, Any]]:
-        """The answers that come in time, by the number of the process."""
+        """Query all children, and return the responses that arrive in time by process number."""
         futures = {
             slot.number: start_query(partial(call, slot.assignment.socket(query), {}, QUERY_TIMEOUTS[query]))
             for slot in self._supervisor.slots
         }
         responses = {}
         for number, future in futures.items():
-            with suppress(JmsClientError):  # what silence means, each question decides
+            with suppress(JmsClientError):  # the caller decides how to treat a missing response
                 responses[number] = future.result()
         return responses

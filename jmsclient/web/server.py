@@ -23,17 +23,20 @@ from jmsclient.system.fork import disown_after_fork
 from jmsclient.system.sockets import reserve_port
 
 IDLE_TIMEOUT = 10.0
-"""Seconds that a client has for a request, and for the next one."""
+"""Seconds that a client has to send its first request, or the next one on the same connection."""
 MAX_CONNECTIONS = 100
 BACKLOG = 128
 CLOSE_TIMEOUT = 2
-"""Seconds that answers under way have when the worker has ended."""
+"""Seconds that responses in progress get to finish when the server stops."""
 _ADDRESS = re.compile(r"(?:(?:\[(?P<v6>[0-9a-fA-F:.%\w]+)\]|(?P<host>[^:\[\]]+)):)?(?P<port>[0-9]{1,5})")
 
 
 class HttpServer:
-    """Listens from the moment it is made, so that what comes before `start` waits; `stop` once. Raises ConfigurationError where it
-    cannot listen at `where` (`HOST:PORT`, or a port on loopback; port 0 for a free one)."""
+    """An HTTP server on a background thread. The constructor opens the socket, so connections queue until `start`.
+
+    `address` is `HOST:PORT`, or a port on the loopback interface. Port 0 selects a free port. Raises ConfigurationError if the
+    address is invalid or cannot be bound.
+    """
 
     def __init__(self, address: str, application: Any) -> None:
         self._socket = _listen(address)
@@ -47,7 +50,7 @@ class HttpServer:
             lifespan="off",
             interface="asgi3",
             log_config=None,
-            log_level="error",  # else every stranger who sends rubbish writes into the log
+            log_level="error",  # otherwise any client could fill the log with malformed requests
             access_log=False,
             proxy_headers=False,
             server_header=False,
@@ -58,11 +61,11 @@ class HttpServer:
         disown_after_fork(self)
 
     def start(self) -> None:
-        """Begin to answer."""
+        """Start serving requests."""
         self._thread.start()
 
     def stop(self) -> None:
-        """Answer nobody any more. Idempotent."""
+        """Stop serving requests and close the socket. Idempotent."""
         self._server.request_stop()
         if self._thread.ident is not None:
             self._thread.join(CLOSE_TIMEOUT + 2.0)
@@ -76,12 +79,12 @@ class HttpServer:
         self.stop()
 
     def disown(self) -> None:
-        """Close what a fork's child has of the socket: the port would seem to be in use while that lives."""
+        """Close the socket in a forked child, which would otherwise keep the port in use."""
         self._socket.close()
 
 
 class _EventDrivenServer(Server):
-    """Sleeps until somebody connects. Uvicorn's own loop wakes ten times a second, and takes the interpreter from the handlers."""
+    """A server that sleeps while idle. Uvicorn's own loop wakes ten times per second and takes the GIL from the handlers."""
 
     def __init__(self, config: Config) -> None:
         super().__init__(config)
@@ -95,16 +98,16 @@ class _EventDrivenServer(Server):
         await asyncio.wrap_future(self._stop_requested)
         for server in self.servers:
             asyncio.get_running_loop().remove_reader(server.sockets[0])
-        await asyncio.sleep(0.01)  # asyncio leaks a connection that it has accepted, and not yet set up, when its server closes
+        await asyncio.sleep(0.01)  # Let asyncio finish setting up accepted connections, which it would leak when the server closes.
 
     def request_stop(self) -> None:
-        """From any thread; idempotent."""
+        """Make the server shut down. Idempotent and thread-safe."""
         with suppress(InvalidStateError):
             self._stop_requested.set_result(None)
 
 
 class _IdleTimeoutProtocol(H11Protocol):
-    """One connection."""
+    """An HTTP connection that is closed when it is idle, or when it is the oldest of too many."""
 
     def connection_made(self, transport: Any) -> None:
         super().connection_made(transport)
@@ -114,11 +117,15 @@ class _IdleTimeoutProtocol(H11Protocol):
             min(self.connections, key=lambda connection: connection.connected_at).transport.abort()
 
     def data_received(self, data: bytes) -> None:
-        self.server_state.default_headers = [(b"date", formatdate(usegmt=True).encode())]  # no loop keeps it up to date
+        # Uvicorn's loop, which normally updates the Date header, does not run.
+        self.server_state.default_headers = [(b"date", formatdate(usegmt=True).encode())]
         super().data_received(data)
 
     def _close_if_idle(self, previous_cycle: Any) -> None:
-        """End it where no request has come since the last look, and none is being answered. `previous_cycle`: the last one then."""
+        """Close the connection if no request has arrived since the last check and no response is in progress.
+
+        `previous_cycle` is the request that was the latest at the last check.
+        """
         cycle: Any = self.cycle
         if self.transport.is_closing():
             return

@@ -1,7 +1,7 @@
-"""Who may read what a worker serves: tokens, each with the name of the person or program that has it.
+"""The named access tokens for the console and `/metrics` (OP-3).
 
-They come from JMSCLIENT_HTTP_TOKENS or from a file, as `NAME:TOKEN` with white space between them. No error and no log has a token
-in it. Nothing here knows of HTTP but what `Authorization: Bearer` looks like. Source: rule OP-3.
+Tokens come from JMSCLIENT_HTTP_TOKENS or from a file, as `NAME:TOKEN` entries separated by white space. They never appear in errors
+or logs.
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ from jmsclient.system.files import warn_if_world_accessible
 
 VARIABLE = "JMSCLIENT_HTTP_TOKENS"
 MIN_TOKEN_LENGTH = 16
-"""Characters that a token has at least: anybody who reaches the port may guess."""
+"""The minimum number of characters in a token, because any client that reaches the port can try to guess it."""
 EXPECTED_FORMAT = (
     f"expected NAME:TOKEN, with a token of {MIN_TOKEN_LENGTH} characters or more; generate one with: openssl rand -hex 16"
 )
 
 
 class AccessTokens:
-    """Immutable, so any thread may ask."""
+    """An immutable, thread-safe set of named tokens."""
 
     def __init__(self, tokens: Mapping[str, str], *, generated: bool = False) -> None:
-        """`tokens` by name; `generated`: nobody gave them, so nobody knows them yet."""
+        """Store the tokens by user name. `generated` marks a token that `announce` must show to the user."""
         self._generated = generated
         self._tokens = {name: token.encode() for name, token in tokens.items()}
 
@@ -40,7 +40,7 @@ class AccessTokens:
         return f"AccessTokens({', '.join(self._tokens)})"
 
     def name_of(self, authorization: str | None) -> str | None:
-        """Whose token the header `Authorization` has; None: nobody's. Takes as long for a wrong one as for a right one."""
+        """Return the user name for an `Authorization` header, or None if its token is invalid. Compares in constant time."""
         scheme, _, credentials = (authorization or "").partition(" ")
         if scheme.lower() != "bearer":
             return None
@@ -50,25 +50,25 @@ class AccessTokens:
 
     @property
     def first(self) -> str:
-        """The first token, for a command that has the worker's own settings; empty where there is none."""
+        """The first token, or an empty string. Commands that share the worker's settings use it to sign in."""
         return next(iter(self._tokens.values()), b"").decode()
 
     def sign(self, name: str, text: str) -> str:
-        """A signature of the text that only the token of this name can make, and that does not give the token away."""
+        """Return the HMAC of `text`, with the token of the user `name` as its key."""
         return hmac.new(self._tokens[name], text.encode(), "sha256").hexdigest()
 
     def signer_of(self, text: str, signature: str) -> str | None:
-        """Whose token has signed the text; None: nobody's."""
+        """Return the name of the user whose token signed `text`, or None if the signature is invalid."""
         return next(
             (name for name in self._tokens if hmac.compare_digest(self.sign(name, text).encode(), signature.encode())), None
         )
 
     def or_terminal_token(self, token: str | None = None) -> AccessTokens:
-        """The tokens that there are; without any one that was `token` or a new one, where a terminal can show it."""
+        """Return these tokens. If there are none and stderr is a terminal, return `token` or a newly generated token instead."""
         return self if self or not sys.stderr.isatty() else AccessTokens({"terminal": token or new_token()}, generated=True)
 
     def announce(self, resource: str, worker: str) -> None:
-        """Show a token that was made, past every log; or warn that `resource` is open to nobody."""
+        """Print a generated token on stderr, bypassing the log. If there is no token, warn that `resource` is inaccessible."""
         if self._generated:
             print(f"jmsclient: the token for {resource} is {self.first}", file=sys.stderr, flush=True)
         elif not self:
@@ -77,12 +77,12 @@ class AccessTokens:
 
 
 def new_token() -> str:
-    """A token that nobody guesses."""
+    """Generate a cryptographically random token."""
     return secrets.token_urlsafe(24)
 
 
 def tokens_from(settings: LayeredSettings, name: str = "http_tokens") -> AccessTokens:
-    """The tokens of this setting. Raises ConfigurationError, which says where the mistake is and not what it is."""
+    """Read the tokens from the setting `name`. A ConfigurationError gives the position of an invalid entry, but not its text."""
     tokens = _parse_tokens((settings[name] or "").split(), settings.origin(name))
     if file := settings.secret_file(name):
         warn_if_world_accessible(file, "worker", "token file")
@@ -90,7 +90,7 @@ def tokens_from(settings: LayeredSettings, name: str = "http_tokens") -> AccessT
 
 
 def checked_tokens(tokens: Mapping[str, str]) -> AccessTokens:
-    """The tokens that a program gives, by name. Raises ConfigurationError as `tokens_from` does."""
+    """Validate tokens that the application passes by user name. Raises ConfigurationError."""
     if not isinstance(tokens, Mapping) or any(":" in name for name in tokens):
         raise ConfigurationError('tokens: expected a token for each name, such as {"ada": TOKEN}, and no colon in a name')
     return AccessTokens(_parse_tokens((f"{name}:{token}" for name, token in tokens.items()), "tokens"))

@@ -1,7 +1,4 @@
-"""What `/livez`, `/readyz` and `/metrics` say about a worker of this process, found out without holding up the event loop.
-
-Must not know of HTTP. Source: rules OP-1 to OP-3.
-"""
+"""Computes `/livez`, `/readyz` and `/metrics` for a worker in this process, without blocking the event loop (OP-1 to OP-3)."""
 
 from __future__ import annotations
 
@@ -16,29 +13,29 @@ from jmsclient.worker import Worker
 from jmsclient.worker.health import Health
 
 HISTORY_TIMEOUT = 0.7
-"""Seconds that a history has for its answer: supervisors often wait a second themselves."""
+"""Seconds to wait for a history during a readiness check. Health probes often time out after one second."""
 BROKER_TIMEOUT = 2.0
 SCRAPE_TIMEOUT = 8.0
-"""Seconds that the collectors of the application have; Prometheus gives up after ten."""
+"""Seconds to wait for the application's metrics collectors. Prometheus times out after ten seconds."""
 CACHE_TTL = 1.0
-"""Seconds for which an answer of a history or a broker holds."""
+"""Seconds to cache the result of a history or broker query."""
 
 
 class HealthSource(Protocol):
-    """The health and the figures of a worker, in however many processes it runs."""
+    """Provides the health and metrics of a worker that runs in one or more processes."""
 
     async def liveness(self) -> str:
-        """`alive` or `stands`."""
+        """Return "alive", or "stands" if the worker is stuck."""
 
     async def readiness(self) -> str:
-        """`ready`, or one word for what the worker waits for; a colon and the reason may follow."""
+        """Return "ready", or a word that describes why the worker is not ready, optionally followed by a colon and details."""
 
     async def metrics(self) -> str:
-        """The figures, in the text format of Prometheus."""
+        """Return the metrics in the Prometheus text format."""
 
 
 class WorkerHealthSource:
-    """The `HealthSource` of one worker, before it starts or while it runs. Each method belongs to one thread."""
+    """The `HealthSource` of one worker, which need not have started. Each method must be called from a single thread."""
 
     def __init__(self, worker: Worker) -> None:
         self._worker = worker
@@ -68,7 +65,7 @@ class WorkerHealthSource:
     async def metrics(self) -> str:
         try:
             depths = await self._depths.result(BROKER_TIMEOUT)
-        except (JmsClientError, TimeoutError):  # old numbers must not look like new ones
+        except (JmsClientError, TimeoutError):  # omit the depths instead of reporting stale values
             depths = {}
         connected = self._health.connected
         text = await await_result(
@@ -78,8 +75,10 @@ class WorkerHealthSource:
 
 
 def query_depths(health: Health) -> dict[str, DestinationStatistics]:
-    """What the broker tells of the destinations that the worker's triggers take from. Raises JmsClientError where it cannot be
-    asked; one that refuses a single destination keeps no other from being told of."""
+    """Return the broker's statistics for the destinations of the worker's triggers.
+
+    A destination whose query fails is omitted. Raises JmsClientError if the broker's administration is unavailable.
+    """
     transport = health.transport
     if transport is None or not transport.capabilities.administration:
         return {}
@@ -90,6 +89,6 @@ def query_depths(health: Health) -> dict[str, DestinationStatistics]:
             if str(destination) not in statistics:
                 try:
                     statistics[str(destination)] = administration.statistics(destination)
-                except JmsClientError:  # no right to ask, for one
+                except JmsClientError:  # for example, the user may not read this destination's statistics
                     continue
     return statistics

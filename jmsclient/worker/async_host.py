@@ -19,8 +19,10 @@ from jmsclient.events import emit
 
 
 class HostedRun:
-    """One `async with` of the worker `name`; made and awaited on the application's loop. `run` runs the worker until it has
-    stopped, and calls its argument as soon as `request_stop` counts."""
+    """One `async with` block of the worker `name`. Create and await it on the application's event loop.
+
+    `run` runs the worker until it stops. It calls its argument as soon as `request_stop` can take effect.
+    """
 
     def __init__(self, name: str, run: Callable[[Callable[[], None]], None], request_stop: Callable[[float | None], None]) -> None:
         self.loop = ApplicationLoop()
@@ -34,7 +36,7 @@ class HostedRun:
         self._thread = threading.Thread(target=self._run, args=(run,), name=f"jmsclient-{name}-run", daemon=True)
 
     async def enter(self) -> None:
-        """Start the worker, and wait until it runs or waits for its provider. Nothing is left open when this raises."""
+        """Start the worker, and wait until it runs or is waiting for its broker. A failure leaves nothing open."""
         self._thread.start()
         try:
             await self._start_finished.wait()
@@ -45,19 +47,19 @@ class HostedRun:
             await self.wait()
 
     def unblock(self) -> None:
-        """The application need not wait any longer. Called on the worker's thread."""
+        """Let `enter` return. Called on the worker's thread."""
         self._entered = True
         self._set(self._start_finished)
 
     async def wait(self) -> None:
-        """Wait until the worker has stopped. Raises what ended it, to the first who asks."""
+        """Wait until the worker has stopped. The error that stopped it, if any, is raised to the first caller only."""
         await self._ended.wait()
         error, self._error = self._error, None
         if error is not None:
             raise error
 
     async def leave(self) -> None:
-        """Stop the worker gently. A cancellation ends the grace period, and passes when everything is closed."""
+        """Stop the worker gracefully. A cancellation ends the grace period, and is raised after everything is closed."""
         self._leaving = True
         self._request_stop(None)
         cancelled = None
@@ -68,14 +70,14 @@ class HostedRun:
                 if cancelled is None:
                     self._request_stop(0.0)
                 cancelled = error
-        self._thread.join()  # which has taken its last step
+        self._thread.join()  # does not block, because the thread is about to exit
         if cancelled is not None:
             raise cancelled
 
     def _run(self, run: Callable[[Callable[[], None]], None]) -> None:
         try:
             run(self._repeat_early_stop)
-        except BaseException as error:  # noqa: BLE001  `wait` raises it
+        except BaseException as error:  # noqa: BLE001  # `wait` raises the error
             self._error = error
             if self._entered:
                 text = (
@@ -87,9 +89,9 @@ class HostedRun:
         self._set(self._ended)
 
     def _repeat_early_stop(self) -> None:
-        if self._leaving:  # the worker has forgotten a request that came before it listened
+        if self._leaving:  # `leave` may have requested the stop before the run existed, and that request was ignored
             self._request_stop(None)
 
     def _set(self, event: asyncio.Event) -> None:
-        with suppress(IllegalStateError):  # nobody waits on a closed loop
+        with suppress(IllegalStateError):  # the loop is closed, so no task is waiting
             self.loop.call_soon(event.set)

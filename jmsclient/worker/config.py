@@ -39,7 +39,7 @@ Lifespan = AbstractContextManager[Any] | AbstractAsyncContextManager[Any]
 
 
 class WorkerConfig:
-    """Everything that a worker needs to start. It holds no resources, and reads the settings anew at each call.
+    """The configuration from which a worker starts. It holds no resources, and reads the settings again at each call.
 
     The constructor takes the arguments of `Worker`. It and the methods that read settings raise ConfigurationError.
     """

@@ -24,11 +24,11 @@ from jmsclient.transport.reconnect.transport import open_transport
 
 CLOSE_TIMEOUT = 5.0
 SLOW_CONNECT_THRESHOLD = 5.0
-"""Seconds after which a provider that says nothing counts as away, while the try goes on."""
+"""Seconds after which an unresponsive broker is treated as unavailable. The connection attempt continues."""
 
 
-class StoppedEarly(Exception):  # noqa: N818  it is no error
-    """A stop was asked for before all had begun."""
+class StoppedEarly(Exception):  # noqa: N818  # not an error
+    """A stop was requested before the worker had finished starting."""
 
 
 class Connector:
@@ -48,19 +48,25 @@ class Connector:
         self._stopped = False
 
     def stop(self) -> None:
-        """Have `patiently` give up. Returns at once."""
+        """Make `connect_with_retries` raise StoppedEarly. Does not block."""
         self._stopped = True
         self._wakeup.wake()
 
     def connect_once(self) -> Transport:
-        """Each place once, on this thread. Raises what `open_transport` does."""
+        """Try each broker URL once, on the calling thread. Raises the last connection error."""
         deadline = self._clock.deadline(self._timeout)
         return open_transport(self._urls, self._listener, deadline=deadline, timeout=self._timeout)
 
     def connect_with_retries(self, on_unavailable: Callable[[], None]) -> Transport:
-        """Try until the provider is there; `on_unavailable` is called whenever that turns out to take a while.
+        """Retry until the connection succeeds. Errors that a retry cannot fix, such as a wrong password, are raised at once.
 
-        Raises StoppedEarly; ConnectionLostError when its tries are used up; what waiting does not mend at once."""
+        Args:
+            on_unavailable: Called whenever an attempt is slow or will be retried.
+
+        Raises:
+            StoppedEarly: `stop` was called.
+            ConnectionLostError: All attempts have failed.
+        """
         policy = self._urls.tries
         delays = policy.delays(random.random) if policy is not None else iter(())
         attempts = 0
@@ -97,7 +103,10 @@ class Connector:
         return future.wait(None)
 
     def _wait(self, condition: Callable[[], bool], deadline: float | None) -> None:
-        """Wait until `condition` holds, or the deadline; whoever makes it true rings the bell. Raises StoppedEarly."""
+        """Wait until `condition` is true or the deadline passes. Raises StoppedEarly after `stop`.
+
+        The thread that makes the condition true must wake `_wakeup`.
+        """
         while not self._stopped and not condition():
             left = self._clock.remaining(deadline)
             if left is not None and left <= 0:
@@ -108,7 +117,7 @@ class Connector:
 
 
 class _Attempt:
-    """One try, on a thread that begins with it."""
+    """One connection attempt, which runs on its own thread."""
 
     def __init__(self, connect: Callable[[], Transport], future: SignalSafeFuture[Transport], clock: Clock) -> None:
         self._future = future
@@ -117,7 +126,11 @@ class _Attempt:
         call_on_daemon("jmsclient-reaching", connect, self._connected, future.fail)
 
     def abandon(self) -> None:
-        """Nobody waits for it any more: what it comes to is closed, by this thread or by its own, or by both."""
+        """Give up on the attempt, and close its connection if it succeeds.
+
+        This call may race with `_connected` on the attempt's thread. Each sets its own state before it checks the other's, so at
+        least one of them closes the connection. Closing twice is harmless.
+        """
         self._abandoned = True
         self._close_abandoned()
 

@@ -1,7 +1,4 @@
-"""What is said on a worker's control socket: other processes look at its triggers there and change their states (TR-59).
-
-Must not know what a state is: it calls what `worker.triggers[name]` has.
-"""
+"""The control socket's protocol, with which other processes list a worker's triggers and change their states (TR-59)."""
 
 from __future__ import annotations
 
@@ -18,12 +15,19 @@ from jmsclient.worker.control_socket import SOCKET_TIMEOUT, call
 from jmsclient.worker.trigger_names import match_trigger
 
 VERBS = {"suspend": "suspended", "resume": "enabled", "disable": "disabled", "enable": "enabled"}
-"""What may be done, and which state that leads to, if nothing else is in the way."""
+"""Maps each command to the state that it normally leads to."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class TriggerRequest:
-    """Somebody (`by`) has the worker `do` something, `list` or one of VERBS; `grace` seconds are for `disable`."""
+    """A request on the control socket. The field names are JSON keys.
+
+    Args:
+        do: The command: "list" or a key of `VERBS`.
+        triggers: The names of the triggers.
+        by: The user who sent the request.
+        grace: Seconds that "disable" allows for running handlers.
+    """
 
     do: str
     triggers: list[str]
@@ -32,8 +36,10 @@ class TriggerRequest:
 
     @classmethod
     def read(cls, message: Any, known: list[str]) -> TriggerRequest:
-        """What a peer has said, where no name means all `known` triggers. Raises ConfigurationError, and for a request of another
-        shape KeyError, TypeError or ValueError."""
+        """Parse a decoded JSON request. An empty list of triggers selects all `known` triggers.
+
+        Raises ConfigurationError for an unknown trigger, and KeyError, TypeError or ValueError for a malformed request.
+        """
         verb, names = str(message["do"]), [match_trigger(str(item), known) for item in message["triggers"]]
         for name in names:
             if name not in known:
@@ -49,20 +55,25 @@ class TriggerRequest:
         return cls(do=verb, triggers=names or known, by=str(message["by"]), grace=grace)
 
     def send(self, path: str | Path, timeout: float) -> list[dict[str, Any]]:
-        """As `send_request`; the worker has `timeout` seconds beyond the grace."""
+        """Send the request, and return the triggers' summaries. Waits for the grace period plus `timeout` seconds."""
         summaries: list[dict[str, Any]] = call(path, asdict(self), self.grace + timeout)["triggers"]
         return summaries
 
 
 def send_request(path: str | Path, verb: str, triggers: list[str], *, by: str, grace: float = 3.0) -> list[dict[str, Any]]:
-    """Have the worker that listens at `path` `verb` something (`list`, or one of VERBS) to these triggers, [] for all. Returns each
-    of them as it is then. Raises StoreError where no worker listens there, ConfigurationError with what the worker says is
-    wrong."""
+    """Send a command to the worker at `path`, and return the resulting summary of each trigger.
+
+    `verb` is "list" or a key of `VERBS`. An empty list of `triggers` selects all.
+
+    Raises:
+        StoreError: No worker responds at `path`.
+        ConfigurationError: The worker rejected the request.
+    """
     return TriggerRequest(do=verb, triggers=triggers, by=by, grace=grace).send(path, 2 * SOCKET_TIMEOUT)
 
 
 def handle_request(worker: HasTriggers, message: Any) -> dict[str, Any]:
-    """Carry out one request. Raises what `TriggerRequest.read` and the triggers do."""
+    """Execute one request, and return the response. Errors from `TriggerRequest.read` and the triggers propagate."""
     triggers = dict(worker.triggers)
     request = TriggerRequest.read(message, list(triggers))
     chosen = [triggers[name] for name in request.triggers]
@@ -81,8 +92,10 @@ def _change_state(trigger: RunningTrigger, request: TriggerRequest) -> None:
 
 
 def _wait_for_state(triggers: list[RunningTrigger], state: str) -> None:
-    """Wait for the triggers to reach `state`, a second at most: a suspension is the pipeline's to begin, and another reason may
-    keep one from being over."""
+    """Wait up to one second for the triggers to reach `state`.
+
+    A pipeline changes its state asynchronously. A trigger may also stay suspended for another reason, such as a history outage.
+    """
     end = time.monotonic() + 1.0
     while any(item.state != state for item in triggers) and time.monotonic() < end:
         time.sleep(0.005)

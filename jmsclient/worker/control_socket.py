@@ -1,8 +1,7 @@
-"""Owns a control socket, on which other processes of the same user ask a worker or its parent (TR-59).
+"""A local socket on which a worker or its parent serves requests from other processes of the same user (TR-59).
 
-One request is one line of JSON, one answer another; they are served one after the other, on a thread of their own. The file has
-mode 0600 from its first moment and is removed when the worker stops; one that a killed worker left is replaced. It must not know
-what is asked.
+Each request and each response is one line of JSON. A dedicated thread serves the requests in sequence. The socket file is created
+with mode 0600 and removed when the worker stops. A stale file from a killed worker is replaced.
 """
 
 from __future__ import annotations
@@ -24,13 +23,16 @@ from jmsclient.system.sockets import PrivateListener, connect_privately, is_list
 MAX_REQUEST_SIZE = 1024 * 1024
 MAX_RESPONSE_SIZE = 64 * MAX_REQUEST_SIZE
 SOCKET_TIMEOUT = 5.0
-"""Seconds that a peer has for its line."""
+"""Seconds that a client has to send its request or read the response."""
 _BACKLOG = 8
 _logger = logger_of("worker")
 
 
 class ControlSocket:
-    """`start` and `stop` once each, by one thread; or a context manager. `answer` is called with each request."""
+    """Serves a control socket, and calls `handler` with each decoded request.
+
+    Use it as a context manager, or call `start` and `stop` once each from the same thread.
+    """
 
     def __init__(self, path: str | Path, handler: Callable[[Any], dict[str, Any]]) -> None:
         self._path = Path(path)
@@ -40,7 +42,7 @@ class ControlSocket:
         self._thread = threading.Thread(target=self._run, name="jmsclient-control", daemon=True)
 
     def start(self) -> None:
-        """Listen. Raises ConfigurationError where there can be no such socket, or another worker listens on it."""
+        """Start listening. Raises ConfigurationError if the socket cannot be created or another worker is using it."""
         try:
             if is_listening(self._path, SOCKET_TIMEOUT):
                 raise OSError("another worker listens on it")
@@ -50,15 +52,17 @@ class ControlSocket:
         self._thread.start()
 
     def stop(self) -> None:
-        """Remove the file and end the thread, after the request that it may be carrying out; one that is not yet read is not waited
-        for. Idempotent."""
+        """Remove the socket file and stop the thread. Idempotent.
+
+        This waits for a request that is being executed, but not for a request that is still being read.
+        """
         listener, self._listener = self._listener, None
         if listener is None:
             return
         listener.stop()
         peer = self._peer
         if peer is not None:
-            with contextlib.suppress(OSError):  # it has left
+            with contextlib.suppress(OSError):  # the client has already disconnected
                 peer.shutdown(socket.SHUT_RD)
         if self._thread is not threading.current_thread():
             self._thread.join(2 * SOCKET_TIMEOUT)
@@ -79,16 +83,16 @@ class ControlSocket:
         emit("worker", "control_deaf", text, level=logging.WARNING)
 
     def _serve(self, peer: socket.socket) -> None:
-        """Answer one request. Whatever a peer says, it costs nobody but that peer."""
+        """Serve one request. An invalid request affects only the client that sent it."""
         self._peer = peer
         with peer:
             try:
-                if self._listener is None:  # the worker stops
+                if self._listener is None:  # `stop` has been called
                     return
                 request = _read_json_line(peer, SOCKET_TIMEOUT, MAX_REQUEST_SIZE)
                 peer.settimeout(SOCKET_TIMEOUT)
                 peer.sendall(json.dumps(self._respond(request)).encode() + b"\n")
-            except (OSError, ValueError):  # whoever says nothing sensible, or does not listen, gets no answer
+            except (OSError, ValueError):  # the client sent invalid data or stopped reading, so it gets no response
                 pass
             except Exception:
                 _logger.exception("a request to a worker's control socket failed")
@@ -107,8 +111,12 @@ class ControlSocket:
 
 
 def call(path: str | Path, request: dict[str, Any], timeout: float) -> dict[str, Any]:
-    """The answer of whoever listens at `path`, within `timeout` seconds. Raises StoreError where none comes, ConfigurationError
-    with what the worker says is wrong."""
+    """Send a request to the socket at `path`, and return the response.
+
+    Raises:
+        StoreError: No valid response arrived within `timeout` seconds.
+        ConfigurationError: The worker responded with an error.
+    """
     try:
         with connect_privately(Path(path), min(timeout, SOCKET_TIMEOUT)) as worker:
             worker.sendall(json.dumps(request).encode() + b"\n")
@@ -125,8 +133,10 @@ def call(path: str | Path, request: dict[str, Any], timeout: float) -> dict[str,
 
 
 def _read_json_line(peer: socket.socket, timeout: float, max_size: int) -> Any:
-    """What the other side says in one line of JSON, the whole of it within so many seconds. Raises OSError; ValueError for a line
-    that has no end, and for what is no JSON."""
+    """Read and decode one line of JSON, which must arrive completely within `timeout` seconds.
+
+    Raises OSError, or ValueError if the line is incomplete, too long or not valid JSON.
+    """
     line = bytearray()
     deadline = time.monotonic() + timeout
     while not line.endswith(b"\n"):

@@ -1,4 +1,4 @@
-"""A trigger as the code declares it."""
+"""The settings and definition of a trigger, as declared in the application's code."""
 
 from __future__ import annotations
 
@@ -36,17 +36,19 @@ class TriggerSettings(TypedDict, total=False):
     """Decides whether a message was processed if the history cannot tell. It takes a `ResolverRequest` and returns a `Status`,
     or a tuple of a status and an explanation."""
     on_error: OnError
-    """What to do with a message whose handler raised: "dead_letter" (default), "redeliver" or "acknowledge"."""
+    """The action for a message whose handler raised: "dead_letter" (default), "redeliver" or "acknowledge"."""
     error_destination: str | Destination | None
-    """Where dead letters go. Default: the broker's dead letter queue."""
+    """The destination for dead letters. Default: the broker's dead letter queue."""
     in_doubt: InDoubtPolicy | None
-    """What to do with an In Doubt message: "park", "dead_letter", "acknowledge", "redeliver" or "run". Default: "park" with a
-    durable history, else "dead_letter"."""
+    """The action for an In Doubt message: "park", "dead_letter", "acknowledge", "redeliver" or "run". Default: "park" with a
+    durable history, else "dead_letter".
+    """
     in_progress: InProgressPolicy
-    """What to do with a copy of a running message: "redeliver" (default) to check again later, or "in_doubt"."""
+    """The action for a copy of a running message: "redeliver" (default) to check again later, or "in_doubt"."""
     history_unavailable: HistoryUnavailablePolicy
-    """What to do while the history is down. "suspend" (default) pauses until it recovers, "run" decides as if there were no
-    history, "in_doubt" treats messages as In Doubt, and "resolver" calls the resolver for each."""
+    """The behaviour while the history is down. "suspend" (default) pauses until it recovers, "run" decides as if there were no
+    history, "in_doubt" treats messages as In Doubt, and "resolver" calls the resolver for each.
+    """
     history_ttl: float
     """How long the history remembers a message. Default: one day."""
     lease: float
@@ -59,21 +61,22 @@ class TriggerSettings(TypedDict, total=False):
     """After the last retry, "throw" (default) applies `on_error`. "suspend" requeues the message as New and suspends the
     trigger until `monitor` returns True or `RunningTrigger.resume` is called."""
     max_deliveries: int
-    """A message that was delivered more often does not run. Default: 100."""
+    """The maximum delivery count. A message that exceeds it is not passed to the handler. Default: 100."""
     non_persistent: NonPersistentPolicy
     """With "bypass", non-persistent messages skip duplicate detection and are read ahead. Default: "check"."""
     concurrency: int
-    """The most simultaneous handler calls. Default: the setting `concurrency`, else 1."""
+    """The maximum number of simultaneous handler calls. Default: the setting `concurrency`, else 1."""
     ordered: bool
     """With one handler, whether later messages wait behind one that awaits a retry or runs in another worker. Default: True."""
     order_by: str | bool | Callable[..., Any] | None
     """Messages with the same value of this property run in order. True means "JMSXGroupID". May be a function, as for
     `id_from`. Default: None."""
     prefetch: int | None
-    """The most messages that the trigger holds, buffered and running. Default: adaptive."""
+    """The maximum number of buffered and running messages that the trigger holds. Default: adaptive."""
     batch: int
-    """The most messages per handler call. Above 1, the handler takes a list, such as `list[Order]`. An exception fails the
-    whole batch, but a message with an invalid body fails alone. Default: 1."""
+    """The maximum number of messages per handler call. Above 1, the handler takes a list, such as `list[Order]`. An exception fails
+    the whole batch, but a message with an invalid body fails alone. Default: 1.
+    """
     batch_wait: float
     """How long to wait for a batch to fill. Default: 0."""
     id_from: str | Callable[..., Any] | None
@@ -82,7 +85,7 @@ class TriggerSettings(TypedDict, total=False):
     timeout: float | None
     """How long one handler call may take. An async handler is cancelled; a plain one's message becomes In Doubt. Default: None."""
     rate_limit: str | None
-    """The most messages to start in this process, such as "10/s", "100/m" or "1000/h". Default: None."""
+    """The maximum rate at which this process starts messages, such as "10/s", "100/m" or "1000/h". Default: None."""
     middleware: Sequence[Middleware]
     """Runs around handler calls and sends, inside the worker's middleware. The first is outermost."""
     monitor: Callable[[], bool] | None
@@ -102,13 +105,13 @@ class TriggerSettings(TypedDict, total=False):
 
 @dataclass(frozen=True, slots=True)
 class TriggerDefinition:
-    """A trigger from its decorator until the worker starts and builds its `Declaration`."""
+    """A declared trigger. The worker builds a `Declaration` from it at each start."""
 
     function: Callable[..., Any]
     destination: Destination
     join: JoinSpec | None
     settings: TriggerSettings
-    """Has no defaults filled in, because an omitted `history`, `concurrency` or `ordered` differs from an explicit one."""
+    """The settings without defaults, because an omitted `history`, `concurrency` or `ordered` differs from an explicit one."""
 
     @property
     def destinations(self) -> tuple[Destination, ...]:
@@ -121,6 +124,6 @@ class TriggerDefinition:
     def arguments(self) -> dict[str, Any]:
         """Return the keyword arguments for `Declaration`."""
         join: dict[str, Any] = {} if self.join is None else {"join": self.join}
-        if self.join is not None and self.join.kind == "xor":  # the history must know an activation id until it expires
+        if self.join is not None and self.join.kind == "xor":  # the history must keep an activation id until it expires
             join["history_ttl"] = max(self.settings.get("history_ttl", HISTORY_TTL), self.join.expires)
         return {**self.settings, "destination": self.destination, **join, "function": self.function}

@@ -17,7 +17,7 @@ class WorkerEnvironment(TypedDict):
     url: str
     clock: Clock
     error_destination: Destination | None
-    """For triggers that name none. None means the broker's own."""
+    """The error destination for triggers that have none. None selects the broker's default."""
     history_for: Callable[..., DocumentHistory]
     """Takes a history or its URL, the namespace and optionally a test database, and returns the history to use instead. The worker
     does not close it."""

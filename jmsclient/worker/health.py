@@ -1,8 +1,7 @@
-"""Whether a worker lives, and whether it is ready: what a supervisor asks, to restart it or to wait for it.
+"""Determines a worker's liveness and readiness (OP-1, OP-2).
 
-A worker lives while each of its pipelines takes turns. The pipeline is asked for a sign, which it gives in its next turn; while a
-handler runs, another thread takes that turn, so that a long handler is told from a pipeline that stands. It must not know who
-asks, nor how. Source: rules OP-1 and OP-2.
+A worker is live while the loop of each pipeline keeps running. The liveness check pings each pipeline, which responds in its next
+loop iteration. While a handler runs, another thread runs the loop, so a slow handler is not mistaken for a stuck pipeline.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from jmsclient.trigger.running import RunningTrigger
 from jmsclient.worker.worker import Worker, config_of, current_run
 
 LOOP_TIMEOUT = 30.0
-"""Seconds that a turn may last beyond what the provider and the history may take for an answer."""
+"""Seconds that a loop iteration may take in addition to the broker's and the history's timeouts."""
 STANDSTILL_TIMEOUT = 10.0
 """Seconds without progress after which a worker is not ready."""
 
@@ -30,13 +29,16 @@ Readiness = Literal["ready", "starting", "stopping", "disconnected", "unsubscrib
 
 
 class Health:
-    """Looks at one worker. `stands`, `readiness` and `probe_histories` may each be called by one thread at a time."""
+    """Checks the health of one worker.
+
+    Only one thread at a time may call each of `stuck_triggers`, `readiness` and `probe_histories`.
+    """
 
     def __init__(self, worker: Worker, *, clock: Clock = SYSTEM_CLOCK) -> None:
         self._worker = worker
         self._clock = clock
         self._pinged_at: dict[Pipeline, float] = {}
-        """Since when each pipeline owes a sign. It is asked for one at a time, so that one which stands gathers no requests."""
+        """The send time of each pending ping. A pipeline has at most one, so that pings do not pile up while it is stuck."""
         self._reported_pipelines: set[Pipeline] = set()
         self._reported_stuck: set[str] = set()
 
@@ -65,26 +67,26 @@ class Health:
         return stuck
 
     def _on_pong(self, pipeline: Pipeline) -> None:
-        """The sign, in a turn of the pipeline."""
+        """Record that a pipeline has responded to its ping. Runs in the pipeline's loop."""
         self._pinged_at.pop(pipeline, None)
 
     @property
     def transport(self) -> Transport | None:
-        """The worker's connection; None: it has not reached its provider yet, or has stopped."""
+        """The worker's broker connection, or None before it has connected and after it has stopped."""
         return current_run(self._worker).transport
 
     @property
     def declarations(self) -> list[Declaration]:
-        """What each trigger that has begun was declared as."""
+        """The declarations of the triggers that have started."""
         return [trigger.declaration for trigger in list(self._worker.triggers.values())]
 
     @property
     def connected(self) -> bool:
-        """Whether the worker has a link to its provider now."""
+        """Whether the worker is connected to its broker."""
         return self._worker.connected
 
     def readiness(self) -> Readiness:
-        """What the worker waits for, but for its histories. Returns at once."""
+        """Return the worker's readiness, without checking its histories. Does not block."""
         worker, transport = self._worker, self.transport
         if worker.stopping:
             return "stopping"
@@ -96,9 +98,10 @@ class Health:
         return "unsubscribed" if failed or transport.missing_receivers() else "ready"
 
     def standstill(self) -> str | None:
-        """Return what the longest standstill waits for and why, if it exceeds `STANDSTILL_TIMEOUT`. Does not block.
+        """Return the kind and cause of the longest stall that exceeds `STANDSTILL_TIMEOUT`, or None. Does not block.
 
-        A history's standstill takes precedence, because it causes others."""
+        A stalled history takes precedence, because it causes other stalls.
+        """
         candidates = [
             (kind == "history", standstill.seconds, f"{kind}: {standstill.cause}")
             for (_, kind), standstill in standstills(self._worker).items()
@@ -107,7 +110,7 @@ class Health:
         return printable(max(candidates)[2], MAX_WARNING_LENGTH) if candidates else None
 
     def probe_histories(self) -> None:
-        """Ask each history of the worker's triggers something. Raises what it raises; waits as long as its time limit says."""
+        """Run a test lookup in each of the triggers' histories. Blocks up to each history's timeout, and lets errors propagate."""
         histories = {
             id(declaration.history): declaration.history for declaration in self.declarations if declaration.history is not None
         }
@@ -115,7 +118,10 @@ class Health:
             history.lookup_many("probe", [("probe", "probe")])
 
     def _loop_timeout(self, trigger: RunningTrigger) -> float:
-        """A turn may wait for the provider and for the history, neither of which a restart would mend."""
+        """Return the seconds after which a loop counts as stuck.
+
+        They include the broker's and the history's timeouts, because restarting the worker would not fix a slow server.
+        """
         return LOOP_TIMEOUT + config_of(self._worker).options.request_timeout + trigger.declaration.options.operation_timeout
 
     def _report_stuck_loop(self, name: str, pipeline: Pipeline, seconds: float) -> None:

@@ -1,7 +1,7 @@
-"""A worker's heartbeat: it leaves its status in its histories, and carries out what operators have left there for it.
+"""Posts a worker's status in its histories, and executes the operator requests that consoles post there (OP-10).
 
-So a console sees and steers every process that shares a history, on any machine, and none of them opens a port. A worker that
-stops takes its status down; that of a killed one stays, and grows old. No message waits for any of this. Source: rule OP-10.
+A console can therefore monitor and control every process that shares a history, on any machine, without an open port. A worker
+removes its status when it stops. The status of a killed worker remains until it expires. Heartbeats never delay messages.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ from jmsclient.history.notices import NoticeBoard
 from jmsclient.worker.status import OperatorRequest, ProcessStatus, ReportingRun, apply_request, run_id, status_of
 
 HEARTBEATS, REQUESTS = "heartbeats.1", "requests.1"
-"""The subjects of the notices. Their number rises when the shape changes, so that two versions never misread each other."""
+"""The notice subjects. Increase their version when the format changes, so that different releases cannot misread each other."""
 WATCHED = "watched"
-"""The name of the request that says only that somebody looks at a console."""
+"""The name of the notice that indicates that a console has a viewer."""
 WATCHED_INTERVAL = 1.0
-"""Seconds before the first beat, and between two while somebody looks."""
+"""Seconds before the first heartbeat, and between heartbeats while a console has a viewer."""
 STATUS_TTL = 600.0
-"""Seconds for which the last status of a worker stays that did not stop by itself."""
+"""Seconds for which the last status of a killed worker is kept."""
 STOP_TIMEOUT = 1.0
 
 
 class HeartbeatRecord(TypedDict):
-    """What a worker posts. `answers` has the last requests by name, each with what went wrong, or with an empty text."""
+    """The content of a heartbeat. `answers` maps each recent request's name to its error, or to an empty string on success."""
 
     status: ProcessStatus
     interval: float
@@ -40,15 +40,18 @@ class HeartbeatRecord(TypedDict):
 
 
 class PostedRequest(TypedDict):
-    """What a console posts. Only the `runs` that it saw carry it out, so a worker that starts later begins enabled."""
+    """A request that a console posts. Only the listed `runs` execute it, so a worker that starts later is not affected."""
 
     request: OperatorRequest
     runs: list[str]
 
 
 class Heartbeat:
-    """Beats from the moment it is made until `stop`, if there is an `interval` and a history to beat in. `on_request` hears of
-    each request before it is carried out."""
+    """Posts heartbeats on a background thread from construction until `stop`.
+
+    It does nothing without an `interval` or without a history that supports notices. `on_request` is called before each request is
+    executed.
+    """
 
     def __init__(self, run: ReportingRun, interval: float | None, on_request: Callable[[OperatorRequest], None]) -> None:
         self._on_request = on_request
@@ -66,7 +69,7 @@ class Heartbeat:
             self._thread.start()
 
     def stop(self) -> None:
-        """Take the status down. A history that does not answer is not waited for."""
+        """Stop the heartbeats and remove the status. Waits at most `STOP_TIMEOUT` for an unresponsive history."""
         self._stopped.wake()
         if self._thread.is_alive():
             self._thread.join(STOP_TIMEOUT)
@@ -76,11 +79,11 @@ class Heartbeat:
         while not self._stopped.wait(min(WATCHED_INTERVAL, self._interval) if any(watched) else self._interval):
             watched = [self._beat(board) for board in self._boards]
         for board in self._posted:
-            with suppress(JmsClientError):  # then the status ends with its time
+            with suppress(JmsClientError):  # the status will expire instead
                 board.post(HEARTBEATS, self._run_id, "", 0.0)
 
     def _beat(self, board: NoticeBoard) -> bool:
-        """True: somebody looks, or has asked for something."""
+        """Execute new requests and post a heartbeat. Return whether a console has a viewer or has posted a request."""
         try:
             requests = board.read(REQUESTS)
             for notice in sorted(requests, key=lambda request: -request.age):

@@ -44,7 +44,7 @@ def _convert_deprecated_retry(settings: dict[str, Any]) -> None:
 
 
 def check_history(history: object) -> None:
-    """Raises ConfigurationError for what is neither a URL nor a history. What a URL says is found out when it is opened."""
+    """Raise ConfigurationError unless `history` is a URL, a history or None. A URL is validated only when it is opened."""
     if not isinstance(history, str | DocumentHistory | None):
         raise ConfigurationError(
             f"history=<{type(history).__name__}>: expected a URL such as 'sqlite:history.db', "
@@ -53,7 +53,7 @@ def check_history(history: object) -> None:
 
 
 def destinations_of(declared: Mapping[str, Any]) -> tuple[Destination, ...]:
-    """What a declared trigger or join takes its messages from."""
+    """Return the destinations that a declared trigger or join consumes from."""
     join = declared.get("join")
     return (declared["destination"],) if join is None else tuple(join.destinations)
 
@@ -108,11 +108,14 @@ class TriggerRegistry:
         self.definitions = {name: self.definitions[name] for name in names}
 
     def settings_of(self, trigger: str, flags: SettingsSource) -> SettingsSource:
-        """What a trigger says in place of its worker's settings. `--concurrency` is for all triggers, whereas `--history` replaces
-        the worker's history only."""
+        """Return the trigger's own `history` and `concurrency`, which override the worker's settings.
+
+        The flag `--concurrency` overrides the value of every trigger, whereas `--history` replaces only the worker's history.
+        """
         declared = self.definitions[trigger].settings
         overrides: dict[str, object] = {name: value for name, value in declared.items() if name in ("history", "concurrency")}
-        if declared.get("ordered") and not declared.get("order_by"):  # no variable ends an order that was asked for
+        # The worker's concurrency setting must not break an ordering that the trigger requests explicitly.
+        if declared.get("ordered") and not declared.get("order_by"):
             overrides.setdefault("concurrency", 1)
         if "concurrency" in flags.values:
             overrides.pop("concurrency", None)

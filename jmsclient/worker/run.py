@@ -48,7 +48,7 @@ from jmsclient.worker.trigger_tables import TriggerTables
 
 
 class Triggers(dict[str, RunningTrigger]):
-    """The triggers that run, by name; empty while the worker does not run."""
+    """The running triggers by name. Empty while the worker is not running."""
 
     def __missing__(self, name: str) -> RunningTrigger:
         hint = f"available triggers are {', '.join(map(repr, self))}" if self else "the worker is not running"
@@ -254,10 +254,10 @@ class WorkerRun:
         return loop
 
     def _check_history(self, history: DocumentHistory, *, strict: bool) -> None:
-        """Find problems such as a wrong password before the first message does.
+        """Detect problems such as a wrong password before the first message arrives.
 
-        Call this once per history, not per trigger, because it waits for a history that does not respond. `strict` says whether
-        any of the history's triggers is strict, which the history must be told even while it is unavailable.
+        Call this once per history, not per trigger, because it blocks on an unresponsive history. `strict` is true if any of the
+        history's triggers is strict. The history needs that flag even while it is unavailable.
         """
         try:
             history.lookup_many("probe", [("probe", "probe")])
@@ -345,7 +345,7 @@ class WorkerRun:
     def join(self) -> StopReport:
         """Wait for `finish`, and return the report of the stop."""
         self._finished.wait()
-        self._finished.wake()  # for the next waiting thread
+        self._finished.wake()  # wake the next waiting thread
         return self._report
 
     def _stop_triggers(self, grace: float | None) -> None:

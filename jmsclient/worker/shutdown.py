@@ -1,9 +1,11 @@
-"""Signals of a worker that runs as a program (the command line's, never installed by importing the library).
+"""Handles stop signals for a worker that runs as a program. Importing the library installs no signal handlers.
 
-First SIGTERM or Ctrl-C: stop gently, having said how many messages were read ahead and are run first, then say what became of every
-buffered message. Second: end the drain at once, exit code 130; what runs stays unacknowledged, what was read ahead is dropped and
-named. Third: killed. A forked child ends at its first. The parent of `--workers` or `--reload` hands its signals on through a pipe,
-whose end is a request to stop gently (OP-6).
+The first SIGTERM or Ctrl-C stops the worker gracefully. The worker logs how many read ahead messages it must still handle, and
+finally reports the outcome of the buffered messages. The second signal stops it at once with exit code 130: running messages stay
+unacknowledged, and read ahead messages are discarded and logged. The third signal kills the process. A forked child exits at its
+first signal.
+
+The parent of `--workers` or `--reload` forwards its signals through a pipe. Closing that pipe requests a graceful stop (OP-6).
 """
 
 from __future__ import annotations
@@ -27,15 +29,17 @@ from jmsclient.worker.worker import Worker, run_until_stopped
 INTERRUPTED = 130
 
 GRACEFUL_STOP, KILL = 1, 3
-"""The numbers of requests to end that mean a gentle stop, and a kill."""
+"""The numbers of stop requests that cause a graceful stop and a kill."""
 LIFELINE = VARIABLE
-"""The variable that names the pipe from the parent. Each byte on it is the number of requests that the parent has had."""
+"""The environment variable that identifies the pipe from the parent. Each byte on the pipe is the parent's count of requests."""
 
 
 @forward_deprecated_members
 class Signals:
-    """Counts the requests to end while its block lasts, which the main thread enters. `stop` is called with their number, in a
-    signal handler or on another thread: it only sets flags and rings bells."""
+    """A context manager that counts stop requests from signals and from the parent's pipe. Enter it on the main thread.
+
+    `stop` is called with the count, in a signal handler or on another thread. It must only set flags and wake threads.
+    """
 
     def __init__(self, stop: Callable[[int], None]) -> None:
         self._stop = stop
@@ -58,16 +62,16 @@ class Signals:
 
     @property
     def requests(self) -> int:
-        """How often the process was asked to end. A signal that has reached both the parent and this process counts once."""
+        """The number of stop requests. A signal that reached both the parent and this process counts once."""
         return max(self._received, self._forwarded)
 
     def dispatch_requests(self) -> None:
-        """Call `stop` if there was a request; also one that came before anybody listened."""
+        """Call `stop` if a stop was requested. Use this to repeat a request that arrived before it could take effect."""
         if self.requests:
             self._stop(self.requests)
 
     def exit_code(self, *, clean: bool) -> int:
-        """130 where the drain was cut short, else 0 after a `clean` stop and 1 after any other."""
+        """Return 130 after a forced stop, 0 after a `clean` stop, and 1 otherwise."""
         return INTERRUPTED if self.requests > GRACEFUL_STOP else int(not clean)
 
     def _handle(self, number: int, frame: FrameType | None) -> None:
@@ -81,14 +85,16 @@ class Signals:
         return {number for number in self._previous_handlers if signal.getsignal(number) == self._handle}
 
     def _block_signals(self) -> None:
-        """Signals wait while this thread forks, for Python forgets those that a new child gets in its first moments."""
+        """Block the stop signals while this thread forks, because Python discards signals that a child receives just after the
+        fork.
+        """
         self._forking.held = block(self._handled_signals())
 
     def _unblock_signals(self) -> None:
         unblock(self._forking.held)
 
     def _restore_default_handlers(self) -> None:
-        """A child that a handler forked, such as a pool's, is to end at its first signal, wherever it stands."""
+        """Restore the default signal handlers in a forked child, such as a pool process, so that its first signal ends it."""
         for number in self._handled_signals():
             signal.signal(number, signal.SIG_DFL)
         self._unblock_signals()
@@ -106,9 +112,18 @@ def _plain_line(level: int, text: str) -> str:
 
 
 def run_with_signals(worker: Worker, line_of: Callable[[int, str], str] = _plain_line) -> int:
-    """Run the worker in the main thread until a signal ends it; returns the exit code: 0 clean, 1 when the work outlasted
-    the grace period, 130 when the drain was cut short. The stop's report goes to stderr, whatever the log level;
-    `line_of` makes each line from a level of `logging` and a text. Raises what `Worker.run` raises."""
+    """Run the worker on the main thread until a signal stops it, and print the stop report on stderr at any log level.
+
+    Errors from `Worker.run` propagate.
+
+    Args:
+        worker: The worker to run.
+        line_of: Formats each line of the report from a `logging` level and a text.
+
+    Returns:
+        The exit code: 0 after a clean stop, 1 if handlers exceeded the grace period or an error occurred, and 130 after a forced
+            stop.
+    """
 
     def stop(requests: int) -> None:
         if requests < KILL:
@@ -119,5 +134,5 @@ def run_with_signals(worker: Worker, line_of: Callable[[int, str], str] = _plain
     lines = [line_of(logging.INFO, printable(line)) for line in report.lines()]
     lines += [line_of(logging.ERROR, f"{type(error).__name__}: {describe_error(error)}") for error in report.errors]
     for line in lines:
-        print(f"{line}\n", end="", file=sys.stderr)  # in one piece, for the other workers write there too
+        print(f"{line}\n", end="", file=sys.stderr)  # a single write, because other workers share stderr
     return signals.exit_code(clean=report.clean)

@@ -1,7 +1,7 @@
-"""What one process tells of its worker, and what an operator may ask of it: plain JSON, for both travel between processes.
+"""The JSON formats of a worker process's status and of operator requests (OP-9, OP-10).
 
-Times are durations in seconds, so the clocks of two machines are never compared. Everything is read when somebody asks, from any
-thread. Must not know who asks, nor how. Source: rules OP-9 and OP-10.
+Times are durations in seconds, so the clocks of two machines are never compared. The status is computed on demand, and any thread
+may request it.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from jmsclient.history.owner import this_process
 from jmsclient.trigger.running import RunningTrigger
 
 LONG_RUN_THRESHOLD = 10.0
-"""Seconds from which a running handler is named, with the place where it stands."""
+"""Seconds after which a running handler is reported, together with its current source location."""
 MAX_LONG_RUNS = 20
 TriggerAction = Literal["suspend", "resume", "free"]
 
 
 class LongRun(TypedDict):
-    """A message whose handler has run for `LONG_RUN_THRESHOLD` or more. `token` names this very run."""
+    """A handler call that has run for at least `LONG_RUN_THRESHOLD`. `token` identifies the call."""
 
     id: str | None
     token: str
@@ -30,7 +30,7 @@ class LongRun(TypedDict):
 
 
 class TriggerStatus(TypedDict):
-    """One trigger in one process. `median` and `p99` are of its last runs, from the claim to the handler's return."""
+    """The status of one trigger in one process. `median` and `p99` measure recent runs from the claim to the handler's return."""
 
     name: str
     destinations: list[str]
@@ -48,7 +48,7 @@ class TriggerStatus(TypedDict):
 
 
 class ProcessStatus(TypedDict):
-    """One run of a worker. `owner` names its process as claims do; `warnings` are each an age and a sentence."""
+    """The status of one worker run. `owner` identifies the process as in claims. Each warning is an age and a text."""
 
     run: str
     owner: str
@@ -59,7 +59,7 @@ class ProcessStatus(TypedDict):
 
 
 class OperatorRequest(TypedDict):
-    """What the operator `by` wants of a trigger; `tokens` name the long runs that `free` is about."""
+    """A request from the operator `by` for one trigger. `tokens` selects the long runs for the action `free`."""
 
     act: TriggerAction
     trigger: str
@@ -68,7 +68,7 @@ class OperatorRequest(TypedDict):
 
 
 class ReportingRun(Protocol):
-    """The members of `WorkerRun` that its status is made of."""
+    """The members of `WorkerRun` that are needed to compute its status."""
 
     started: float
 
@@ -80,12 +80,12 @@ class ReportingRun(Protocol):
 
 
 def run_id(run: ReportingRun) -> str:
-    """A name that no other run of any worker has."""
+    """Return an id that is unique among all runs of all workers."""
     return f"{this_process()}#{run.started}"
 
 
 def status_of(run: ReportingRun) -> ProcessStatus:
-    """The status of a worker of this process. Waits for nothing."""
+    """Return the status of a worker in this process. Does not block."""
     uptime = time.monotonic() - run.started
     return ProcessStatus(
         run=run_id(run),
@@ -98,7 +98,7 @@ def status_of(run: ReportingRun) -> ProcessStatus:
 
 
 def apply_request(run: ReportingRun, request: OperatorRequest) -> None:
-    """Do what is asked, if the worker runs that trigger. May take some seconds; raises what `RunningTrigger.enable` does."""
+    """Apply an operator's request if the worker runs the trigger. May block for seconds, and raise the errors of `enable`."""
     trigger, actor = run.triggers.get(request["trigger"]), f"user {request['by']}"
     if trigger is None:
         return

@@ -9,7 +9,7 @@ from jmsclient.errors import JmsClientError
 
 
 def default_trigger_name(name: str) -> str:
-    """Return the name of a trigger that is declared on `name` without `name=`. A join is given as `and:orders,payments`."""
+    """Return the default name of a trigger on the destination `name`. A join is written as `and:orders,payments`."""
     kind, _, destinations = name.partition(":")
     try:
         if kind in ("and", "or", "xor") and destinations:
@@ -20,6 +20,6 @@ def default_trigger_name(name: str) -> str:
 
 
 def match_trigger(name: str, known: Container[str]) -> str:
-    """Return the known name that `name` stands for, or `name` if there is none. An exact match wins."""
+    """Return the known trigger name that `name` refers to, or `name` if there is none. An exact match wins."""
     default = default_trigger_name(name)
     return default if name not in known and default in known else name

@@ -42,7 +42,7 @@ def _parsers() -> dict[str, ValueParser]:
 
 
 class TriggerTables:
-    """The tables as they are when this object is created. Raises ConfigurationError."""
+    """A snapshot of the trigger and destination tables in the settings. The constructor raises ConfigurationError."""
 
     def __init__(self) -> None:
         self.values = read_tables("triggers", _parsers(), _ALIASES)
@@ -94,7 +94,7 @@ class TriggerTables:
         return replace(definition.with_settings(**settings), destination=physical[0], join=join)
 
     def unmatched(self, definitions: Iterable[TriggerDefinition]) -> list[str]:
-        """Return a warning for each table that matches no trigger. It is no error, because workers may share a file."""
+        """Return a warning for each table that matches no trigger. This is not an error, because workers may share a file."""
         names = [name for definition in definitions for name in _names(definition)]
         warnings = {}
         for entry in self.values:

@@ -176,7 +176,7 @@ class Worker:
 
     @property
     def relays(self) -> dict[str, Relay]:
-        """The running outbox relays by trigger name. That of `outbox` has the empty name."""
+        """The running outbox relays by trigger name. The relay of the application's `outbox` has the empty name."""
         return self._run.relays
 
     @property
@@ -292,8 +292,11 @@ class Worker:
     # -- in an asyncio application ----------------------------------------------------------------------------------
 
     async def __aenter__(self) -> Self:
-        """Start, with `async def` handlers on the running loop and in a copy of the present context. A provider that is away is
-        waited for as by `run`, while the application goes on. Raises what waiting does not mend, such as ConfigurationError."""
+        """Start the worker, with `async def` handlers on the running loop and in a copy of the current context.
+
+        If the broker is unavailable, the block is entered and the worker retries in the background, as `run` does. Errors that a
+        retry cannot fix, such as ConfigurationError, are raised.
+        """
         self._discard_inherited_run()
         if self.running or self._hosted is not None:
             raise IllegalStateError("the worker is already running; to test an application that starts it, use jms.isolate(worker)")
@@ -306,8 +309,10 @@ class Worker:
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        """Stop as `stop` does, while the loop goes on; a cancellation meanwhile ends the grace period. Raises what has ended the
-        worker, unless `wait_stopped` has raised that or the block raises itself."""
+        """Stop the worker as `stop` does, without blocking the loop. A cancellation ends the grace period.
+
+        The error that stopped the worker is raised, unless `wait_stopped` has raised it or the block has raised its own.
+        """
         assert self._hosted is not None
         try:
             await self._hosted.leave()
@@ -390,7 +395,7 @@ def current_run(worker: Worker) -> WorkerRun:
 
 
 def run_until_stopped(worker: Worker, listening: Callable[[], object]) -> StopReport:
-    """Do the same as `Worker.run`, and call `listening` once `request_stop` applies to this run. Earlier requests are ignored."""
+    """Run the worker as `Worker.run` does, and call `listening` once `request_stop` can take effect. Earlier requests are lost."""
     return worker._run_until_stopped(listening)
 
 

@@ -52,15 +52,19 @@ RESULT_TEXTS = {
     "release": "messages released",
     "look": "received and requeued",
 }
-"""Every act, with what is said when it is done."""
+"""Maps each action to the text that reports its success."""
 MAX_LISTED_KEYS = 5000
-"""Things that an answer names at most."""
+"""The maximum length of each list of keys in a response."""
 
 
 def settle_dead_letters(
     deployment: Deployment, queue: str, keys: Sequence[MessageKey], *, retry_by: str | None
 ) -> dict[MessageKey, str | None]:
-    """Put these back in somebody's name, or without one drop them. Returns for each why that was not done, or None."""
+    """Requeue these dead letters on behalf of the user `retry_by`, or drop them if `retry_by` is None.
+
+    Returns:
+        For each key, None on success or the reason for the failure.
+    """
     wanted = dict.fromkeys(keys)
     problems: dict[MessageKey, str | None] = {}
     default_problem = ALREADY_HANDLED
@@ -81,8 +85,11 @@ def settle_dead_letters(
 
 
 def _park_in_own_history(deployment: Deployment, by: str, message: Message) -> str | None:
-    """What came from a topic must not go to its other subscribers again. Only the history that knows the failure may have it: in
-    any other it would wait for a worker that never looks there."""
+    """Park a dead letter from a topic for its trigger, so that other subscribers do not receive it again.
+
+    Only the history that recorded the failure is used, because the trigger's workers do not read the other histories. Returns None
+    on success, or the reason for the failure.
+    """
     trigger, history_key = str(message.content.properties().get(TRIGGER, "")), dead_letter_id(message)
     for history in deployment.histories().values():
         if history.durable and history_key is not None and history.lookup_many(trigger, [history_key])[0] is not None:
@@ -92,8 +99,15 @@ def _park_in_own_history(deployment: Deployment, by: str, message: Message) -> s
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ActionRequest:
-    """An `act` of `RESULT_TEXTS`, `on` these keys. `reason` instead means all dead letters of a group that had failed by `until`: what
-    came later, nobody has seen. `tokens` are those of the runs to `free`. Raises ConfigurationError."""
+    """An action that an operator requested in the console. Invalid fields raise ConfigurationError.
+
+    Args:
+        act: The action, which is a key of `RESULT_TEXTS`.
+        on: The keys of the messages, triggers, destinations or consumers to act on.
+        reason: Selects a whole group of dead letters instead of single keys.
+        until: Limits `reason` to the messages that had failed by this time, because the operator has not seen later ones.
+        tokens: The tokens of the handler runs that the action `free` applies to.
+    """
 
     act: str
     on: list[str] = field(default_factory=list)
@@ -110,7 +124,7 @@ class ActionRequest:
 
 
 class ConsoleActions:
-    """`log` has the last acts of this console, each a time and a sentence."""
+    """Performs console actions. `log` holds the time and description of the most recent ones."""
 
     def __init__(self, deployment: Deployment, processes: WorkerProcesses, letters: DeadLetterIndex) -> None:
         self.log: deque[tuple[float, str]] = deque(maxlen=20)
@@ -118,10 +132,16 @@ class ConsoleActions:
         self._processes = processes
         self._letters = letters
         self._steps: deque[tuple[str, TraceStep]] = deque(maxlen=MAX_LISTED_KEYS)
-        self._settle_lock = threading.Lock()  # held for a whole retry or drop, which hides from a second one what it has looked at
+        # Held for a whole retry or drop, because the messages that one action has received are invisible to a concurrent action.
+        self._settle_lock = threading.Lock()
 
     def perform(self, request: ActionRequest, by: str) -> Json:
-        """Returns the keys that are `done`, those `refused` each with why, and a `text` that says it. May wait long."""
+        """Perform an action on behalf of the user `by`. This may block for a long time.
+
+        Returns:
+            The keys that succeeded (`done`), the keys that failed with their reasons (`refused`), whether everything succeeded
+                (`whole`), and a summary (`text`).
+        """
         remarks: list[str] = []
         if request.act in ("retry", "drop"):
             with self._settle_lock:
@@ -144,11 +164,11 @@ class ConsoleActions:
         }
 
     def steps_of(self, ids: Collection[str]) -> list[TraceStep]:
-        """What this console lately did with a dead letter, for a timeline that no journal tells it."""
+        """Return this console's recent retries and drops of these messages, for timelines that have no journal."""
         return [step for id_, step in self._steps.copy() if id_ in ids]
 
     def _perform_on_key(self, request: ActionRequest, key: str, by: str, remarks: list[str]) -> str | None:
-        """None: done; else why not."""
+        """Perform the action on one key. Return None on success, or the reason for the failure."""
         try:
             if request.act == SEND_AGAIN:
                 self._send_again(MessageKey.parse(key), by)
@@ -169,7 +189,7 @@ class ConsoleActions:
 
     def _decide(self, key: MessageKey, decision: str, by: str) -> None:
         for history in self._deployment.histories().values():
-            with suppress(IllegalStateError):  # it is not parked in this history
+            with suppress(IllegalStateError):  # the message is not parked in this history
                 history.decide(key.trigger, key.id, decision, by, source=key.part)
                 return
         raise IllegalStateError(ALREADY_HANDLED)
@@ -213,7 +233,10 @@ class ConsoleActions:
         return {str(key): problem for key, problem in results.items()}
 
     def _record(self, action: str, ids: list[str], by: str, started: float) -> None:
-        """A handler may have run a message before this is said, so the event has the time at which the act began."""
+        """Emit an event and store a timeline step for each retried or dropped message.
+
+        Both use the start time of the action, because a handler may already have run a requeued message by now.
+        """
         event = _DEAD_LETTER_EVENTS[action]
         emit_messages(
             "console", event, f"{RESULT_TEXTS[action]} by {by}", ids, level=logging.INFO, is_final=False, by=by, begun=started

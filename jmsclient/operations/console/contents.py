@@ -1,6 +1,6 @@
-"""What the console shows of a message's content: texts only, each of a bounded length, and no body where bodies are hidden.
+"""Formats message content for the console as strings of limited length (OP-12).
 
-Whatever a sender wrote, nothing here raises. Source: rule OP-12.
+Malformed or hostile content never raises an exception.
 """
 
 from __future__ import annotations
@@ -23,13 +23,16 @@ MAX_HINT_FIELDS = 3
 
 
 class ContentFormatter:
-    """Without `bodies`, no body is read: not for a hint, and not for a search, which would tell what it holds."""
+    """Formats and searches message content.
+
+    If `bodies` is false, bodies are never read, because even a hint or a search result would reveal their content.
+    """
 
     def __init__(self, *, bodies: bool) -> None:
         self._bodies = bodies
 
     def hint(self, message: Message) -> str:
-        """A few words by which a person knows the message: its own first properties, else the beginning of its body."""
+        """Return a short text that helps to recognise the message: its first application properties, or the start of its body."""
         application_properties = {
             name: value
             for name, value in properties_of(message).items()
@@ -43,14 +46,17 @@ class ContentFormatter:
         return "" if source is None else as_text(source, MAX_HINT_LENGTH)
 
     def has_field(self, message: Message, name: str, value: str) -> bool:
-        """Whether a property, or a field of the body, has this value."""
+        """Return whether the property or body field `name` has this value, ignoring case."""
         sources = (properties_of(message), self._body(message))
         return any(
             isinstance(source, Mapping) and name in source and as_text(source[name]).lower() == value.lower() for source in sources
         )
 
     def details(self, message: Message) -> Json:
-        """`headers` and `properties` as pairs of texts; `body` as such pairs, as a text, or None where it is hidden."""
+        """Return the message's headers, properties, body and send time for display.
+
+        Headers and properties are pairs of strings. The body is a list of such pairs, a string, or None if bodies are hidden.
+        """
         headers: Json = {}
         with suppress(JmsClientError):
             headers = {name: value for name, value in headers_of(message).items() if value is not None}

@@ -1,7 +1,8 @@
-"""The dead letters by reason: an index that a thread fills by browsing the error destinations, and that can be read meanwhile.
+"""An index of the dead letters, grouped by reason (TR-45, OP-9). Thread-safe.
 
-So the first page of 100,000 is there at once. Looking changes nothing; where a broker cannot browse, somebody has to ask for the
-look that takes messages and gives them back. Thread-safe. Source: rules TR-45, OP-9.
+A background thread fills the index by browsing the error destinations. The index can be read during the scan, so the first page
+appears at once even with 100,000 dead letters. Browsing changes nothing. If the broker cannot browse, the operator must explicitly
+request a scan that receives and requeues the messages.
 """
 
 from __future__ import annotations
@@ -35,14 +36,14 @@ from jmsclient.trigger.execution.dead_letters import dead_letter_id
 MAX_LETTERS = 200_000
 MAX_REASONS = 200
 MAX_CACHED_BYTES = 8 << 20
-"""Whole messages are kept up to this size in all; a later one is looked for again when somebody opens it."""
+"""The total size of the messages that the index keeps in memory. Other messages are browsed again when they are opened."""
 OVERHEAD_BYTES = 1000
 SCAN_TIMEOUT = 0.05
-"""Seconds that a page waits for the whole index before it shows a part."""
+"""Seconds that a request waits for the scan to finish before it returns a partial index."""
 YIELD_EVERY, YIELD_SECONDS = 20, 0.0002
-"""After so many messages the scan lets go of the interpreter for so many seconds: handlers and requests come first."""
+"""The scan sleeps for `YIELD_SECONDS` after every `YIELD_EVERY` messages, to release the GIL for handlers and requests."""
 MIN_RESCAN_INTERVAL = 30.0
-"""Seconds for which a large index is not made again, nor a small one that nobody asked for."""
+"""The minimum number of seconds between two scans. Only a small index is rescanned sooner, and only on request."""
 _REASON_PROPERTIES = (names.TRIGGER, names.REASON, names.ERROR_TYPE, names.ERROR_AT)
 
 
@@ -56,7 +57,7 @@ class ListedLetter(NamedTuple):
 
 @dataclass(slots=True)
 class FailureGroup:
-    """The dead letters of one queue that failed in one way at one place, in the queue's order."""
+    """The dead letters on one queue that have the same origin, trigger, error and traceback, in queue order."""
 
     queue: str
     summary: Json
@@ -67,7 +68,7 @@ class FailureGroup:
 
 
 def identify(queue: str, message: Message) -> tuple[MessageKey, float]:
-    """The key of a dead letter, and when it failed (0: unknown). A message that fails again has another key."""
+    """Return a dead letter's key and its failure time, which is 0 if unknown. A message that fails again gets a new key."""
     id_, failed, body = message.message_id or "(no id)", 0.0, None
     with suppress(JmsClientError):
         id_, failed = (dead_letter_id(message) or (id_,))[0], valid_timestamp(failed_at(message)) or 0.0
@@ -77,14 +78,14 @@ def identify(queue: str, message: Message) -> tuple[MessageKey, float]:
 
 
 class DeadLetterIndex:
-    """`commonest` is the row of the largest group, as of the last index that was complete."""
+    """The dead letters of all error queues. `largest_group` is the row of the largest group in the last complete scan."""
 
     def __init__(self, deployment: Deployment, destinations: DestinationMetrics, contents: ContentFormatter) -> None:
         self.largest_group: Json | None = None
         self._deployment = deployment
         self._destinations = destinations
         self._contents = contents
-        self._lock = threading.Lock()  # guards the next three while a scan is begun
+        self._lock = threading.Lock()  # guards the next three attributes while a scan is started
         self._groups: dict[object, FailureGroup] = {}
         self._scan: Future[None] | None = None
         self._scan_started = -math.inf
@@ -93,12 +94,15 @@ class DeadLetterIndex:
         return sum(len(group.letters) for group in self._groups.copy().values())
 
     def refresh_if_small(self, count: int) -> None:
-        """The broker has so many dead letters: keep a small index up to date, for the first view. Returns at once."""
+        """Start a background scan if the broker's dead letter `count` is small and differs from the size of the index.
+
+        This keeps the most common reason in the overview up to date.
+        """
         if count != len(self) and count <= SEARCH_LIMIT and time.monotonic() - self._scan_started > MIN_RESCAN_INTERVAL:
             self._ensure_scan(rescan=True)
 
     def reasons(self, *, rescan: bool) -> Json:
-        """A row for each group, the largest first; `complete` once all was read. Raises what reading did."""
+        """Return one row per group, largest first. `complete` is true once the scan has finished. Raises the scan's error."""
         scan = self._ensure_scan(
             rescan=rescan and (len(self) <= SEARCH_LIMIT or time.monotonic() - self._scan_started > MIN_RESCAN_INTERVAL)
         )
@@ -110,27 +114,32 @@ class DeadLetterIndex:
         return {"items": rows[:MAX_REASONS], "complete": complete, "read": len(self), "more": truncated}
 
     def groups(self, *, wait_for_scan: bool) -> list[FailureGroup]:
-        """The groups as far as they could be read: after a moment, or once the `wait_for_scan` scan is over."""
+        """Return the groups that have been read so far. With `wait_for_scan`, wait until the scan has finished."""
         wait([self._ensure_scan(rescan=False)], None if wait_for_scan else SCAN_TIMEOUT)
         return list(self._groups.copy().values())
 
     def groups_with(self, keys: Collection[MessageKey], reason: str) -> list[FailureGroup]:
-        """All groups, read again where these are not among them: the page may have them from the console of another process.
-        Raises JmsClientError where the broker cannot be read, for then nobody knows whether they are gone."""
+        """Return all groups, after a new scan if the index lacks `reason` or one of `keys`.
+
+        The page may have received these keys from a console in another process.
+
+        Raises:
+            JmsClientError: The broker cannot be read, so it is unknown whether the messages still exist.
+        """
         groups = self.groups(wait_for_scan=True)
         known = {"", *(group.summary["reason"] for group in groups), *(letter.key for group in groups for letter in group.letters)}
         if not known.issuperset([reason, *keys]) or self._ensure_scan(rescan=False).exception():
-            with suppress(UnsupportedFeatureError):  # the last look holds
+            with suppress(UnsupportedFeatureError):  # the broker cannot browse, so keep the last scan's result
                 self._ensure_scan(rescan=True).result()
         return self.groups(wait_for_scan=True)
 
     def scan_by_receiving(self) -> None:
-        """Make the index on a broker that cannot browse. Raises JmsClientError."""
+        """Build the index by receiving and requeuing messages, for a broker that cannot browse. Raises JmsClientError."""
         self.groups(wait_for_scan=True)
         self._ensure_scan(rescan=True, may_receive=True).result()
 
     def find(self, key: MessageKey) -> tuple[FailureGroup, ListedLetter] | None:
-        """The dead letter with this key, with its whole message where that can be had. Raises JmsClientError."""
+        """Return the dead letter with this key and its group, with the full message if available. Raises JmsClientError."""
         for wait_for_scan in (False, True):
             for group in self.groups(wait_for_scan=wait_for_scan):
                 if letter := next((candidate for candidate in group.letters if candidate.key == key), None):
@@ -138,7 +147,7 @@ class DeadLetterIndex:
         return None
 
     def remove(self, keys: Collection[MessageKey]) -> None:
-        """Forget dead letters that have left their queue."""
+        """Remove dead letters from the index after they have left their queue."""
         for group in self.groups(wait_for_scan=True):
             group.letters = [letter for letter in group.letters if letter.key not in keys]
         self.largest_group = next(iter(self._rows()), None)
@@ -167,7 +176,7 @@ class DeadLetterIndex:
     def _read(self, previous_groups: dict[object, FailureGroup], *, may_receive: bool) -> None:
         connection = self._deployment.connection()
         if not connection.capabilities.browse and not may_receive:
-            self._groups = previous_groups  # whoever has taken a look can still act on it
+            self._groups = previous_groups  # the operator can still act on the result of `scan_by_receiving`
             raise UnsupportedFeatureError(
                 f"This broker cannot browse. The console can receive and requeue the first {SEARCH_LIMIT:,} messages, "
                 "which the broker may count as a delivery."

@@ -1,7 +1,7 @@
-"""What a console looks at: one broker, the histories and the journal of its workers, and the processes that it can ask directly.
+"""The console's data sources: one broker, the workers' histories and journal, and the directly reachable processes.
 
-The console has a connection of its own, so that nothing it asks of a broker can cost a worker its link. All is opened when it is
-first needed. Thread-safe.
+The console uses its own connection, so that a failed query cannot break a worker's connection. Everything is opened on first use.
+Thread-safe.
 """
 
 from __future__ import annotations
@@ -22,12 +22,14 @@ from jmsclient.worker.status import OperatorRequest, apply_request, status_of
 from jmsclient.worker.worker import config_of, current_run
 
 ProcessQuery = Callable[[OperatorRequest | None], tuple[list[ProcessSnapshot], list[str]]]
-"""Has processes carry a request out, if there is one, and returns them, and a sentence for each that was not reached."""
+"""A function that sends an optional request to the reachable processes, and returns their snapshots and one error per failure."""
 
 
 class Deployment:
-    """Workers that run elsewhere, and are known by their heartbeats. `histories` are by what people call them, and stay the
-    caller's."""
+    """The data sources for workers in other processes, which are known only from their heartbeats.
+
+    `histories` maps display names to open histories. The caller remains responsible for closing them.
+    """
 
     def __init__(
         self, name: str, connect: Callable[[], Connection], histories: dict[str, DocumentHistory], journal: str | None = None
@@ -36,17 +38,17 @@ class Deployment:
         self.journal = journal
         self._connect = connect
         self._histories = histories
-        self._connection_lock = threading.Lock()  # held while the one connection is made
+        self._connection_lock = threading.Lock()  # held while the connection is opened
         self._connection: Connection | None = None
         self._closed = False
 
     @property
     def active(self) -> bool:
-        """Whether the broker may be asked now."""
+        """Whether the console may use the broker now."""
         return not self._closed
 
     def connection(self) -> Connection:
-        """Raises what `connect` does."""
+        """Return the console's connection, and reconnect if it has failed. Raises the errors of `connect`."""
         with self._connection_lock:
             connection = self._connection
             if self.active and (connection is None or core_of(connection).failure is not None):
@@ -58,19 +60,19 @@ class Deployment:
             return connection
 
     def histories(self) -> dict[str, DocumentHistory]:
-        """Raises what `open_history` does."""
+        """Return the histories by display name. Raises the errors of `open_history`."""
         return self._histories
 
     def outboxes(self) -> list[OutboxStore]:
-        """Return the stores that may hold unsent messages. Raises what `open_history` does."""
+        """Return the stores that may hold unsent messages. Raises the errors of `open_history`."""
         return [history.outbox for history in self.histories().values() if history.outbox is not None]
 
     def query_processes(self, request: OperatorRequest | None) -> tuple[list[ProcessSnapshot], list[str]]:
-        """See `ProcessQuery`."""
+        """Implement `ProcessQuery`. This class can reach no process directly, so both lists are empty."""
         return [], []
 
     def disconnect(self) -> None:
-        """Let go of the connection, and with it of an embedded broker's store."""
+        """Close the connection, which also releases an embedded broker's store."""
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.close()
@@ -81,7 +83,7 @@ class Deployment:
 
 
 class WorkerDeployment(Deployment):
-    """A worker of this process, or one that runs in `children`, and all others that share its histories."""
+    """The data sources for a worker that runs in this process or in `children`, and for the workers that share its histories."""
 
     def __init__(self, worker: Worker, children: ProcessQuery | None = None) -> None:
         super().__init__(worker.name, lambda: config_of(worker).connect(), {}, config_of(worker).settings()["journal"])
@@ -122,7 +124,7 @@ class WorkerDeployment(Deployment):
 
     @cached_property
     def _declared(self) -> dict[str | DocumentHistory, str]:
-        """Each history as it was given, with a trigger that has it."""
+        """Maps each declared history, as a URL or an object, to the name of a trigger that uses it."""
         return {
             arguments["history"]: name
             for name, arguments in config_of(self._worker).declared().items()

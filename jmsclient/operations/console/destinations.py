@@ -1,8 +1,8 @@
-"""The figures of destinations, and their last ten minutes.
+"""Samples destination statistics, and keeps a ten-minute chart of them (OP-9, IF-15).
 
-A broker may have thousands, and each is a question of its own. So only some are asked about: those of the triggers, their error
-destinations, and in turns those that a viewer has on the page. What the broker does not tell is None, never 0. Source: rules OP-9,
-IF-15.
+A broker may have thousands of destinations, and each needs a separate query. So only the triggers' destinations and error
+destinations are always sampled. Other destinations are sampled in rotation while they are displayed. A value that the broker does
+not report is None, never 0.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ from jmsclient.worker.status import ProcessStatus
 
 T = TypeVar("T")
 CHART_POINTS, CHART_STEP = 30, 20.0
-"""A chart has so many points, so many seconds apart."""
+"""The number of points in a chart, and the seconds between two points."""
 MAX_OTHER_DESTINATIONS = 20
-"""Destinations on a page, besides those of the triggers."""
+"""The number of destinations to display in addition to those of the triggers."""
 OTHERS_PER_SAMPLE = 4
-"""Of those, a sample asks about so many, for on a real broker each costs round trips that the handlers pay for."""
+"""The number of other destinations to refresh per sample. It is small because the queries compete with the handlers."""
 CACHE_TTL = 5.0
-"""Seconds for which the list of all destinations holds, and a row at most; a filter is asked about so long after its last use."""
+"""Seconds after which the destination list, a destination's row and an unused filter expire."""
 PAUSE_KINDS = ("consumption", "production", "insertion")
 _STATISTICS_FIELDS = (
     "messages_current",
@@ -50,7 +50,7 @@ class _Sample:
     depth: int
 
     def rates_since(self, previous: _Sample | None) -> tuple[float | None, float | None]:
-        """Messages a second in and out; unknown over a gap, and where the broker has begun to count anew."""
+        """Return the incoming and outgoing messages per second, or None after a gap or a reset of the broker's counter."""
         if previous is None or previous.received is None or self.received is None:
             return None, None
         seconds, arrived = self.at - previous.at, self.received - previous.received
@@ -60,7 +60,7 @@ class _Sample:
 
 
 class Chart:
-    """What waited on one destination, and what came and went. The last point is that of the present."""
+    """The depth and message rates of one destination over time. The last point holds the current values."""
 
     def __init__(self) -> None:
         self._points: deque[tuple[float | None, ...]] = deque([(None, None, None)] * CHART_POINTS, CHART_POINTS)
@@ -68,7 +68,7 @@ class Chart:
         self._interval_start: _Sample | None = None
 
     def add(self, statistics: DestinationStatistics, now: float) -> Json:
-        """Returns the rates since the last sample, and the chart."""
+        """Add a sample, and return the rates since the previous sample together with the chart."""
         last, depth = self._last, (statistics.messages_current or 0) + (statistics.messages_pending or 0)
         sample = self._last = _Sample(now, statistics.messages_received, depth)
         if last is None or now // CHART_STEP > last.at // CHART_STEP:
@@ -83,12 +83,16 @@ class Chart:
 
 
 class DestinationMetrics:
-    """`sample` belongs to one thread at a time, the rest to any: what they share is replaced whole."""
+    """The statistics and charts of the displayed destinations.
+
+    Only one thread at a time may call `sample`. Any thread may call the other methods, because shared values are replaced instead
+    of modified.
+    """
 
     def __init__(self, deployment: Deployment) -> None:
         self._deployment = deployment
         self.consumed: frozenset[str] = frozenset()
-        """The addresses that triggers take from, or took from while this console ran."""
+        """The addresses that any trigger has consumed from since the console started."""
         self.errors: frozenset[str] = frozenset()
         """The addresses of the queues that hold dead letters."""
         self._listed: list[str] = []
@@ -100,42 +104,43 @@ class DestinationMetrics:
         self._changed_at = -math.inf
 
     def expire(self) -> None:
-        """Somebody has changed something: the next sample asks about all that is wanted."""
+        """Make the next sample query all displayed destinations, because an action may have changed them."""
         self._changed_at = time.monotonic()
 
     def add_destinations(self, statuses: Iterable[ProcessStatus]) -> bool:
-        """Note the destinations of these processes. True: some are new."""
+        """Add the destinations and error queues of these processes. Return whether any are new."""
         before, triggers = (self.consumed, self.errors), [trigger for status in statuses for trigger in status["triggers"]]
         self.consumed |= {address for trigger in triggers for address in trigger["destinations"]}
         self.errors |= {address for trigger in triggers if _is_queue(address := trigger["error_destination"] or "")}
         return before != (self.consumed, self.errors)
 
     def error_queues(self, connection: Connection) -> frozenset[str]:
-        """`errors`, which from now on has the broker's own error destination, too."""
+        """Add the broker's default error destination to `errors`, and return `errors`."""
         if (broker_queue := core_of(connection).transport.error_destination) is not None:
             self.errors |= {broker_queue.address}
         return self.errors
 
     def add_filter(self, text: str) -> bool:
-        """A viewer filters by this text. True: nobody did before."""
+        """Include the destinations that match this filter text in later samples. Return whether the filter is new."""
         now, previous = time.monotonic(), self._filters
         self._filters = {known: used_at for known, used_at in previous.items() if now - used_at < CACHE_TTL} | {text: now}
         return text not in previous
 
     def matching(self, text: str) -> tuple[int, list[str]]:
-        """How many destinations have this text in their name, and the addresses of those that are shown."""
+        """Return the number of destinations whose name contains `text`, and the addresses to display."""
         own, text = self.consumed | self.errors, text.lower()
         first = sorted((address for address in own if text in short_name(address).lower()), key=str.lower)
         others = [address for address in self._listed if address not in own and (not text or text in short_name(address).lower())]
         return len(first) + len(others), first + others[:MAX_OTHER_DESTINATIONS]
 
     def sample(self) -> dict[str, Json]:
-        """Ask the broker: a row for each destination that is wanted, by address. Raises JmsClientError."""
+        """Query the broker, and return a row for each displayed destination by address. Raises JmsClientError."""
         connection, now = self._deployment.connection(), time.monotonic()
         core_of(connection).transport.ready(core_of(connection).clock.monotonic())
         self.error_queues(connection)
         if now - self._listed_at > CACHE_TTL:
-            listed = _query_or_none(lambda: connection.administration.destinations()) or []  # noqa: PLW0108  the attribute may refuse
+            # Reading `administration` may raise too.
+            listed = _query_or_none(lambda: connection.administration.destinations()) or []  # noqa: PLW0108
             self._listed = [
                 destination.address for destination in listed if not isinstance(destination, TemporaryQueue | TemporaryTopic)
             ]
@@ -151,7 +156,7 @@ class DestinationMetrics:
         return self._rows
 
     def _due(self, wanted: set[str], now: float) -> set[str]:
-        """All but the destinations of others whose row still holds, and whose turn has not come."""
+        """Return the addresses to query now: those of the triggers, those with an expired row, and the next few in rotation."""
         since = max(now - CACHE_TTL, self._changed_at)
         others = sorted((self._sampled_at.get(other, -math.inf), other) for other in wanted - self.consumed - self.errors)
         return wanted - {address for sampled_at, address in others[OTHERS_PER_SAMPLE:] if sampled_at > since}
@@ -176,12 +181,12 @@ def _is_queue(address: str) -> bool:
 def _statistics(connection: Connection, address: str) -> DestinationStatistics:
     try:
         return connection.administration.statistics(address)
-    except InvalidDestinationError:  # nobody has used it yet, so it is empty
+    except InvalidDestinationError:  # the destination has never been used, so it is empty
         return DestinationStatistics()
 
 
 def _query_or_none(query: Callable[[], T]) -> T | None:
-    """The answer, or None where the broker does not offer it or the user has no right to it. An outage raises."""
+    """Return the query's result, or None if the broker does not support or permit it. Connection errors propagate."""
     try:
         return query()
     except (ConnectionLostError, RequestTimeoutError):

@@ -1,4 +1,4 @@
-"""How the page names a message when it asks for it again. A key holds no state of the server's, so a link outlives a restart."""
+"""The keys that identify messages in console URLs. They refer to no server state, so links survive a restart."""
 
 from __future__ import annotations
 
@@ -9,8 +9,11 @@ from jmsclient.errors import ConfigurationError
 
 
 class MessageKey(NamedTuple):
-    """`id` is the message's as a history has it. `part` tells apart those with one id: of a `parked` message the source of its id,
-    of a `dead` one the digest of its failure."""
+    """Identifies a message in the console.
+
+    `id` is the message's id in the history. `part` distinguishes messages with the same id. It is the id's source for a parked
+    message, and a digest of the failure for a dead letter.
+    """
 
     kind: str
     id: str
@@ -22,7 +25,7 @@ class MessageKey(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> MessageKey:
-        """Raises ConfigurationError for a text that is no key."""
+        """Parse the string form of a key. Raises ConfigurationError if it is invalid."""
         try:
             return cls(*(unquote(part, errors="surrogatepass") for part in text.split(":")))
         except (TypeError, ValueError):

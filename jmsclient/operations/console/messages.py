@@ -1,6 +1,6 @@
-"""Lists of messages, and one message with all that is known of it. Nothing is changed. Thread-safe.
+"""The console's read-only message views: lists, search and the details of one message (TR-34, TR-45, OP-9).
 
-Every call may wait for a broker or a history, and raises JmsClientError. Source: rules TR-34, TR-45, OP-9.
+Every call may block on a broker or a history, and may raise JmsClientError. Thread-safe.
 """
 
 from __future__ import annotations
@@ -32,9 +32,9 @@ from jmsclient.trigger.state.parked_sends import outgoing_of
 T = TypeVar("T")
 PAGE_SIZE = 100
 JOURNAL_TAIL_BYTES = 32 << 20
-"""How much of the end of a journal is read; `jmsclient trace` reads all of it."""
+"""The number of bytes to read from the end of a journal. `jmsclient trace` reads the whole file."""
 MAX_SEARCH_DEPTH = 20_000
-"""Messages of a destination up to which it is searched: a broker stands still while it lists them."""
+"""The maximum depth of a destination that is searched, because a broker may block while it lists the messages."""
 IN_DOUBT_REASONS = {
     "abandoned": "The worker stopped while handling this message. It may be partly processed.",
     "redelivered": "The message was redelivered, and no history records the earlier outcome.",
@@ -57,7 +57,7 @@ IN_DOUBT_REASONS = {
 
 
 class MessageViews:
-    """A list is `{total, items}`: a page of rows, after the first `after`."""
+    """Builds the message views. Each list has the form `{total, items}`, and holds one page of rows from the offset `after`."""
 
     def __init__(
         self,
@@ -74,23 +74,23 @@ class MessageViews:
         self._contents = contents
 
     def in_doubt(self, after: int) -> Json:
-        """The messages that wait for a decision, the oldest first."""
+        """Return the messages that wait for a decision, oldest first."""
         return _page(self._parked(), after, self._parked_row)
 
     def reasons(self, *, rescan: bool) -> Json:
-        """See `DeadLetterIndex.reasons`."""
+        """Return the groups of dead letters, after finding out which error queues the running triggers use."""
         self._overview.processes()
         return self._letters.reasons(rescan=rescan)
 
     def dead_letters(self, reason: str, after: int) -> Json:
-        """The dead letters of one group."""
+        """Return the dead letters of one group."""
         letters = next(
             (group.letters for group in self._letters.groups(wait_for_scan=False) if group.summary["reason"] == reason), []
         )
         return _page(letters, after, _dead_row)
 
     def find(self, text: str, after: int) -> Json:
-        """Any message by its whole id; parked ones and dead letters also by a part of it, or by `NAME=VALUE`."""
+        """Find messages by their full id. Parked messages and dead letters also match a part of the id, or `NAME=VALUE`."""
         trace, rows = Trace([text], ()), []
         with trace.querying("The history"):
             rows += [self._parked_row(item) for item in self._parked() if self._matches(text, item.id, _message_of(item))]
@@ -107,7 +107,7 @@ class MessageViews:
         return _page(rows, after, lambda row: row) | {"gaps": list(dict.fromkeys(trace.gaps))}
 
     def message(self, key: MessageKey) -> Json:
-        """One message, its content where a copy is still there, and what became of it. `gaps` name what could not be asked."""
+        """Return a message's state, its timeline and, if a copy still exists, its content. `gaps` lists the unavailable sources."""
         self._overview.processes()
         row, message = self._stored_message(key)
         ids = [key.id, *([message.message_id] if message and message.message_id else [])]
@@ -124,7 +124,7 @@ class MessageViews:
         return row | {"content": content, "steps": timeline_of(steps), "gaps": trace.gaps}
 
     def _stored_message(self, key: MessageKey) -> tuple[Json | None, Message | None]:
-        """The row and the copy of a message that is still parked, or still a dead letter."""
+        """Return the row and the content of a message that is still parked or still a dead letter."""
         if key.kind == "parked":
             for parked in self._parked(key.trigger, decided=True):
                 if _key_of(parked) == key:
@@ -164,7 +164,7 @@ class MessageViews:
         for history in self._deployment.histories().values():
             undecided = [
                 replace(parked, decision=None) for parked in history.in_doubt(trigger)
-            ]  # an abandoned run has an old decision
+            ]  # The entry of an abandoned run may still carry an earlier decision.
             by_key |= {
                 _key_of(parked): parked for parked in (*(history.decided(trigger, limit=NO_LIMIT) if decided else ()), *undecided)
             }
@@ -216,6 +216,6 @@ def _key_of(parked: ParkedMessage) -> MessageKey:
 
 
 def _message_of(parked: ParkedMessage) -> Message | None:
-    with suppress(JmsClientError):  # a copy that cannot be read is listed all the same, and can be decided
+    with suppress(JmsClientError):  # an unreadable copy can still be listed and decided
         return parked_message(parked)
     return None

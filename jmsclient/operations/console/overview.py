@@ -1,7 +1,7 @@
-"""The first view: what is wrong, destinations, triggers, workers, the history, and what happened lately.
+"""Builds the console's overview: problems, destinations, triggers, workers, histories and recent events (OP-9).
 
-Broker, history and processes are each asked about once a second, however many people look and however many messages flow. One that
-is silent is named, and keeps the others from nothing. Thread-safe. Source: rule OP-9.
+The broker, the histories and the processes are each queried about once per second, regardless of the number of viewers or messages.
+An unresponsive source is reported as a problem, and the other sources are still shown. Thread-safe.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ from jmsclient.operations.console.text import Json
 from jmsclient.operations.console.triggers import TriggerMetrics
 
 REFRESH_TIMEOUT = 0.4
-"""Seconds that a view waits for new figures before it takes those of a moment ago."""
+"""Seconds to wait for a refresh before the previous result is used."""
 MAX_LOG_LINES = 8
 
 
 class Overview:
-    """`triggers` are the names of all triggers that were seen."""
+    """Collects the data for the overview. `triggers` holds the names of all triggers seen so far."""
 
     def __init__(
         self, deployment: Deployment, processes: WorkerProcesses, destinations: DestinationMetrics, letters: DeadLetterIndex
@@ -45,12 +45,17 @@ class Overview:
         self._history = PolledQuery(self._query_histories)
         self._outbox = PolledQuery(self._query_outboxes)
         self._broker = PolledQuery(destinations.sample)
-        self._lock = threading.Lock()  # guards the next two; nobody waits under it
+        self._lock = threading.Lock()  # guards the next two attributes; never held while waiting
         self._trigger_metrics = TriggerMetrics()
         self._first_seen: dict[str, float] = {}
 
     def now(self, text: str, actions: Iterable[tuple[float, str]]) -> Json:
-        """The view, with the destinations that have `text` in their name. `actions` are what people did, each with its time."""
+        """Return the overview.
+
+        Args:
+            text: Only destinations whose name contains this text are listed.
+            actions: The time and description of each recent console action.
+        """
         if self._destinations.add_filter(text):
             self._broker.expire()
         self._history.refresh()
@@ -80,7 +85,10 @@ class Overview:
         return self._add_problems(view, processes, list(rows.values()))
 
     def processes(self) -> tuple[list[ProcessSnapshot], str | None]:
-        """The processes, the living first, and why some may be missing. Their triggers and destinations are known afterwards."""
+        """Return the processes, live ones first, and the reason why the list may be incomplete.
+
+        This also records the processes' triggers and destinations.
+        """
         self._direct.refresh()
         heartbeats, (direct, failures) = self._heartbeats.result_or_error(REFRESH_TIMEOUT), self._direct_processes()
         if isinstance(heartbeats, str):
@@ -91,13 +99,13 @@ class Overview:
         return snapshots, "; ".join(failures) or None
 
     def sample(self) -> None:
-        """Give the charts their next point, though nobody looks."""
+        """Sample the destinations, so that the charts advance while the console has no viewers."""
         self._record_triggers(list(self._direct_processes()[0].values()))
         self._broker.expire()
         self._broker.refresh()
 
     def expire(self) -> None:
-        """Somebody has changed something: the next view asks everybody again."""
+        """Make the next overview query all sources again, because an action may have changed them."""
         self._destinations.expire()
         for polled in (self._direct, self._heartbeats, self._history, self._outbox, self._broker):
             polled.expire()
@@ -121,11 +129,11 @@ class Overview:
         return view | {"problems": [asdict(item) | {"since": since[item.key]} for item in problems]}
 
     def _start_times(self, problems: Sequence[Problem], now: float) -> dict[str, float]:
-        """Since when each problem lasts, by its key."""
+        """Return the start time of each problem by its key."""
         return {problem.key: problem.since or self._first_seen.get(problem.key) or now for problem in problems}
 
     def _own_warnings(self) -> list[tuple[float, str]]:
-        """What this process has warned of, which need not be a worker: a parent says why a child has ended."""
+        """Return this process's recent warnings. A parent process has no worker status, but it reports why a child exited."""
         return [(time.time() - age, text) for age, text in latest_warnings() if age <= time.monotonic() - self._started]
 
     def _count_dead_letters(self, rows: dict[str, Json]) -> int | None:
@@ -138,14 +146,15 @@ class Overview:
 
     def _watch_heartbeats(self) -> dict[str, ProcessSnapshot]:
         heartbeats, (direct, _) = self._processes.from_heartbeats(), self._direct_processes()
-        if not direct or heartbeats.keys() - direct.keys():  # whoever is asked directly need not beat any faster
+        # Fast heartbeats are needed only from processes that cannot be queried directly.
+        if not direct or heartbeats.keys() - direct.keys():
             self._processes.watch()
         return heartbeats
 
     def _query_outboxes(self) -> list[Json]:
         triggers = (APPLICATION, *self.triggers)
         backlogs = [backlog for store in self._deployment.outboxes() for trigger in triggers for backlog in store.backlog(trigger)]
-        unique = {(backlog.trigger, backlog.destination): backlog for backlog in backlogs}  # two stores may be the same tables
+        unique = {(backlog.trigger, backlog.destination): backlog for backlog in backlogs}  # two stores may use the same tables
         return [asdict(unique[key]) for key in sorted(unique)]
 
     def _query_histories(self) -> Json:

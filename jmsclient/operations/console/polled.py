@@ -1,4 +1,4 @@
-"""An answer of a broker or a history that every viewer shares, and that nobody waits long for. Source: rule OP-9."""
+"""Caches the result of a broker or history query for all viewers, and limits how long they wait for it (OP-9)."""
 
 from __future__ import annotations
 
@@ -13,13 +13,15 @@ from jmsclient.errors import JmsClientError
 
 T = TypeVar("T")
 MIN_TTL = 0.9
-"""Seconds for which an answer holds at least."""
+"""The minimum number of seconds for which a result is cached."""
 TTL_PER_CPU_SECOND = 200
-"""An answer holds for this many times the processor time of the thread that asked. So that thread takes half a percent from the
-worker, which leaves room for the threads that carry the question."""
+"""Seconds to cache a result per second of CPU time that its query used.
+
+This limits the querying thread to 0.5% of a core, which leaves a margin for the I/O threads that serve the query.
+"""
 MAX_TTL = 30.0
 RESPONSE_TIMEOUT = 3.0
-"""Seconds after which a question that is still open makes the last answer worthless."""
+"""Seconds after which a pending query is reported as unresponsive, and the previous result is no longer used."""
 
 
 class PolledQuery(Generic[T]):
@@ -28,7 +30,7 @@ class PolledQuery(Generic[T]):
     def __init__(self, query: Callable[[], T]) -> None:
         self._query = query
         self._cache = CachedQuery(self._run_and_adjust_ttl, max_age=MIN_TTL)
-        self._lock = threading.Lock()  # keeps the next two in step with the cache; never held while waiting
+        self._lock = threading.Lock()  # keeps the next two attributes consistent with the cache; never held while waiting
         self._latest: QueryRun[T] | None = None
         self._previous: Future[T] | None = None
 
@@ -49,7 +51,7 @@ class PolledQuery(Generic[T]):
             return run, self._previous
 
     def result_or_error(self, timeout: float) -> T | str:
-        """Return the result, or a text that says why there is none. After `timeout` seconds, the previous result is used."""
+        """Return the result, or an error message. If the query takes longer than `timeout` seconds, use the previous result."""
         run, previous = self.refresh()
         future = run.future
         if not run.wait(RESPONSE_TIMEOUT if previous is None else timeout):

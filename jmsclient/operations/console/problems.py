@@ -1,6 +1,6 @@
-"""What is wrong, in words, each with the one step that helps. Pure: the sentences are made of the figures of the first view.
+"""Derives problems from the overview's data, each with a description and a suggested action (OP-9).
 
-The page and `jmsclient top` show them as they are. Source: rule OP-9.
+The functions perform no I/O. The web page and `jmsclient top` display the texts unchanged.
 """
 
 from __future__ import annotations
@@ -15,17 +15,28 @@ from jmsclient.operations.console.destinations import PAUSE_KINDS
 from jmsclient.operations.console.text import Json, pluralize
 
 SLOW_RUN_FACTOR = 3
-"""A long run is a problem once it takes this many times as long as 99 % of its trigger's runs."""
+"""A long run becomes a problem when it takes this many times its trigger's 99th percentile duration."""
 MAX_OUTBOX_AGE = 60.0
 MIN_GROWING_DEPTH = 100
-"""Messages that have to wait before a queue is said to grow."""
+"""The minimum number of waiting messages for a queue to be reported as growing."""
 _LEVEL_NAMES = {"wrong": "error", "look": "warning"}
 
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """`key` stays the same while the problem lasts. Its button says `label`, and leads to the view `go` or carries out `act`;
-    `about` is the row that it marks. Without `since` it is as old as the console has seen it."""
+    """A problem to display in the overview. The field names are JSON keys.
+
+    Args:
+        key: An identifier that stays the same while the problem lasts.
+        level: "wrong" for an error, or "look" for a warning.
+        title: A short summary.
+        text: The explanation and advice.
+        label: The label of the problem's button.
+        go: The path of the view that the button opens.
+        act: The action that the button performs.
+        about: The key of the table row to mark.
+        since: The start time. Default: the time at which the console first saw the problem.
+    """
 
     key: str
     level: Literal["wrong", "look"]
@@ -39,7 +50,7 @@ class Problem:
 
 
 def find_problems(overview: Json, destinations: list[Json]) -> list[Problem]:
-    """All problems, those that are wrong first. `destinations` are the rows of all that were asked about."""
+    """Return all problems, errors first. `destinations` holds the rows of all sampled destinations."""
     problems = [*_server_problems(overview), *_worker_problems(overview)]
     for trigger in overview["triggers"]:
         waiting = sum(item["messages_current"] or 0 for item in destinations if item["name"] in trigger["destinations"])
@@ -55,7 +66,7 @@ def find_problems(overview: Json, destinations: list[Json]) -> list[Problem]:
 
 
 def headline_of(overview: Json, problems: list[Problem]) -> tuple[str, str]:
-    """The two lines at the top."""
+    """Return the overview's headline and summary line."""
     levels: Counter[str] = Counter(item.level for item in problems)
     alive = sum(item["state"] == "alive" for item in overview["workers"])
     rates = [item["rate"] for item in overview["triggers"] if item["rate"] is not None]
@@ -184,7 +195,7 @@ def _destination_problems(destination: Json) -> Iterator[Problem]:
 
 
 def _is_growing(chart: Json | None) -> bool:
-    """More waited at each of the last points of the chart, and the present has not undone that."""
+    """Return whether the depth rose across the last four complete points of the chart, and has not dropped back since."""
     if chart is None or None in chart["waiting"][-5:]:
         return False
     *points, present = chart["waiting"][-5:]

@@ -1,6 +1,6 @@
-"""The worker processes of a deployment: those that can be asked directly, and those that leave a heartbeat in a history.
+"""Finds the worker processes of a deployment, and sends operator requests to them (OP-10).
 
-Owns how a request reaches all of them. Thread-safe. Source: rule OP-10.
+A process is reached either directly, or through heartbeats and requests in a shared history. Thread-safe.
 """
 
 from __future__ import annotations
@@ -19,37 +19,43 @@ from jmsclient.worker.heartbeat import HEARTBEATS, REQUESTS, WATCHED, HeartbeatR
 from jmsclient.worker.status import OperatorRequest
 
 REQUEST_TTL = 20.0
-"""Seconds that a request waits in the history, and the console for its answers."""
+"""Seconds for which a request stays in the history, and for which the console waits for the responses."""
 POLL_INTERVAL = 0.2
 
 
 class WorkerProcesses:
-    """Processes are given by the `run` of their status."""
+    """Queries and controls the worker processes. Each process is identified by the `run` field of its status."""
 
     def __init__(self, deployment: Deployment) -> None:
         self._deployment = deployment
         self._watched_at = -math.inf
 
     def query_directly(self) -> tuple[dict[str, ProcessSnapshot], list[str]]:
-        """The processes that need no history to be asked, and a sentence for each that has not answered."""
+        """Return the processes that are reachable without a history, and an error message for each that did not respond."""
         processes, failures = self._deployment.query_processes(None)
         return {process.status["run"]: process for process in processes}, failures
 
     def from_heartbeats(self) -> dict[str, ProcessSnapshot]:
-        """The processes that have left a heartbeat, each by its newest. Raises HistoryUnavailableError."""
+        """Return the latest heartbeat of each process. Raises HistoryUnavailableError."""
         processes = [process for board in self._boards() for process in _read_heartbeats(board)]
         return {process.status["run"]: process for process in sorted(processes, key=lambda process: process.at)}
 
     def watch(self) -> None:
-        """Have the processes beat quickly for a while. Raises HistoryUnavailableError."""
+        """Request more frequent heartbeats for the next `REQUEST_TTL` seconds. Raises HistoryUnavailableError."""
         if time.monotonic() - self._watched_at > REQUEST_TTL / 2:
             self._watched_at = time.monotonic()
             for board in self._boards():
                 board.post(REQUESTS, WATCHED, "", REQUEST_TTL)
 
     def request(self, request: OperatorRequest) -> list[str]:
-        """Have every process that runs the trigger carry this out, and wait for that. Returns a sentence for each that did not.
-        Raises JmsClientError where none did."""
+        """Send a request to every process that runs the trigger, and wait for the responses.
+
+        Returns:
+            An error message for each process that did not apply the request.
+
+        Raises:
+            JmsClientError: No process applied the request.
+        """
         trigger = request["trigger"]
         processes, failures = self._deployment.query_processes(request)
         reached = {process.status["run"] for process in processes if process.runs(trigger)}
@@ -88,4 +94,4 @@ def _read_heartbeats(board: NoticeBoard) -> Iterator[ProcessSnapshot]:
             state = process_state(heartbeat["status"], notice.age, heartbeat["interval"])
             yield ProcessSnapshot(heartbeat["status"], time.time() - notice.age, state, heartbeat["answers"])
         except (ValueError, KeyError, TypeError, RecursionError):
-            continue  # no worker wrote this notice
+            continue  # the notice is not a valid heartbeat

@@ -1,4 +1,4 @@
-"""A worker process as the console has last heard of it, and when that makes it silent or dead. Source: rule OP-10."""
+"""The last known status of a worker process, and whether the process is alive, unresponsive or dead (OP-10)."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from jmsclient.worker.status import ProcessStatus
 
 MAX_MISSED_HEARTBEATS = 3
 MIN_HEARTBEAT_TIMEOUT = 15.0
-"""Seconds without a heartbeat before a process is called silent, however often it promised one."""
+"""The minimum number of seconds without a heartbeat before a process counts as unresponsive, whatever its interval."""
 ProcessState = Literal["alive", "silent", "dead"]
 
 
 @dataclass(frozen=True, slots=True)
 class ProcessSnapshot:
-    """A process as it was `at` a time of the console's clock, in seconds since 1970."""
+    """A process's status at the time `at`, which is a Unix timestamp by the console's clock."""
 
     status: ProcessStatus
     at: float
@@ -33,7 +33,7 @@ class ProcessSnapshot:
 
 
 def process_state(status: ProcessStatus, age: float, interval: float = 0.0) -> ProcessState:
-    """The state of a process that told this `age` seconds ago. Only one of this machine can be known to be dead."""
+    """Return the state of a process whose status is `age` seconds old. Death is detected only on this machine."""
     if is_dead(status["owner"]):
         return "dead"
     return "silent" if age > max(MIN_HEARTBEAT_TIMEOUT, MAX_MISSED_HEARTBEATS * interval) else "alive"

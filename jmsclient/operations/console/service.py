@@ -1,6 +1,6 @@
-"""The console of one deployment: its views, its acts, and the one thread that keeps the charts while nobody looks.
+"""Combines the console's views and actions, and samples the charts on a background thread (OP-9 to OP-11).
 
-Must not know HTTP, nor who may ask. Thread-safe; calls may wait for a broker or a history. Source: rules OP-9 to OP-11.
+HTTP and authentication belong to `jmsclient.web`. Calls may block on a broker or a history. Thread-safe.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from jmsclient.worker import Worker
 from jmsclient.worker.worker import config_of
 
 POLL_INTERVAL = 1.0
-"""Seconds after which the console of a worker that has stopped lets go of the broker."""
+"""Seconds between checks whether the worker has stopped, in which case the console disconnects from the broker."""
 
 
 class ConsoleService:
-    """Owns the deployment that it is given, until `close`. Without `bodies` it shows none."""
+    """The console of one deployment, which it closes in `close`. If `bodies` is false, message bodies are hidden."""
 
     def __init__(self, deployment: Deployment, *, bodies: bool = True) -> None:
         contents, processes, destinations = (
@@ -49,26 +49,26 @@ class ConsoleService:
         return self._closed.is_set()
 
     def now(self, text: str = "") -> Json:
-        """The first view, with the destinations that have `text` in their name."""
-        if not self._thread.is_alive() and not self.closed:  # a web server has forked since the console was made
+        """Return the overview, with the destinations whose name contains `text`."""
+        if not self._thread.is_alive() and not self.closed:  # the sampler thread is lost when a web server forks
             self._thread = self._start_sampler()
         return self._overview.now(text, self._actions.log.copy())
 
     def holders(self, destination: str) -> Json:
-        """Who holds messages of a destination and has not settled them. Raises JmsClientError."""
+        """Return the consumers that hold unacknowledged messages of a destination. Raises JmsClientError."""
         return {
             "items": [asdict(holder) for holder in self._deployment.connection().administration.holders(destination)[:PAGE_SIZE]]
         }
 
     def perform_action(self, request: ActionRequest, by: str) -> Json:
-        """See `ConsoleActions.perform`."""
+        """Perform an action on behalf of the user `by`, and expire the cached overview. See `ConsoleActions.perform`."""
         try:
             return self._actions.perform(request, by)
         finally:
             self._overview.expire()
 
     def close(self) -> None:
-        """Let go of the broker and the histories. Idempotent."""
+        """Stop the sampler thread, and close the broker connection and the histories. Idempotent."""
         self._closed.set()
         self._thread.join(POLL_INTERVAL)
         self._deployment.close()
@@ -79,12 +79,12 @@ class ConsoleService:
         return thread
 
     def _sample_periodically(self) -> None:
-        sampled = time.monotonic() // CHART_STEP + 1  # so a worker that lives for a moment is not sampled at all
+        sampled = time.monotonic() // CHART_STEP + 1  # skip the first interval, so that short-lived workers are never sampled
         while not self._closed.wait(POLL_INTERVAL):
             point = time.monotonic() // CHART_STEP
             if not self._deployment.active:
                 sampled = point + 1
-                with suppress(JmsClientError):  # the connection is gone either way
+                with suppress(JmsClientError):  # the connection is discarded even if closing fails
                     self._deployment.disconnect()
             elif point > sampled:
                 sampled = point
@@ -92,6 +92,6 @@ class ConsoleService:
 
 
 def create_service(worker: Worker, children: ProcessQuery | None = None, *, bodies: bool | None = None) -> ConsoleService:
-    """The console of a worker that runs in this process or in `children`. `bodies` None: as its settings say."""
+    """Create the console of a worker that runs in this process or in `children`. `bodies` defaults to `console_bodies`."""
     show_bodies = config_of(worker).settings()["console_bodies"] == "show" if bodies is None else bodies
     return ConsoleService(WorkerDeployment(worker, children), bodies=show_bodies)

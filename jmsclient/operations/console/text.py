@@ -13,12 +13,12 @@ MAX_VALUE_LENGTH = 2000
 
 
 def pluralize(count: int, singular: str, plural: str | None = None) -> str:
-    """`1 message`, `2,000 messages`."""
+    """Format a count with its noun, such as `1 message` or `2,000 messages`."""
     return f"{count:,} {singular if count == 1 else plural or singular + 's'}"
 
 
 def format_duration(seconds: float) -> str:
-    """A duration in the largest unit that it fills."""
+    """Format a duration in the largest suitable unit, such as `3 min`."""
     for size, unit in ((86400, "d"), (3600, "h"), (60, "min"), (1, "s")):
         if seconds >= size:
             return f"{seconds // size:.0f} {unit}"
@@ -26,17 +26,20 @@ def format_duration(seconds: float) -> str:
 
 
 def short_name(address: str) -> str:
-    """A queue, or a trigger that is named after one, by its bare name."""
+    """Return a queue address without its `queue:///` prefix. Other addresses and trigger names are only escaped."""
     return printable(unquote(address.removeprefix("queue:///")) if address.startswith("queue:///") else address)
 
 
 def process_name(owner: str) -> str:
-    """`HOST:PID` of the owner of a claim."""
+    """Return the `HOST:PID` part of a claim's owner."""
     return owner.partition("/")[0]
 
 
 def as_text(value: object, max_length: int = MAX_VALUE_LENGTH) -> str:
-    """Any value as one line. A browser would round a long number, and refuse JSON that holds a NaN."""
+    """Format any value as one line of text.
+
+    Values are sent as strings because a browser rounds large numbers and rejects JSON that contains NaN.
+    """
     if isinstance(value, bytes):
         value = value[: max_length + 1].decode("utf-8", "backslashreplace")
     try:

@@ -1,4 +1,4 @@
-"""What became of a message, as sentences along one line in time. Pure. Source: docs/reference/events.md."""
+"""Turns the steps of a message trace into the sentences of its timeline. docs/reference/events.md describes the events."""
 
 from __future__ import annotations
 
@@ -47,7 +47,10 @@ _ALSO_IN_JOURNAL = {"last claimed": "claimed", "is processing": "claimed", "is i
 
 
 def timeline_of(steps: Sequence[TraceStep]) -> list[Json]:
-    """The steps in order, without what a history only repeats of a journal; of very many, the first and the last."""
+    """Return the timeline's rows in chronological order.
+
+    History steps that repeat a journal step are omitted. A timeline with more than `MAX_STEPS` steps loses those in the middle.
+    """
     in_journal = {(step.event, step.location) for step in steps if step.source == "journal"}
     shown = [
         step for step in steps if valid_timestamp(step.time) and (_ALSO_IN_JOURNAL.get(step.event), step.location) not in in_journal
@@ -59,7 +62,7 @@ def timeline_of(steps: Sequence[TraceStep]) -> list[Json]:
 
 
 def state_of(steps: Sequence[TraceStep]) -> str:
-    """How a message stands that is neither parked nor a dead letter."""
+    """Return the state of a message that is neither parked nor a dead letter."""
     state_after_event = {
         "dropped": "dropped",
         "put_back": "waiting",
@@ -79,7 +82,7 @@ def state_of(steps: Sequence[TraceStep]) -> str:
 
 
 def _never_ended(step: TraceStep, later: Sequence[TraceStep]) -> bool:
-    """A run began with this step, and the message was judged again without a word of that run's end."""
+    """Return whether this step started a handler run that has no recorded outcome, although the message was checked again later."""
     after = [other for other in later if other.location == step.location] if step.event == "new" else []
     ended = any(other.actor == step.actor and other.event in ("completed", "handler_failed", "released") for other in after)
     return not ended and any(other.event in ("resolved", "in_doubt", "new") for other in after)

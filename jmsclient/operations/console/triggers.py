@@ -1,4 +1,4 @@
-"""The figures of each trigger, added up over the processes that run it. For one thread at a time."""
+"""Aggregates each trigger's metrics over the processes that run it. Not thread-safe."""
 
 from __future__ import annotations
 
@@ -10,20 +10,20 @@ from jmsclient.operations.console.text import Json, as_text, short_name
 from jmsclient.worker.status import TriggerStatus
 
 STATE_PRECEDENCE = ("failed", "suspended", "disabled", "enabled")
-"""A trigger is shown in the first of these that it has in any process."""
+"""If a trigger's state differs between processes, the state that comes first in this list is displayed."""
 RATE_WINDOW = (0.5, 60.0)
-"""Seconds between two counts, least and most, of which a rate is made."""
+"""The minimum and maximum number of seconds between the two counts from which a rate is computed."""
 
 
 class TriggerMetrics:
-    """Remembers what each process had finished, for the rates."""
+    """Builds the rows of the trigger table, and stores each process's previous counts to compute rates."""
 
     def __init__(self) -> None:
         self._counted: dict[tuple[str, str], tuple[float, int, float | None]] = {}
-        """Uptime, finished messages and their rate, by run and trigger."""
+        """Maps a run id and a trigger name to the uptime, the number of finished messages and their rate."""
 
     def rows(self, alive: Sequence[ProcessSnapshot]) -> list[Json]:
-        """A row for each trigger. Its latencies are those of the slowest process."""
+        """Return one row per trigger. The latencies are those of the slowest process."""
         parts: dict[str, list[tuple[ProcessSnapshot, TriggerStatus]]] = defaultdict(list)
         counted = {}
         for process in alive:
