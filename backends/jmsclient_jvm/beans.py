@@ -31,7 +31,7 @@ _CONVERTERS: dict[str, Callable[[str], Any]] = {
     "url": lambda text: jpype.java.net.URL(text),  # noqa: PLW0108  Java is not running yet
     "uri": lambda text: jpype.java.net.URI(text),  # noqa: PLW0108
 }
-"""By parameter type, in the order in which overloaded setters are tried."""
+"""The converters by Java parameter type, in the order in which overloaded setters are tried."""
 
 
 def set_property(bean: Any, name: str, text: str) -> None:
@@ -58,7 +58,7 @@ def set_property(bean: Any, name: str, text: str) -> None:
         advice = f"did you mean {methods[similar[0]][3:]}?" if similar else "see the setters in the vendor's documentation"
         raise ConfigurationError(f"{owner} has no property {name!r}; {advice}")
     if "string" in setters and text.lower() not in ("true", "false", "yes", "no"):
-        setters.pop("boolean", None)  # to a setter that also takes text, `1` or `yes` may mean something else
+        setters.pop("boolean", None)  # if the setter also takes text, a value such as `1` may not mean a boolean
     problem = "cannot be set from text; build the factory in Python and give factory=module:function"
     for kind, convert in _CONVERTERS.items():
         if kind in setters:

@@ -111,7 +111,7 @@ class JvmContext:
 
     @cached_property
     def prefetching_factory(self) -> Any:
-        """A second factory, with the client's prefetch on. None if the profile has no switch, or the first one prefetches."""
+        """A second factory with the client's prefetch on. None if the profile cannot enable it, or the main factory prefetches."""
         if self.prefetches:
             return None
         with self.naming_lock:
@@ -138,7 +138,7 @@ class JvmContext:
         """Close a Java connection, which returns its unsettled messages to the broker."""
         self.dependents.discard(connection)
         with suppress(jpype.JException):
-            connection.setExceptionListener(None)  # neither collector can free a cycle through Java and Python
+            connection.setExceptionListener(None)  # neither garbage collector can free a cycle through Java and Python
         with suppress(jpype.JException):
             connection.close()
 
@@ -158,7 +158,7 @@ class JvmContext:
                 self.naming.close()
 
     def create_session(self, mode: int, connection: Any = None) -> Any:
-        """Create a JMS session, by default on the main connection. `sessions` also copes with the broker's limit."""
+        """Create a JMS session, by default on the main connection. Use `sessions` instead to handle the broker's session limit."""
         return self.api.Session @ (connection or self.connection).createSession(mode == TRANSACTED, mode)
 
     def close_consumer(self, consumer: Any) -> None:
@@ -169,7 +169,7 @@ class JvmContext:
             self.diagnose(error)
 
     def is_alive(self) -> bool:
-        """Test the connection. JMS has no exception class for a lost one."""
+        """Test the connection by opening a session, because JMS has no exception class for a lost connection."""
         if self.failure is not None:
             return False
         try:

@@ -1,4 +1,7 @@
-"""Runs Java calls on daemon threads. A Java call can be neither interrupted nor timed out, so no application thread makes one."""
+"""Runs Java calls on daemon threads.
+
+Application threads never call Java, because such a call cannot be interrupted or timed out.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ class SerialExecutor:
 
     def __init__(self, context: JvmContext, name: str, on_idle: Callable[[], object] | None = None) -> None:
         self._on_idle = on_idle
-        self._timers: dict[Callable[[], object], float] = {}  # used only by the thread
+        self._timers: dict[Callable[[], object], float] = {}  # used only by the executor's thread
         self._context = context
         self._name = name
         self._tasks: SimpleQueue[Callable[[], object] | None] = SimpleQueue()

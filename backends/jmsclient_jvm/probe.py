@@ -25,11 +25,11 @@ QUIET_TIME = 0.5
 DELAY = 1.0
 
 Result = tuple[bool, str]
-"""Whether the provider behaved as assumed, and what was seen."""
+"""Whether the provider behaved as assumed, and a description of the observation."""
 
 
 class _Inbox:
-    """A sink and transport listener. A failure shows as the error of the next call."""
+    """A sink and transport listener that collects arrivals. It ignores failures, because the next call raises them."""
 
     def __init__(self) -> None:
         self.arrivals: SimpleQueue[Arrival] = SimpleQueue()

@@ -38,7 +38,7 @@ def start_jvm(classpath: Sequence[str]) -> None:
         raise ConfigurationError("Java cannot run in a fork of the process that started it; connect after forking, or use spawn")
     with _lock:
         if _owner is None:
-            if jpype.isJVMStarted():  # by the application
+            if jpype.isJVMStarted():  # the application started Java itself
                 _extend_classpath(classpath)
             else:
                 _launch(classpath)
@@ -87,7 +87,7 @@ def _launch(classpath: Sequence[str]) -> None:
 
 
 def _find_library() -> str:
-    """Find the JVM's library under JAVA_HOME, or else for the `java` on the PATH, or else where JPype looks."""
+    """Find the JVM's library under JAVA_HOME, or else through the `java` on the PATH, or else in JPype's default locations."""
     configured, program = os.environ.get("JAVA_HOME"), shutil.which("java")
     if home := configured or (program and Path(program).resolve().parents[1]):
         for name in ("lib/server/libjvm.so", "lib/server/libjvm.dylib", "bin/server/jvm.dll"):

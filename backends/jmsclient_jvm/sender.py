@@ -1,4 +1,4 @@
-"""Sends messages. Outside a transaction, each call is committed on its own: only a commit is confirmed by every provider."""
+"""Sends messages. Outside a transaction, each call is committed separately, because providers reliably confirm only commits."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ class JvmSender(Sender):
         self._target = to_java(slot.context, slot.session, destination)
         self._session: Any = None
         self._may_override = destination.jndi or bool(destination.properties)
-        """The Java destination may have an expiry or a priority of its own."""
+        """Whether the Java destination may have its own expiry or priority, which overrides the message's."""
         self._closed = False
         self._ensure_producer()
 
@@ -76,7 +76,7 @@ class JvmSender(Sender):
         self, messages: Sequence[PlainContent], *, room_deadline: float | None, confirm_timeout: float | None
     ) -> WaitSteps[list[Receipt]]:
         clock, attempt = self._context.clock, _SendProgress(messages)
-        # JMS does not show whether a send waits for room or for its confirmation, so the later deadline applies.
+        # JMS does not show whether a send waits for free capacity or for its confirmation, so the later deadline applies.
         deadline = clock.deadline(confirm_timeout)
         deadline = None if deadline is None or room_deadline is None else max(deadline, room_deadline)
         future = self._slot.executor.submit(partial(self._send_and_commit if self._commits else self._send_each, attempt))
@@ -134,7 +134,7 @@ class JvmSender(Sender):
         return Receipt(content.message_id)
 
     def _read_back(self, content: PlainContent, message: Any) -> None:
-        """Give a sent message the headers that its consumers see. Only those that may differ cost a Java call."""
+        """Copy the headers that the provider has set into the sent message. Headers that cannot differ are not read from Java."""
         timestamp = message.getJMSTimestamp()
         content.timestamp = timestamp / 1000 or None
         if content.expiration or self._may_override:

@@ -1,4 +1,4 @@
-"""The transport session. It has one JMS session for sends and its transaction; other receivers have their own."""
+"""The transport session. One JMS session serves its sends and its transaction. Non-transacted receivers have their own sessions."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from jmsclient_jvm.temporaries import TemporaryDestinations
 
 
 class JvmSession(TransportSession):
-    """A session. It stays in `sessions`, the open sessions of its connection, until it is closed."""
+    """A transport session. It is a member of `sessions`, the connection's set of open sessions, until it is closed."""
 
     def __init__(
         self, context: JvmContext, sessions: set[JvmSession], temporaries: TemporaryDestinations, *, transacted: bool
@@ -92,7 +92,7 @@ class JvmSession(TransportSession):
             receiver.check_settlements()
 
     def problems(self) -> list[str]:
-        """Say which receivers cannot receive, and why."""
+        """Return the reason for each receiver that cannot receive."""
         return [problem for receiver in self._receivers.copy() if (problem := receiver.problem)]
 
     @waits

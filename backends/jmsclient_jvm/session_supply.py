@@ -1,8 +1,9 @@
-"""Opens the JMS sessions of one connection, within a limit that shows only when the broker refuses one.
+"""Opens the JMS sessions of one connection, within a limit that is unknown until the broker refuses a session.
 
-A sender or a consumer needs one session to work at all. Further ones are *extra*: they only add concurrency. While there are
-extra sessions, one more is held in reserve. Otherwise handlers could occupy every session and then wait for one to send with.
-At the limit, an unused extra session goes to a consumer that wants one, and an unused sending session to anyone who needs one.
+A sender or a consumer needs one session to work at all. Further sessions are *extra*, because they only add concurrency. While
+extra sessions exist, one more session is held in reserve. Otherwise handlers could occupy every session and then wait for a session
+to send with. At the limit, an unused extra session is closed for a consumer that requests an extra session, and an unused sending
+session is closed for a sender or consumer that has no session.
 """
 
 from __future__ import annotations
@@ -22,15 +23,15 @@ from jmsclient.events import emit
 from jmsclient.transport.contract import Endpoint
 
 RETRY_INTERVAL = 10.0
-"""Seconds after a refusal in which no extra session is requested, unless one has closed."""
+"""The seconds after a refusal during which no extra session is requested, unless an extra session has closed."""
 SHARE_INTERVAL = 1.0
-"""At the limit, seconds between a consumer's requests for an extra session, and for which it may keep one unused."""
+"""At the limit, the seconds between a consumer's requests for an extra session, and the time that it may keep a session unused."""
 WAIT_TIMEOUT = 10.0
-"""Seconds that a needed session waits for an extra one to close."""
+"""The seconds that a request for a required session waits for an extra session to close."""
 WAIT_INTERVAL = 0.1
 
 Shrink = Callable[[], object]
-"""Asks the holder of extra sessions to close the unused ones, and identifies it. Returns at once."""
+"""A callback that makes a holder of extra sessions close its unused sessions. It returns at once, and identifies the holder."""
 
 
 class SessionSource(Protocol):
@@ -47,22 +48,24 @@ class SessionSource(Protocol):
 
 
 class SessionSupply:
-    """Thread-safe. All methods call Java."""
+    """Opens and counts a connection's sessions. Thread-safe. All methods call Java."""
 
     def __init__(self, context: SessionSource) -> None:
         self._context = context
-        self._lock = threading.RLock()  # guards the rest, and the use of the reserve
+        self._lock = threading.RLock()  # guards the attributes below, and the use of the reserve
         self._reserve: Any = None
         self._extras: Counter[Shrink] = Counter()
         self._waiting: dict[int, bool] = {}
-        """The threads that wait for a needed session, and whether each leaves the reserve alone."""
+        """The threads that wait for a required session, and for each thread whether it must leave the reserve open."""
         self._retry_at = 0.0
         self._has_capacity = False
-        """An extra session was closed since the last refusal."""
+        """Whether an extra session was closed since the last refusal."""
         self._wanted_until = 0.0
         self._has_warned = False
         self.senders: set[Callable[[], bool]] = set()
-        """Each asks for a sending session to be closed if it is unused, and returns at once whether it is."""
+        """One callback per sender, which starts closing its session if that is unused, and returns at once whether
+        it was unused.
+        """
 
     @property
     def is_short(self) -> bool:
@@ -75,9 +78,10 @@ class SessionSupply:
         return time.monotonic() < self._wanted_until
 
     def open(self, mode: int, *, is_for_receiving: bool = False) -> Any:
-        """Open a needed session, at the cost of an extra one. Raises ResourceAllocationError at the limit, or a Java exception.
+        """Open a required session, closing an extra session if necessary.
 
-        A consumer takes the reserve only as a last resort, because handlers may need it to finish and free their sessions.
+        A consumer takes the reserve only as a last resort, because handlers may need it to finish and free their sessions. Raises
+        ResourceAllocationError at the limit, or a Java exception.
         """
         reserved_until = time.monotonic() + (WAIT_TIMEOUT / 2 if is_for_receiving else 0.0)
         deadline, expects_capacity = time.monotonic() + WAIT_TIMEOUT, True
@@ -101,7 +105,7 @@ class SessionSupply:
             self._waiting.pop(threading.get_ident(), None)
 
     def _create_beside_reserve(self, mode: int) -> Any:
-        """Create a session without using the reserve's place. Return None while a sender waits for that."""
+        """Create a session while keeping the reserve open. Return None while a sender is waiting for a session."""
         with self._lock:
             if False in self._waiting.copy().values():
                 return None
@@ -118,7 +122,7 @@ class SessionSupply:
         return session
 
     def _request_shrink(self) -> bool:
-        """Ask for extra sessions to be closed. Return False if there are none."""
+        """Request that all holders close their unused extra sessions. Return False if there are no extra sessions."""
         with self._lock:
             holders = tuple(self._extras)
         for shrink in holders:
@@ -170,7 +174,10 @@ class SessionSupply:
         return True
 
     def _free_capacity(self, keeps_reserve: bool) -> bool:
-        """Free the reserve, and ask for extra or else unused sending sessions to be closed. Return False if there are none."""
+        """Free the reserve, and request that extra sessions or else unused sending sessions close.
+
+        Return False if none can close.
+        """
         with self._lock:
             self._waiting[threading.get_ident()] = keeps_reserve
             self._has_capacity = False

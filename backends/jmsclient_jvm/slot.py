@@ -24,7 +24,7 @@ class UnitOfWork:
     has_releases: bool = False
     has_sends: bool = False
     last_message: Any = None
-    """In CLIENT mode, the Java message to acknowledge."""
+    """The Java message to acknowledge, in CLIENT mode."""
 
     @property
     def is_empty(self) -> bool:
@@ -45,7 +45,7 @@ class Slot:
         self._mode = mode
         self._session = session
         self._holder: Shrink | None = None
-        """Set while the session is one from `open_extra`."""
+        """The holder's callback while the session comes from `open_extra`, otherwise None."""
 
     @property
     def has_session(self) -> bool:
@@ -62,7 +62,7 @@ class Slot:
         return self._session
 
     def open_extra(self, holder: Shrink) -> bool:
-        """Open the Java session as an extra one. Return False at the broker's limit."""
+        """Open the Java session as an extra session. Return False at the broker's limit."""
         self._session = self.context.sessions.open_extra(holder)
         self._holder = holder if self.has_session else None
         return self.has_session
@@ -76,7 +76,7 @@ class Slot:
             work.last_message.acknowledge()
 
     def rollback(self) -> None:
-        """Have every message that the session has received redelivered."""
+        """Return every message that the session has received to the broker for redelivery."""
         self.work = UnitOfWork()
         if self._session is not None and self._mode != AUTO:
             (self._session.rollback if self.is_transacted else self._session.recover)()
@@ -103,7 +103,7 @@ class Slot:
         """Roll back and close the session. Idempotent."""
         self.is_closed = True
         if not self.work.is_empty:
-            self.abort()  # without it, OpenMQ counts two deliveries
+            self.abort()  # without an explicit rollback, OpenMQ counts two deliveries
         self.reset()
         self.executor.release_thread()
 

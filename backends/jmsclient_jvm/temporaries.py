@@ -12,7 +12,10 @@ from jmsclient_jvm.slot import Slot
 
 
 class TemporaryDestinations:
-    """Uses a session that lasts as long as the connection, because some clients delete through the creating session."""
+    """Creates and deletes temporary destinations.
+
+    Its session lasts as long as the connection, because some clients delete a destination through the session that created it.
+    """
 
     def __init__(self, context: JvmContext) -> None:
         self._slot = Slot(context, AUTO)

@@ -1,7 +1,7 @@
 """Starts the threads that call Java, and stops them at exit.
 
-They are daemons, so that a hanging client cannot block exit. But the process aborts if one returns from Java while the interpreter
-is finalizing, so exit waits briefly for them.
+The threads are daemons, so that a hanging client cannot block exit. But the process aborts if a thread returns from Java while the
+interpreter is finalizing, so exit waits briefly for them.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from jmsclient.system.exit_hooks import at_exit
 
 EXIT_TIMEOUT = 3.0
 STARTING_EXIT_TIMEOUT = 20.0
-"""For a thread that is starting Java and the first client, which cannot be interrupted and takes long on a busy machine."""
+"""The exit timeout while a thread starts Java and the first client, which cannot be interrupted and is slow on a busy machine."""
 
 
 class JavaThread(threading.Thread):

@@ -1,7 +1,6 @@
-"""What is asked of a document history and what it answers: entries as they are shown, commands, replies. Pure values.
+"""The commands that a document history accepts, and the entries and replies that it returns.
 
-Must know no store, clock or thread, nor how a command changes an entry (`entries` does). Source: rules TR-34 to TR-46, TR-57 and
-TR-63.
+These are plain values. `entries.py` defines how a command changes an entry. Rules: TR-34 to TR-45, TR-63.
 """
 
 from __future__ import annotations
@@ -14,22 +13,22 @@ from typing import NamedTuple
 from urllib.parse import quote
 
 VERSION = 1
-"""Version of the entry format. An entry of another version is In Doubt, never overwritten."""
+"""The version of the entry format. An entry of another version is In Doubt and is never overwritten."""
 
 
 FORGOTTEN = "forgotten"
-"""The reason of an entry whose message is New when it comes again, because somebody wanted that (TR-68)."""
+"""The reason of an entry that an operator has reset, so that its message is New at the next delivery (TR-68)."""
 DEAD_LETTERED = "dead_lettered"
-"""The outcome of an entry whose message is a dead letter, which names the entry's token (TR-70)."""
+"""The outcome of an entry whose message was dead-lettered. The dead letter carries the entry's token (TR-70)."""
 LEGACY_FAILED = "failed"
-"""The outcome that this had before dead letters named a token."""
+"""The outcome that older releases recorded for a dead-lettered message. Their dead letters carry no token."""
 
 
 class State(Enum):
     """The state of a message in a trigger's history."""
 
     PROCESSING = "processing"
-    """Claimed by a worker. Once its lease expires, the entry is abandoned."""
+    """A worker has claimed the message. If the lease expires, the entry counts as abandoned."""
     COMPLETED = "completed"
     """Processing has finished."""
     RETRYING = "retrying"
@@ -37,25 +36,25 @@ class State(Enum):
     FAILED = "failed"
     """Dead-lettering has begun."""
     IN_DOUBT = "in_doubt"
-    """Parked for a decision."""
+    """The message is parked until an operator decides about it."""
     JOINED = "joined"
-    """Stored for a join."""
+    """The message is stored as a member of a join set."""
     UNKNOWN = "unknown"
-    """Written by a version that this one does not understand."""
+    """The entry has a format that this release does not understand."""
 
 
 class Status(Enum):
     """The result of duplicate detection."""
 
     NEW = "new"
-    """Not processed before: run it."""
+    """The message has not been processed, so the handler runs."""
     DUPLICATE = "duplicate"
-    """Processed before: acknowledge it, do not run it."""
+    """The message has been processed, so it is acknowledged without running the handler."""
     IN_DOUBT = "in_doubt"
-    """Perhaps processed before, wholly or in part: do not run it, keep it for a decision."""
+    """The message may have been processed, wholly or in part, so it is kept for a decision and the handler does not run."""
 
 
-@dataclass(kw_only=True, slots=True)  # not frozen: a duplicate would cost a third more
+@dataclass(kw_only=True, slots=True)  # not frozen, because that makes handling a duplicate a third slower
 class Entry:
     """A history entry. Durations are seconds, measured by the store's clock."""
 
@@ -65,20 +64,20 @@ class Entry:
     lease_left: float = 0.0
     """The remaining lease time, or 0 if it has expired."""
     attempt: int = 1
-    """The number of runs started."""
+    """The number of runs that have started."""
     outcome: str | None = None
     reason: str | None = None
     owner: str | None = None
     body_hash: bytes | None = None
     copies: int = 0
-    """The number of further copies of a parked message that were acknowledged."""
+    """The number of duplicate deliveries that were acknowledged while the message was parked."""
     started: float = 0.0
     """The time since processing started."""
     updated: float = 0.0
     """The time since the last change."""
     version: int = VERSION
     decision: str | None = None
-    """`new` or `duplicate`: what `decided_by` decided about the parked copy, `decided` seconds ago."""
+    """The decision about the parked message, such as `new` or `duplicate`. `decided_by` made it `decided` seconds ago."""
     decided_by: str | None = None
     decided: float = 0.0
 
@@ -89,20 +88,19 @@ class Entry:
 
     @property
     def called(self) -> str:
-        """The entry's label in events when it is claimed again: its state, or `forgotten` or `dead_lettered` if it had
-        completed."""
+        """The label that events use for this entry when it is claimed again: its state, `forgotten` or `dead_lettered`."""
         if self.state is State.COMPLETED:
             return DEAD_LETTERED
         return FORGOTTEN if self.reason == FORGOTTEN and self.state is State.RETRYING else self.state.value
 
     def is_left_by(self, failed_run: str) -> bool:
-        """Check whether a requeued dead letter may run.
+        """Check whether this entry was left by a dead letter's failed run, so that the requeued dead letter may run.
 
         Args:
-            failed_run: The run token in the dead letter; empty for older dead letters without one.
+            failed_run: The run token in the dead letter, or an empty string for an older dead letter without a token.
 
         Returns:
-            Whether that run was the message's last, and failed.
+            Whether that run was the message's last run, and failed.
         """
         if not failed_run:
             return self.state is State.COMPLETED and self.outcome == LEGACY_FAILED
@@ -116,7 +114,7 @@ class Entry:
 # -- commands -----------------------------------------------------------------------------------------------------------
 
 
-@dataclass(kw_only=True, slots=True)  # not frozen: that costs as much again, twice a message; yet nobody changes one
+@dataclass(kw_only=True, slots=True)  # not frozen, because that doubles the cost of creating a command; treat it as immutable
 class Command:
     """The base class of history commands.
 
@@ -135,26 +133,26 @@ class Command:
 class Claim(Command):
     """Atomically records the start of processing and returns the previous entry.
 
-    It succeeds if there is no entry, unless the store has lost data and `delivery_count` is not 1. It also succeeds on a
+    The claim succeeds if there is no entry, unless the store has lost data and `delivery_count` is not 1. It also succeeds on a
     `retrying` entry whose lease has expired or that has this token. An entry with another body hash or version is not claimed.
-    Repeating it with the same token gives the same reply.
+    Repeating the claim with the same token gives the same reply.
     """
 
     lease: float | None = 30.0
-    """Seconds that the claim lasts. None holds it until the entry expires, and zero or less expires at once."""
+    """The duration of the claim in seconds. None holds it until the entry expires, and zero or less expires at once."""
     delivery_count: int = 1
     take_over: bool = False
-    """Also claim an abandoned `processing` entry."""
+    """Whether to also claim an abandoned `processing` entry."""
     owner: str | None = None
     body_hash: bytes | None = None
     decided: bool = False
-    """Also claim a parked message that was resolved as New. One claim wins, and the copy stays until completion."""
+    """Whether to claim a parked message that was resolved as New. Only one claim wins. The parked copy stays until completion."""
     despite_loss: bool = False
-    """Claim even if the store has lost data, because the message is known to be New."""
+    """Whether to claim even if the store has lost data, because the message is known to be New."""
     brief: bool = False
-    """For a completed message, the store may reply `KNOWN` instead of the full entry."""
+    """Whether the store may reply `KNOWN` for a completed message, instead of returning the full entry."""
     failed_run: str | None = None
-    """A dead letter's run token. The entry left by that run is claimed as attempt 1, even if the body has changed."""
+    """A dead letter's run token. The entry that this run left is claimed as attempt 1, even if the body has changed."""
 
     @property
     def undeterred(self) -> bool:
@@ -163,7 +161,10 @@ class Claim(Command):
 
 
 class Outgoing(NamedTuple):
-    """A message for the outbox. Those with the same destination and `key` (printable; empty for none) are sent in order."""
+    """A message for the outbox.
+
+    Messages with the same destination and `key` are sent in order. The key is printable text, or empty if the message has none.
+    """
 
     destination: str
     key: str
@@ -174,13 +175,14 @@ class Outgoing(NamedTuple):
 class Complete(Command):
     """Records that processing has finished. Idempotent.
 
-    It succeeds with the owner's token, even after the lease, and recreates a missing entry. With another token the lease is
-    lost. An undecided parked entry left by this token is settled as Duplicate. The outcome `joined` sets the state JOINED.
+    The command succeeds with the owner's token, even after the lease has expired, and recreates a missing entry. With another
+    token, the reply reports a lost lease. An undecided parked entry that still has this token is settled as Duplicate. The outcome
+    `joined` sets the state JOINED.
     """
 
     outcome: str = "done"
     outgoing: Sequence[Outgoing] = ()
-    """Added to the history's outbox in the same atomic step, if this command changes the entry."""
+    """The messages to add to the history's outbox in the same atomic step, if this command changes the entry."""
 
 
 @dataclass(kw_only=True, slots=True)
@@ -188,10 +190,12 @@ class Release(Command):
     """Gives up a claim."""
 
     to: State | None = None
-    """RETRYING plans a redelivery, and FAILED starts dead-lettering. None restores the state before the claim, if the handler
-    never ran."""
+    """The new state. RETRYING plans a redelivery, and FAILED starts dead-lettering.
+
+    None restores the state before the claim. Use it only if the handler never ran.
+    """
     lease: float = 0.0
-    """Seconds to keep the lease; 0 ends it."""
+    """The number of seconds to keep the lease. 0 ends it at once."""
     reason: str | None = None
 
     def __post_init__(self) -> None:
@@ -217,8 +221,8 @@ class Abandon(Command):
 class Park(Command):
     """Atomically marks an entry `in_doubt` and stores a copy of the message. Parked entries never expire.
 
-    It applies to a missing entry, an abandoned `processing`, a `retrying` without a lease, a `failed`, or an unfinished entry
-    with this token. On a parked entry it only increments `copies`, unless it repeats the same token.
+    The command applies if the entry is missing, is `failed`, is `processing` or `retrying` with an expired lease, or is unfinished
+    and has this token. If the entry is already parked, the command only increments `copies`, unless it repeats the previous token.
     """
 
     envelope: bytes = b""
@@ -231,8 +235,8 @@ class Park(Command):
 class Decide(Command):
     """Records a `decision` about a parked message or its abandoned run, and who made it. `token` is ignored.
 
-    The decision is `new`, `duplicate` or `send`, and can be replaced until a worker applies it. `send` is claimed like `new`,
-    but the worker only sends the outgoing messages that are stored with the copy.
+    The decision is `new`, `duplicate` or `send`, and can be replaced until a worker applies it. With `send`, a worker claims the
+    message as for `new`, but only sends the outgoing messages that are stored with the parked copy.
     """
 
     decision: str = "new"
@@ -257,12 +261,12 @@ class Forget(Command):
 class Join(Command):
     """Adds a message to the join set named by `id`. Idempotent.
 
-    Each `place` holds one `member` (a message id) and its `envelope`. When `needed` places are filled, the set counts as
-    decided New, and one worker runs it. The command fails if the place is taken, the set has run, or `expires` seconds have
-    passed since its first member. An expired set may be parked.
+    A set has one slot per `place`, which holds a `member` (a message id) and its `envelope`. When `needed` slots are filled, the
+    set counts as decided New, and one worker runs it. The command fails if the slot is occupied, the set has run, or `expires`
+    seconds have passed since its first member arrived. An expired set may be parked.
 
-    The entry's `body_hash` holds the members' lines, and its copy holds their frames. With `failed_run`, the first requeued
-    member of a dead-lettered set restarts the set.
+    The entry's `body_hash` lists the members, with one `line` each. Its parked copy is the concatenation of each member's `frame`.
+    With `failed_run`, the first requeued member of a dead-lettered set restarts the set.
     """
 
     place: str
@@ -274,12 +278,12 @@ class Join(Command):
 
     @property
     def prefix(self) -> bytes:
-        """The start of the line of any member in this place."""
+        """The prefix that identifies this slot in the set's list of members."""
         return f"\n{quote(self.place, safe='')} ".encode()
 
     @property
     def line(self) -> bytes:
-        """This member's line in the set."""
+        """This member's line in the set's list of members."""
         return self.prefix + f"{quote(self.member, safe='', errors='surrogatepass')}\n".encode()
 
     @property
@@ -299,7 +303,7 @@ class CommandBatch:
     lasting: bool = False
     """Whether the template will be reused, so that a store may cache its encoding."""
     outgoing: list[Sequence[Outgoing]] | None = None
-    """For completions: each command's own `outgoing`."""
+    """The `outgoing` messages of each command, if the commands are completions."""
 
     @classmethod
     def of(cls, command: Command) -> CommandBatch:
@@ -309,7 +313,7 @@ class CommandBatch:
             command: The command.
 
         Returns:
-            A group of one.
+            A batch that contains only this command.
         """
         outgoing = [command.outgoing] if isinstance(command, Complete) and command.outgoing else None
         return cls(command, [command.id], [command.token], outgoing=outgoing)
@@ -318,21 +322,21 @@ class CommandBatch:
         return len(self.ids)
 
     def part(self, start: int, end: int) -> CommandBatch:
-        """Slice the group.
+        """Slice the batch.
 
         Args:
             start: The first index.
             end: The index after the last.
 
         Returns:
-            A group of those commands.
+            A batch of the commands in that range.
         """
         return CommandBatch(
             self.like, self.ids[start:end], self.tokens[start:end], self.lasting, self.outgoing and self.outgoing[start:end]
         )
 
     def commands(self) -> Iterator[Command]:
-        """Expand the group.
+        """Expand the batch.
 
         Returns:
             The individual commands, in order.
@@ -343,7 +347,7 @@ class CommandBatch:
             (field.name, getattr(template, field.name)) for field in fields(template) if field.name not in ("id", "token")
         ]
         for index, (id_, token) in enumerate(zip(self.ids, self.tokens, strict=True)):
-            command: Command = object.__new__(kind)  # by plain stores: `replace` costs three times as much, twice a message
+            command: Command = object.__new__(kind)  # `dataclasses.replace` is three times slower, and this runs twice per message
             for name, value in shared_fields:
                 setattr(command, name, value)
             command.id = id_
@@ -358,7 +362,7 @@ Alike = CommandBatch
 
 
 def split_frames(copy: bytes) -> list[bytes]:
-    """The envelopes of a set's members, in the order in which they joined."""
+    """Split the parked copy of a join set into its members' envelopes, in the order in which they joined."""
     envelopes = []
     while copy:
         end = 4 + struct.unpack_from(">I", copy)[0]
@@ -367,18 +371,18 @@ def split_frames(copy: bytes) -> list[bytes]:
     return envelopes
 
 
-@dataclass(slots=True)  # not frozen, as a command
+@dataclass(slots=True)  # not frozen, because that slows down creating a reply
 class Reply:
     """The result of one history command."""
 
     done: bool
     """Whether the command took effect."""
     entry: Entry | None = None
-    """The previous entry. None if there was none, and after a successful `Complete`."""
+    """The previous entry. None if there was no entry, and after a successful `Complete`."""
     token: str = ""
-    """The token of the entry now owned. Empty means the command's token."""
+    """The entry's token after the command. An empty string stands for the command's own token."""
     fencing_token: int = 0
-    """The fencing token of the entry now owned."""
+    """The entry's fencing token after the command."""
     attempt: int = 1
     """The number of the run that a claim starts."""
     lease_lost: bool = False
@@ -388,4 +392,4 @@ class Reply:
 
 
 KNOWN = Reply(done=False, entry=Entry(state=State.COMPLETED))
-"""A brief answer: completed before."""
+"""The shared reply to a `Claim` with `brief` set, if the message was already completed."""

@@ -1,8 +1,10 @@
-"""The document history: what became of each message id, for one trigger, across workers and restarts.
+"""The interface of a document history, which records each trigger's processed message ids across workers and restarts.
 
-`exchange(commands) -> replies` is the primitive: one call to the store for a group, completions and next claims together. The
-others are one-element calls. Time is the store's own (TR-43). Thread-safe, unless a class says otherwise; usable without a worker.
-Rules: TR-32 to TR-45. This module also exports the names of `ids`, `results` and `tokens`.
+The basic operation is `exchange`, which executes several commands in one call to the store, such as completions together with the
+next claims. Methods such as `claim` and `complete` wrap a single command. All times come from the store's clock (TR-43). A history
+is thread-safe unless its class documents otherwise, and can be used without a worker. Rules: TR-32 to TR-45.
+
+This module also exports the names of `ids`, `results` and `tokens`.
 """
 
 from __future__ import annotations
@@ -56,7 +58,7 @@ __all__ = [
 
 NO_LIMIT = 1_000_000_000
 OPERATION_TIMEOUT = 2.0
-"""Seconds that one call to a store may take, unless it is said otherwise (TR-49)."""
+"""The default time limit of one call to a store, in seconds (TR-49)."""
 
 
 class DocumentHistory(ABC):
@@ -67,19 +69,19 @@ class DocumentHistory(ABC):
     transactional: bool = False
     """Whether an entry can be completed in a handler's transaction."""
     namespace: str = "default"
-    """Separates the entries of unrelated workers."""
+    """The name that separates the entries of unrelated workers."""
     display_url: str | None = None
     """The URL without credentials or options, for log lines. None if it is not known."""
     sends_ahead: bool = False
     """Whether `begin` sends at once, so that one batch can be in transit while the next is collected."""
     notices: NoticeBoard | None = None
-    """Where workers that share the history publish their status, or None if the store does not support that."""
+    """The board on which workers that share the history publish their status, or None if the store has no notices."""
     outbox: OutboxStore | None = None
-    """Holds the `outgoing` messages of completions. None if the store does not support `outbox=True`."""
+    """The store for the `outgoing` messages of completions, or None if the history does not support `outbox=True`."""
     transaction_standstill: Standstill | None = None
-    """Set by the store while handlers wait for a transaction and none gets one. Readiness and metrics report it."""
+    """The current stall, while handlers wait for a transaction and none can begin. Readiness and metrics report it."""
 
-    def check(self, *, strict: bool = False) -> None:  # noqa: B027  most stores have nothing to look at
+    def check(self, *, strict: bool = False) -> None:  # noqa: B027  # most stores have nothing to check
         """Warn about store settings that could lose entries. An unreachable store is not an error here.
 
         Args:
@@ -116,19 +118,21 @@ class DocumentHistory(ABC):
             One reply per command, in order.
 
         Raises:
-            HistoryUnavailableError: The store did not respond in time. Any command may have taken effect; repeating it with the
+            HistoryUnavailableError: The store did not respond in time. Any command may have taken effect. Repeating it with the
                 same token is safe.
-            HistoryDataError: The store refuses the data of a command. The others may be repeated without it.
+            HistoryDataError: The store refuses the data of a command. The other commands may be repeated without it.
         """
 
     def begin(self, asked: Sequence[CommandBatch]) -> Sent:
-        """Start a batch of commands without waiting or raising. Without `sends_ahead`, it runs when its replies are requested.
+        """Start executing commands, without waiting or raising.
+
+        If `sends_ahead` is false, the commands run only when the caller requests their replies.
 
         Args:
-            asked: Groups of similar commands, in order.
+            asked: The batches of commands, in order.
 
         Returns:
-            The pending batch.
+            The pending call.
         """
 
         def replies() -> list[list[Reply]]:
@@ -171,7 +175,7 @@ class DocumentHistory(ABC):
 
         Args:
             trigger: A trigger's name, or None for all.
-            limit: The most messages to return.
+            limit: The maximum number of messages to return.
 
         Returns:
             The messages, oldest first.
@@ -268,7 +272,7 @@ class DocumentHistory(ABC):
 
         Args:
             trigger: The trigger's name.
-            id: The id as listed, or as in the message.
+            id: The message's id, or the hashed form that listings show for a long id.
 
         Returns:
             The message, or None.
@@ -293,9 +297,9 @@ class DocumentHistory(ABC):
 
         Args:
             trigger: The trigger's name.
-            id: The id as listed, or as in the message.
+            id: The message's id, or the hashed form that listings show for a long id.
             status: NEW has a worker run the message. DUPLICATE settles it as done.
-            by: Who decided. It is stored with the time.
+            by: The name of the person who decides. It is stored with the time of the decision.
             source: The id's source, needed only if two parked messages have the same id.
 
         Raises:
@@ -322,7 +326,7 @@ class DocumentHistory(ABC):
                 return
         raise IllegalStateError(f"no message {id!r} of trigger {trigger!r} is In Doubt: it may have been settled meanwhile")
 
-    # -- one-element calls ------------------------------------------------------------------------------------------
+    # -- single commands --------------------------------------------------------------------------------------------
 
     def claim(
         self,
@@ -340,7 +344,7 @@ class DocumentHistory(ABC):
         Args:
             trigger: The trigger's name.
             id: The message's id.
-            source: Where the id came from, which is part of the entry's key.
+            source: The origin of the id, such as `JMSMessageID`. It is part of the entry's key.
             token: Identifies the claim. Default: a new token.
             lease: Seconds that the claim lasts without renewal. None holds it until the entry expires.
             history_ttl: Seconds to keep the entry.
@@ -381,7 +385,7 @@ class DocumentHistory(ABC):
             trigger: The trigger's name.
             id: The message's id.
             token: The claim's token.
-            source: Where the id came from, which is part of the entry's key.
+            source: The origin of the id, such as `JMSMessageID`. It is part of the entry's key.
             outcome: The outcome to record.
             history_ttl: Seconds to keep the entry.
 
@@ -411,7 +415,7 @@ class DocumentHistory(ABC):
             trigger: The trigger's name.
             id: The message's id.
             token: The claim's token.
-            source: Where the id came from, which is part of the entry's key.
+            source: The origin of the id, such as `JMSMessageID`. It is part of the entry's key.
             to: RETRYING, FAILED, or None to undo the claim.
             lease: Seconds to keep the lease; 0 ends it.
             reason: The reason to record.
@@ -450,7 +454,7 @@ class DocumentHistory(ABC):
             trigger: The trigger's name.
             id: The message's id.
             token: The claim's token.
-            source: Where the id came from, which is part of the entry's key.
+            source: The origin of the id, such as `JMSMessageID`. It is part of the entry's key.
             lease: Seconds that the claim lasts without renewal. None holds it until the entry expires.
             history_ttl: Seconds to keep the entry.
 
@@ -481,7 +485,7 @@ class DocumentHistory(ABC):
             token: The claim's token.
             envelope: The message, encoded by `jmsclient.message.envelope`.
             reason: Why the message is In Doubt.
-            source: Where the id came from, which is part of the entry's key.
+            source: The origin of the id, such as `JMSMessageID`. It is part of the entry's key.
             delivery_count: The delivery count, or -1 if unknown.
 
         Returns:
@@ -507,7 +511,7 @@ class DocumentHistory(ABC):
         Args:
             trigger: The trigger's name.
             id: The message's id.
-            source: Where the id came from, which is part of the entry's key.
+            source: The origin of the id, such as `JMSMessageID`. It is part of the entry's key.
 
         Returns:
             The entry, or None.

@@ -1,8 +1,7 @@
-"""What a document history keeps about one message, and how each command changes it. Pure: time comes in as an argument.
+"""The stored form of a history entry, and its state transitions. The functions are pure and take the time as an argument.
 
-Must know no store, clock or thread. An entry says *started*, never *received*. `apply` is the one description of the
-transitions; the memory and SQLite histories run it, and the Redis script repeats it and is held to it by the same tests.
-Source: rules TR-34 to TR-46 and TR-57.
+An entry records that processing has started, not that a message was received. `apply` defines all transitions. The memory and SQL
+histories call it. The Redis script reimplements it and must pass the same tests. Rules: TR-34 to TR-45.
 """
 
 from __future__ import annotations
@@ -64,11 +63,13 @@ __all__ = [
 @forward_deprecated_members
 @dataclass(frozen=True, kw_only=True, slots=True)
 class StoredEntry:
-    """An entry as a store keeps it, times absolute on the store's clock (seconds).
+    """An entry as a store keeps it. Times are absolute, in seconds on the store's clock.
 
-    `lease_until` None: a deadline is missing, which means locked until `expires_at` (TR-41). `before` is what a claim was made
-    over, for its repeat and for a release without a run. `by` is the token of the last release or park that left this
-    entry to another owner, so that its repeat changes nothing (TR-39).
+    Attributes:
+        lease_until: The end of the lease. None locks the entry until `expires_at` (TR-41).
+        before: The entry that the current claim replaced. A repeated claim returns it, and undoing the claim restores it.
+        by: The token of the last release or park that left the entry under another token. It makes repeating that command harmless
+            (TR-39).
     """
 
     state: State
@@ -97,21 +98,21 @@ class StoredEntry:
 
     @property
     def keeps_copy(self) -> bool:
-        """A whole message is kept with it, and for its sake the entry has no time to live: until it is completed (TR-34)."""
+        """Whether a copy of the message is stored with this entry. Such an entry does not expire until it is completed (TR-34)."""
         return self.expires_at == math.inf and self.state not in (State.COMPLETED, State.JOINED)
 
     def is_expired_join(self, now: float) -> bool:
-        """A set of messages that never became complete (TR-63)."""
+        """Return whether this is a join set that did not get all its members in time (TR-63)."""
         return self.state is State.IN_DOUBT and self.decision == "join" and self.locked_until <= now
 
     def is_undecided(self, now: float) -> bool:
-        """A parked copy that waits for a decision, or whose run was abandoned."""
+        """Return whether this is a parked message that has no decision yet, or whose decided run was abandoned."""
         if self.state is State.IN_DOUBT:
             return self.decision is None
         return self.keeps_copy and self.state is State.PROCESSING and self.locked_until <= now
 
     def to_entry(self, now: float) -> Entry:
-        """The entry as the client is shown it."""
+        """Return the public form of this entry, with times relative to `now`."""
         return Entry(
             state=self.state,
             token=self.token,
@@ -133,7 +134,10 @@ class StoredEntry:
 
 
 def copy_change(before: StoredEntry | None, after: StoredEntry | None, command: Command) -> Literal["put", "add", "drop"] | None:
-    """What a command does to the copy that is kept with an entry: `put` the command's own, `add` a member's frame, or drop it."""
+    """Return how a command changes the message copy that is stored with an entry.
+
+    `put` stores the command's envelope, `add` appends a join member's frame, `drop` deletes the copy, and None leaves it unchanged.
+    """
     if isinstance(command, Join):
         return "add" if before is not None and before.state is State.IN_DOUBT else "put"
     if isinstance(command, Park) and (before is None or before.state is not State.IN_DOUBT):
@@ -150,7 +154,7 @@ class _LeaseFields(TypedDict):
 
 
 def apply(stored: StoredEntry | None, command: Command, now: float, *, cautious: bool = False) -> tuple[StoredEntry | None, Reply]:
-    """The entry after `command`, and the answer. `stored` must be None where it is past its `expires_at` (TR-44)."""
+    """Return the entry after `command`, and the reply. Pass None as `stored` if the entry has expired (TR-44)."""
     match command:
         case Claim():
             return _claim(stored, command, now, cautious)
@@ -175,7 +179,7 @@ def apply(stored: StoredEntry | None, command: Command, now: float, *, cautious:
 
 def _claim(stored: StoredEntry | None, command: Claim, now: float, cautious: bool) -> tuple[StoredEntry | None, Reply]:
     if stored is not None and stored.version == VERSION and stored.state is State.PROCESSING and stored.token == command.token:
-        # The first reply was lost: answer as then (TR-39), and let the lease run from now.
+        # The client is repeating its claim because the reply was lost. Return the same reply (TR-39) and restart the lease.
         renewed = replace(stored, **_lease_fields(stored, command, now))
         return renewed, _owned_reply(renewed, stored.before.to_entry(now) if stored.before else None, cautious)
     before = stored.to_entry(now) if stored else None
@@ -207,7 +211,7 @@ def _may_claim(stored: StoredEntry | None, command: Claim, now: float, cautious:
     if is_requeued:
         return True
     if command.body_hash is not None and stored.body_hash not in (None, command.body_hash):
-        return False  # TR-47: another message under the same id
+        return False  # a different message has the same id (TR-47)
     if stored.state is State.RETRYING:
         return stored.locked_until <= now or stored.token == command.token
     if stored.state is State.IN_DOUBT:
@@ -216,7 +220,7 @@ def _may_claim(stored: StoredEntry | None, command: Claim, now: float, cautious:
 
 
 def _is_requeued_dead_letter(before: Entry | None, failed_run: str | None) -> bool:
-    """The command is about the dead letter of the run that left this entry (TR-70)."""
+    """Return whether `failed_run` names the run that left this entry, so that the message is its requeued dead letter (TR-70)."""
     if before is None or before.version != VERSION or failed_run is None:
         return False
     return before.is_left_by(failed_run)
@@ -243,7 +247,7 @@ def _release(stored: StoredEntry | None, command: Release, now: float) -> tuple[
     undo = command.to is None
     before = stored.to_entry(now) if stored else None
     if undo and stored is not None and stored.by == command.token and stored.version == VERSION:
-        return stored, Reply(done=True, entry=before, token=command.token)  # undone before; the reply was lost
+        return stored, Reply(done=True, entry=before, token=command.token)  # a repeat of a release whose reply was lost
     if _held_by_another(stored, command):
         return stored, _lease_lost_reply(stored, now)
     if stored is not None and stored.state not in ((State.PROCESSING,) if undo else UNFINISHED_STATES):
@@ -378,18 +382,21 @@ def _forget(stored: StoredEntry | None, command: Forget, now: float) -> tuple[St
 
 
 IN_PROGRESS = "in_progress"
-"""The reason to park a copy although its owner's lease is alive, where a trigger says so (TR-35); a late `complete` settles it."""
+"""The reason with which a trigger may park a message although its owner's lease is still valid (TR-35).
+
+If that owner completes the entry later, the parked message is settled.
+"""
 UNFINISHED_STATES = (State.PROCESSING, State.RETRYING, State.FAILED)
-"""States whose owner has not finished."""
+"""The states in which the owner has not finished with the message."""
 
 
 def _next_fencing_token(stored: StoredEntry | None, now: float) -> int:
-    """Rises for the id: max(last + 1, the store's time in microseconds) (TR-39)."""
+    """Return a fencing token above the entry's previous token, and at least the store's time in microseconds (TR-39)."""
     return max(stored.fencing_token + 1 if stored else 0, int(now * 1_000_000))
 
 
 def _expiry(stored: StoredEntry | None, command: Command, now: float) -> float:
-    """When the entry disappears by itself: never, while a copy is kept with it."""
+    """Return the time at which the entry expires, which is infinity while a copy of the message is stored with it."""
     return math.inf if stored is not None and stored.keeps_copy else now + command.history_ttl
 
 
@@ -405,7 +412,7 @@ def _lease_fields(stored: StoredEntry | None, command: Claim | Release | Renew, 
 
 
 def _held_by_another(stored: StoredEntry | None, command: Command) -> bool:
-    """An entry of an unknown version counts as another's: it is never overwritten."""
+    """Return whether another owner holds the entry. An entry of an unknown version counts as held, so it is never overwritten."""
     return stored is not None and (stored.token != command.token or stored.version != VERSION)
 
 
@@ -425,7 +432,7 @@ def _lease_lost_reply(stored: StoredEntry | None, now: float) -> Reply:
 
 
 def _recreated_entry(command: Command, now: float) -> StoredEntry:
-    """The entry was absent (evicted, expired, lost): it is written again under the caller's token (TR-39)."""
+    """Return a new entry with the caller's token, to replace an entry that was evicted, expired or lost (TR-39)."""
     return StoredEntry(
         state=State.PROCESSING,
         token=command.token,

@@ -1,7 +1,7 @@
-"""Tells three kinds of store failure apart, for all histories and without importing their drivers.
+"""Classifies store failures for all histories, without importing their drivers.
 
-- `HistoryDataError`: the store refuses one message's data. That message fails alone.
-- `HistorySetupError`: an operator has to change the set-up. Messages wait.
+- `HistoryDataError`: the store refuses one message's data. Only that message fails.
+- `HistorySetupError`: an operator has to change the configuration. Messages wait.
 - `HistoryUnavailableError`: an outage. Messages wait. Unknown errors count as outages, because waiting loses nothing.
 """
 
@@ -15,7 +15,7 @@ from jmsclient.errors import HistoryDataError, HistorySetupError, HistoryUnavail
 # Prefixes of PostgreSQL's SQLSTATE, SQLite's error name, or the text or class name of a Redis error.
 _DATA = (
     "22",  # an invalid value, or a character that the database's encoding lacks
-    "23",  # a violated constraint, which a deferred one reports at COMMIT
+    "23",  # a violated constraint; a deferred constraint is reported at COMMIT
     "54000",  # a row or index entry that is too large
     "SQLITE_TOOBIG",
     "SQLITE_CONSTRAINT",
@@ -38,7 +38,7 @@ _SETUP = (
     "DB index is out of range",
 )
 _WRITE_OUTAGE = (
-    "25006",  # read-only, as a standby is
+    "25006",  # the database is read-only, for example a standby
     "53100",  # a full disk
     "58030",  # an I/O error
     "canceling statement due to conflict with recovery",
@@ -46,18 +46,19 @@ _WRITE_OUTAGE = (
     "SQLITE_IOERR",
     "SQLITE_READONLY",
 )
-# A refused login has no SQLSTATE in psycopg. The last two texts are timeouts of psycopg's and SQLAlchemy's pools.
+# These errors are matched by text, because psycopg has no SQLSTATE for a failed connection attempt. The last two patterns are the
+# timeouts of psycopg's and SQLAlchemy's pools.
 _EXHAUSTED = re.compile(
     "too many (clients|connections)|connection slots are reserved|no more connections allowed"
     "|couldn't get a connection|QueuePool limit",
     re.IGNORECASE,
 )
 _WRAPAROUND = "database is not accepting commands"
-"""PostgreSQL's protection against transaction id wraparound is an outage, but has the code of an oversized row."""
+"""The error text of PostgreSQL's transaction id wraparound protection. It is an outage, but has an oversized row's SQLSTATE."""
 
 
 class DatabaseDisconnectedError(HistoryUnavailableError):
-    """The connection to the history's database was lost, or was given up because the server did not respond."""
+    """The connection to the history's database was lost, or was closed because the server did not respond."""
 
 
 class ConnectionsExhaustedError(HistoryUnavailableError):
@@ -65,7 +66,7 @@ class ConnectionsExhaustedError(HistoryUnavailableError):
 
 
 def history_error(text: str, cause: BaseException) -> HistoryUnavailableError:
-    """Return an error with this text, of the kind that a driver's error stands for."""
+    """Return the history error that corresponds to a driver's error, with `text` as its message."""
     error = driver_error(cause)
     if isinstance(error, UnicodeEncodeError) or (_matches(error, _DATA) and _WRAPAROUND not in str(error)):
         return HistoryDataError(text)
@@ -73,7 +74,7 @@ def history_error(text: str, cause: BaseException) -> HistoryUnavailableError:
 
 
 def is_write_outage(error: BaseException) -> bool:
-    """Return whether a driver's error says that the database accepts no writes at present."""
+    """Return whether a driver's error means that the database currently accepts no writes."""
     return _matches(error, _WRITE_OUTAGE)
 
 
@@ -83,7 +84,7 @@ def is_exhausted(error: BaseException) -> bool:
 
 
 def causes(error: BaseException) -> Iterator[BaseException]:
-    """Yield an error and those that led to it, including the members of exception groups."""
+    """Yield an error and its chained causes, including the members of exception groups."""
     pending, seen = [error], set()
     while pending:
         if id(error := pending.pop()) not in seen:
@@ -101,7 +102,7 @@ def driver_error(error: BaseException) -> BaseException:
 
 
 def sqlstate(error: BaseException) -> str | None:
-    """Return PostgreSQL's code of a psycopg or psycopg2 error."""
+    """Return the SQLSTATE code of a psycopg or psycopg2 error, or None."""
     return getattr(error, "sqlstate", None) or getattr(error, "pgcode", None)
 
 

@@ -16,11 +16,21 @@ def forget(
     source: str | None = None,
     history_ttl: float = 86400.0,
 ) -> None:
-    """Have a completed message be New when it is sent again, by the id that it is listed with or has. `by` says who wants that,
-    which is kept with the entry. `source` is needed only where two messages have one id.
+    """Reset a completed entry, so that its message is New when it is sent again.
 
-    Raises IllegalStateError where it is not completed, with the command that fits; ConfigurationError for an empty `by` and an id
-    that is known twice; HistoryUnavailableError."""
+    Args:
+        history: The history that holds the entry.
+        trigger: The trigger's name.
+        id: The message's id, or the hashed form that listings show for a long id.
+        by: The name of the person who makes the change. It is stored with the entry.
+        source: The id's source, needed only if two messages have the same id.
+        history_ttl: Seconds to keep the reset entry.
+
+    Raises:
+        IllegalStateError: The entry is missing or not completed. The error names the command to use instead.
+        ConfigurationError: `by` is empty, or the id is ambiguous.
+        HistoryUnavailableError: The store failed or did not respond in time.
+    """
     if not by:
         raise ConfigurationError("by='': specify who makes this change; the name is stored with the entry")
     sources = SOURCES if source is None else (source,)
@@ -38,7 +48,7 @@ def forget(
 
 
 def _advice(entry: Entry) -> str:
-    """What fits a message that is not completed."""
+    """Describe the state of an entry that is not completed, and which command the operator should use instead."""
     match entry.state:
         case State.IN_DOUBT:
             return "it is In Doubt; to run it: jmsclient in-doubt decide ID --new"

@@ -5,14 +5,14 @@ from __future__ import annotations
 import hashlib
 
 MAX_ID_BYTES = 200
-"""The longest id, in bytes, that is stored unchanged. A longer one is stored as `sha256:` and its hash (TR-32)."""
+"""The maximum length of an id that is stored unchanged. A longer id is stored as `sha256:` and its hash (TR-32)."""
 SOURCES = ("uuid", "JMSMessageID", "key")
-"""Where the ids of messages come from (TR-32)."""
+"""The sources from which a trigger can take a message's id (TR-32)."""
 HASHED_ID_LENGTH = len("sha256:") + 64
 
 
 def stored_id(id: str) -> str:  # noqa: A002  the standard term
-    """Return the stored form of an id (TR-32). One that is not valid Unicode is hashed too, so that every store accepts it."""
+    """Return the stored form of an id (TR-32). An id that is too long or not valid Unicode is hashed, so every store accepts it."""
     raw = id.encode("utf-8", "surrogatepass")
     if (
         len(raw) > MAX_ID_BYTES

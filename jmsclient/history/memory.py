@@ -1,7 +1,7 @@
-"""A history in this process's memory: for tests, and for workers that accept to forget at exit. Not durable.
+"""A history in this process's memory, for tests and for workers that may lose their history at exit.
 
-Owns a dictionary and its sweep; how an entry changes is `entries.apply`. Time is the monotonic clock (TR-43). What is past its
-history_ttl is absent at once (TR-44) and removed by a sweeper that also runs while nobody asks.
+Entries are kept in a dictionary and changed by `entries.apply`, using the monotonic clock (TR-43). An entry counts as missing as
+soon as its `history_ttl` has passed (TR-44). A background thread removes expired entries, even while the history is idle.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from jmsclient.history.sweeper import Sweeper
 from jmsclient.system.precise_time import precise
 
 SWEEP_BATCH_SIZE = 512
-"""Entries that a sweep looks at before it lets go of the lock."""
+"""The number of entries that a sweep checks before it releases the lock."""
 
 Key = tuple[str, str, str]
 
@@ -35,7 +35,7 @@ class Record(NamedTuple):
 
 
 class MemoryHistory(DocumentHistory):
-    """Thread-safe: one lock around each exchange. `clock` is the store's own time."""
+    """A history that is not durable. Thread-safe, because one lock covers each exchange. `clock` provides the store's time."""
 
     def __init__(self, *, namespace: str = "default", clock: Clock = SYSTEM_CLOCK) -> None:
         self.namespace = namespace
@@ -130,7 +130,7 @@ class MemoryHistory(DocumentHistory):
         return reply
 
     def _parked_records(self, trigger: str | None) -> list[Record]:
-        """The records that have a copy of their message, oldest first."""
+        """Return the records that have a parked copy of their message, oldest first."""
         records = [record for key, record in self._records.items() if record.copy is not None and trigger in (None, key[0])]
         return sorted(records, key=lambda record: record.parked_at)
 
@@ -147,7 +147,7 @@ class MemoryHistory(DocumentHistory):
 
 
 def _updated_record(after: StoredEntry, record: Record | None, command: Command, now: float) -> Record:
-    """The copy is the first one of those that were parked, and stays until the entry is completed."""
+    """Return the record after a command. The first parked copy of the message is kept until the entry is completed."""
     change = copy_change(None if record is None else record.stored, after, command)
     if change == "put":
         return Record(after, _parked_copy(command), now)
@@ -160,7 +160,7 @@ def _updated_record(after: StoredEntry, record: Record | None, command: Command,
 
 
 def _parked_copy(command: Command) -> Park:
-    if isinstance(command, Join):  # the first of a set
+    if isinstance(command, Join):  # the first member of a join set
         return Park(trigger=command.trigger, id=command.id, source=command.source, token=command.token, envelope=command.frame)
     assert isinstance(command, Park)
     return command

@@ -26,9 +26,9 @@ class _Queue:
     waiting: OrderedDict[int, _Record] = field(default_factory=OrderedDict)
     refused: dict[int, _Record] = field(default_factory=dict)
     held: dict[str, dict[int, _Record]] = field(default_factory=dict)
-    """By key, for each key that has a refused message."""
+    """The messages that are held behind a refused message, by key. Each key with a refused message has an item."""
     in_order: bool = True
-    """False if messages have returned to the end of `waiting`."""
+    """Whether `waiting` is sorted by position. `resolve` appends older messages to its end."""
     owner: str | None = None
     lease_until: float = 0.0
 
@@ -38,7 +38,7 @@ class _Queue:
 
 
 class MemoryOutbox(OutboxStore):
-    """An `OutboxStore` whose messages end with the process."""
+    """An `OutboxStore` in memory. Its messages are lost when the process exits."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

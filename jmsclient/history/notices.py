@@ -1,7 +1,6 @@
-"""Short-lived notes that the processes which share a history leave for each other, such as a worker's heartbeat.
+"""The interface for notices: short-lived texts that processes exchange through a history, such as worker heartbeats (OP-10).
 
-No message depends on a notice: a store may lose them all. Time is the store's own (TR-43). This module owns the contract;
-it must not know what a notice says. Source: rule OP-10.
+Message processing never depends on a notice, so a store may lose all notices. Times come from the store's clock (TR-43).
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from typing import Protocol
 
 @dataclass(frozen=True, slots=True)
 class Notice:
-    """`age` is the seconds since the notice was posted."""
+    """A text that was posted under `name`, `age` seconds ago."""
 
     name: str
     text: str
@@ -20,10 +19,10 @@ class Notice:
 
 
 class NoticeBoard(Protocol):
-    """The notices of one namespace. Thread-safe; both calls raise HistoryUnavailableError."""
+    """The notices of one namespace. Thread-safe. Both methods may raise HistoryUnavailableError."""
 
     def post(self, subject: str, name: str, text: str, ttl: float) -> None:
-        """Put up a notice for `ttl` seconds, in place of the one with this subject and name; 0 takes that one down."""
+        """Store a notice for `ttl` seconds, replacing any notice with this subject and name. A `ttl` of 0 removes the notice."""
 
     def read(self, subject: str) -> list[Notice]:
-        """The notices of a subject whose time is not over, in any order."""
+        """Return the unexpired notices of a subject, in any order."""

@@ -1,8 +1,8 @@
-"""The contract for storing outgoing messages in a history until a relay has sent them.
+"""The interface for storing outgoing messages in a history until a relay has sent them.
 
-Each trigger has one ordered queue per destination; messages with a key count a RabbitMQ exchange as one destination. A relay
-leases a queue for one batch. Every batch starts at the head, so relays that overlap after a lease has expired repeat messages,
-but never change the order in which they first arrive.
+Each trigger has one ordered queue per destination. For messages with a key, a RabbitMQ exchange counts as one destination. A relay
+leases a queue for one batch, and every batch starts at the head of the queue. If two relays overlap after a lease has expired, they
+send some messages twice, but never change the order in which messages first arrive.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ APPLICATION = ""
 """The trigger name under which application code stores its messages. No trigger can have it."""
 BATCH_MESSAGES = 1000
 BATCH_BYTES = 2 << 20
-"""A batch ends with the message that reaches this size."""
+"""The size limit of a batch. The message that reaches the limit is the last in its batch."""
 
 Row = tuple[int, str, bytes]
 """A message's position in its queue, its key (empty if it has none) and its envelope. Positions are never reused."""
@@ -33,8 +33,8 @@ class OutboxQueue(NamedTuple):
 class OutboxBacklog:
     """The unsent messages from one trigger to one destination. `trigger` is empty for application code.
 
-    `age` is the seconds since the oldest `waiting` message was stored. `refused` messages are set aside, and `held` ones have the
-    key of a refused message. SQL stores estimate counts above 10,000.
+    `age` is the seconds since the oldest `waiting` message was stored. `refused` counts the messages that the broker rejected, and
+    `held` the messages that wait behind a refused message with the same key. SQL stores estimate counts above 10,000.
     """
 
     trigger: str
@@ -47,7 +47,7 @@ class OutboxBacklog:
 
 @dataclass(frozen=True, slots=True)
 class RefusedMessage:
-    """A message that the broker refused permanently. `jmsclient.outbox.records.read` reads `envelope`."""
+    """A message that the broker refused permanently. Decode `envelope` with `jmsclient.outbox.records.read`."""
 
     queue: OutboxQueue
     position: int
@@ -62,7 +62,7 @@ class OutboxStore(ABC):
     Thread-safe. Every call may raise HistoryUnavailableError and is safe to repeat.
     """
 
-    def prepare(self) -> None:  # noqa: B027  only SQL needs it
+    def prepare(self) -> None:  # noqa: B027  # only SQL stores need preparation
         """Create the storage. Raises ConfigurationError if it is missing and must not be created."""
 
     def other_namespaces(self) -> list[str]:
@@ -78,7 +78,7 @@ class OutboxStore(ABC):
         """List the destinations that have waiting messages. Cheap enough to poll."""
 
     def waiting(self, triggers: Collection[str]) -> list[str]:
-        """List those of `triggers` that have waiting messages. Cheap enough to poll, even for many triggers."""
+        """Return the members of `triggers` that have waiting messages. Cheap enough to poll, even for many triggers."""
         return [trigger for trigger in triggers if self.destinations(trigger)]
 
     @abstractmethod
@@ -90,7 +90,7 @@ class OutboxStore(ABC):
 
     @abstractmethod
     def settle(self, queue: OutboxQueue, owner: str, sent: Sequence[int], refused: Mapping[int, str]) -> None:
-        """Delete the `sent` positions, set the `refused` ones aside with their reasons, and end the owner's lease."""
+        """Delete the `sent` positions, mark the `refused` positions with their reasons, and end the owner's lease."""
 
     @abstractmethod
     def backlog(self, trigger: str) -> list[OutboxBacklog]:
@@ -102,4 +102,4 @@ class OutboxStore(ABC):
 
     @abstractmethod
     def resolve(self, message: RefusedMessage, *, retry: bool) -> None:
-        """Return a refused message to its position, or delete it. The messages held behind it wait again."""
+        """Requeue a refused message at its old position, or delete it. Release the messages that were held behind it."""

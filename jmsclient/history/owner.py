@@ -1,7 +1,7 @@
-"""Who holds a claim: which process, on which boot of which machine; and whether that process is known to be dead (TR-69).
+"""Names the process that owns a claim, and detects whether that process is dead (TR-69).
 
-Only a process of the same boot and the same namespace of processes may say so: a number means nothing elsewhere. What cannot be
-found out counts as alive, for the lease ends all the same. Must not know an entry.
+A process id is meaningful only within one boot and one PID namespace, so only owners in this process's scope can be checked. Any
+other owner counts as alive, which is safe because its lease expires anyway.
 """
 
 from __future__ import annotations
@@ -15,13 +15,15 @@ from jmsclient.system.processes import has_exited, pid_scope, start_time
 
 
 def this_process() -> str:
-    """`HOST:PID/PLACE.START`, as a claim names its owner; without what is behind the slash where the system does not tell it."""
+    """Return this process's owner name, `HOST:PID/SCOPE.START`, or `HOST:PID` if the system does not report the rest."""
     return _process_name(os.getpid())
 
 
 def is_dead(owner: str | None) -> bool:
-    """Whether this owner is a process that has ended, and that could be seen from here. A stopped one is alive; a zombie is dead,
-    unless threads of it still run."""
+    """Return whether the owner is a process in this PID scope that has exited.
+
+    A suspended process is alive. A zombie is dead, unless some of its threads are still running.
+    """
     if owner == this_process():
         return False
     host_and_pid, _, scope_and_start = (owner or "").rpartition("/")
@@ -34,9 +36,9 @@ def is_dead(owner: str | None) -> bool:
 
 @lru_cache(maxsize=1)
 def _process_name(pid: int) -> str:
-    """Found out once, so a process keeps its name when its host gets another."""
+    """Build the owner name. The result is cached, so a process keeps its name if the host is renamed."""
     started, scope = start_time(pid), pid_scope(pid)
     return f"{socket.gethostname()}:{pid}" + (f"/{scope}.{started}" if started and scope else "")
 
 
-after_fork(_process_name.cache_clear)  # a descendant may get the number of an ancestor that has ended
+after_fork(_process_name.cache_clear)  # a descendant may reuse the process id of an ancestor that has exited

@@ -11,6 +11,6 @@ SOURCE = "probe"
 def probe_writes(history: DocumentHistory, trigger: str) -> None:
     """Store an entry and remove it. Raises HistoryUnavailableError."""
     token = new_token()
-    # Two calls, because a store would write only the result of a group, which is nothing.
+    # Use two calls, because a store may write only the net result of one call, which would be no change.
     history.exchange([Claim(trigger=trigger, id=token, source=SOURCE, token=token, despite_loss=True)])
     history.exchange([Release(trigger=trigger, id=token, source=SOURCE, token=token)])

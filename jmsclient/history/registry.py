@@ -15,7 +15,7 @@ from jmsclient.transport.redaction import HOST_NAME, has_misplaced_parameter, re
 
 _GROUP = "jmsclient.histories"
 _ESCAPED_BYTE = re.compile("[\udc80-\udcff]")
-"""How Python spells the bytes of a file name that is not UTF-8."""
+"""The surrogates with which Python represents the bytes of a file name that is not UTF-8."""
 URL_FORMS = (
     "memory:, sqlite:PATH, redis://HOST:PORT/DB, rediss://HOST:PORT/DB, redis+sentinel://HOST:PORT/SERVICE, "
     "redis+cluster://HOST:PORT, postgresql://HOST/DATABASE"
@@ -93,12 +93,12 @@ def _open_sqlite(rest: str, namespace: str, operation_timeout: float) -> Documen
 
 
 def _has_credentials(path: str) -> bool:
-    """Return whether a path looks like a connection string. It would become a file name, which errors repeat."""
+    """Return whether a path looks like a connection string. Used as a file name, its secrets would appear in errors."""
     return re.search(r"(?i)^[^/]*:[^/\\]*@|[;?&,\s](?:password|pwd|key|\w*token)=", path) is not None
 
 
 def _check_postgresql(url: str, settings: dict[str, Any]) -> None:
-    """Raise ValueError if part of a password may have been parsed as a setting that connection errors repeat."""
+    """Raise ValueError if part of a password may have been parsed as a setting that appears in connection errors."""
     hosts = settings.get("host", "").split(",")
     if (
         not all(host.startswith(("/", "@")) or HOST_NAME.fullmatch(host) for host in hosts)
@@ -122,7 +122,7 @@ def _open_postgresql(url: str, namespace: str, operation_timeout: float) -> Docu
     try:
         settings: dict[str, Any] = {"connect_timeout": 2, "client_encoding": "UTF8", **conninfo.conninfo_to_dict(url)}
         _check_postgresql(url, settings)
-    except (psycopg.Error, ValueError):  # its text may hold a piece of the password
+    except (psycopg.Error, ValueError):  # the error's text may contain part of the password
         raise ConfigurationError(
             f"history {without_secrets(url)!r}: the URL is invalid; "
             "expected postgresql://[USER:PASSWORD@]HOST[:PORT]/DATABASE, user and password percent-encoded"

@@ -33,17 +33,17 @@ class ParkedMessage:
     reason: str
     delivery_count: int
     age: float
-    """Seconds since the message was parked."""
+    """The seconds since the message was parked."""
     copies: int
     owner: str | None
     attempt: int
     envelope: bytes
     """The encoded message. Read it with `jmsclient.message.envelope.decode`."""
     decision: str | None = None
-    """Either "new" or "duplicate", or None if undecided."""
+    """The decision, "new" or "duplicate", or None if the message is undecided."""
     decided_by: str | None = None
     decided: float = 0.0
-    """Seconds since the decision."""
+    """The seconds since the decision."""
 
 
 class HistoryTransaction:
@@ -61,15 +61,17 @@ class HistoryTransaction:
 
 
 def _do_nothing() -> None:
-    """Abandon an exchange that has not been sent yet: there is nothing to cancel."""
+    """Do nothing. This is the `abandon` function of commands that have not been sent yet."""
 
 
-@dataclass(slots=True)  # not frozen: one is created per group, which would cost twice as much
+@dataclass(slots=True)  # not frozen, because that doubles the cost of creating an instance for every call
 class Sent:
-    """A pending batch of commands. Call either `replies` or `abandon`, once."""
+    """A pending call to the store. Call either `replies` or `abandon`, once."""
 
     replies: Callable[[], list[list[Reply]]]
-    """Waits and returns a list of replies per `CommandBatch`, or raises like `exchange`. Equal replies may be one object without a
-    token."""
+    """A function that waits for the call and returns a list of replies per `CommandBatch`. It raises like `exchange`.
+
+    Equal replies may be the same object, with an empty token.
+    """
     abandon: Callable[[], None] = _do_nothing
-    """Returns at once, leaving the batch's outcome unknown."""
+    """A function that stops waiting for the call and returns at once. The outcome of the commands stays unknown."""

@@ -1,6 +1,6 @@
-"""How long a history has to remember: longer than a message may take to come for the last time (TR-54). Pure but for the warning.
+"""Computes how long a history must keep an entry, and warns if `history_ttl` is shorter (TR-54).
 
-An entry that ends before that makes a redelivered message New again.
+An entry must outlive the last possible redelivery of its message. Otherwise the redelivered message counts as New again.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from jmsclient.events import emit
 def needed_history_ttl(
     *, lease: float, max_deliveries: int, redelivery_delay: float, retry_budget: float, max_outage: float
 ) -> float:
-    """Seconds: the last run's lease, each delivery's delay and retries in place, and an outage of the provider."""
+    """Return the minimum `history_ttl` in seconds: the last lease, each delivery's delay and retries, and a broker outage."""
     return lease + max_deliveries * (redelivery_delay + retry_budget) + max_outage
 
 
@@ -27,8 +27,10 @@ def warn_of_short_history_ttl(
     retry_budget: float,
     max_outage: float,
 ) -> None:
-    """An event `history_ttl_short` with the numbers, where it is too short. All times are seconds; `retry_budget` is what the
-    retries in place of one delivery may take."""
+    """Emit the event `history_ttl_short` if `history_ttl` is too short.
+
+    All times are in seconds. `retry_budget` is the total time that the in-process retries of one delivery may take.
+    """
     needed = needed_history_ttl(
         lease=lease,
         max_deliveries=max_deliveries,

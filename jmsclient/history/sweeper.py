@@ -1,7 +1,6 @@
-"""Owns the thread that removes what is past its history_ttl from a store without an expiry of its own, read or not (TR-44).
+"""The thread that periodically removes expired entries from a store that does not expire them itself (TR-44).
 
-Must not know what a history is: it calls a method now and then. It keeps no history alive: one that nobody refers to ends its
-sweeper.
+The sweeper references its history weakly, so the thread ends when the history is garbage collected.
 """
 
 from __future__ import annotations
@@ -16,13 +15,16 @@ from jmsclient.events import logger_of
 MAX_INTERVAL = 600.0
 MIN_INTERVAL = 0.05
 PAUSE_FACTOR = 20
-"""A pause is at least so many times as long as the sweep before it: sweeping never takes more than a twentieth of a core."""
+"""The minimum ratio of a pause to the duration of the previous sweep, so that sweeping uses at most 5 % of a core."""
 
 _logger = logger_of("history")
 
 
 class Sweeper:
-    """Calls `sweep`, a bound method, every min(600 s, shortest history_ttl / 2) once `watch` was called. Thread-safe."""
+    """Calls the bound method `sweep` periodically, from the first call of `watch`. Thread-safe.
+
+    The interval is half of the shortest `history_ttl`, and at most MAX_INTERVAL.
+    """
 
     def __init__(self, clock: Clock, sweep: Callable[[], int]) -> None:
         self._clock = clock
@@ -33,13 +35,14 @@ class Sweeper:
         self._interval = MAX_INTERVAL
         self._closed = False
         self.removed = 0
-        """How many entries all sweeps so far have removed."""
+        """The total number of entries that the sweeps have removed."""
 
     def watch(self, history_ttl: float) -> None:
-        """Something was written that may live for `history_ttl` seconds. The thread starts with the first."""
+        """Start the thread if needed, and adapt the interval to a new entry that expires in `history_ttl` seconds."""
         interval = max(MIN_INTERVAL, history_ttl / 2)
         thread = self._thread
-        if interval >= self._interval and thread is not None and thread.is_alive():  # not alive: this is a fork's child
+        # The thread is dead in a forked child, which must start a new thread.
+        if interval >= self._interval and thread is not None and thread.is_alive():
             return
         with self._lock:
             self._interval = min(interval, self._interval)
@@ -51,7 +54,7 @@ class Sweeper:
         self._wakeup.wake()
 
     def close(self) -> None:
-        """End the thread, after the sweep that may be running. Idempotent."""
+        """Stop the thread, waiting for a sweep in progress. Idempotent."""
         with self._lock:
             self._closed = True
             thread = self._thread
@@ -61,7 +64,7 @@ class Sweeper:
 
     @property
     def interval(self) -> float:
-        """Seconds between two sweeps."""
+        """The seconds between two sweeps."""
         return self._interval
 
     @property
@@ -77,14 +80,14 @@ def _run(sweeper: Sweeper, clock: Clock, wakeup: Wakeup, method: WeakMethod[Call
         wakeup.wait(max(0.0, last_sweep_end + pause - clock.monotonic()))
         now = clock.monotonic()
         if now < last_sweep_end + pause and method() is not None:
-            continue  # rung for a shorter interval or for the end
+            continue  # woken early, because the interval has changed or the sweeper was closed
         sweep = method()
         if sweep is None or sweeper.closed:
             return
         try:
             sweeper.removed += sweep() or 0
-        except Exception:  # the store is in trouble: whoever uses it is told by their own call
+        except Exception:  # only logged, because the history's users get their own errors from a failing store
             _logger.warning("could not remove expired history entries; the sweep will be retried", exc_info=True)
         last_sweep_end = clock.monotonic()
         sweep_duration = last_sweep_end - now
-        del sweep  # no reference while waiting
+        del sweep  # do not keep the history alive while waiting

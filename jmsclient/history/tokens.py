@@ -10,7 +10,7 @@ from jmsclient.system.fork import after_fork
 
 
 class _TokenGenerator:
-    """This process's tokens: a random prefix and a counter, so that a token costs no system call."""
+    """Creates this process's tokens from a random prefix and a counter, so that a token costs no system call."""
 
     def __init__(self) -> None:
         self.reset()

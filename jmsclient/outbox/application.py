@@ -153,7 +153,7 @@ class Outbox:
 
     @property
     def store(self) -> OutboxStore:
-        """The storage (not for applications)."""
+        """The store that holds the messages (not for applications)."""
         if self._history is None or self._history.outbox is None:
             raise ConfigurationError("this Outbox can only send: pass its database, as in Outbox('postgresql://…')")
         return self._history.outbox

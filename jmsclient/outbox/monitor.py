@@ -17,7 +17,7 @@ COUNT_INTERVAL = 1.0
 
 
 class WatchedRelay(Protocol):
-    """A relay, as its monitor sees it."""
+    """The part of a relay that its monitor uses."""
 
     trigger: str | None
     backlog: list[OutboxBacklog]
@@ -40,7 +40,7 @@ class OutboxMonitor:
         self.counted: tuple[WatchedRelay, ...] = ()
         """The relays whose backlogs are up to date."""
         self.outages: dict[object, Standstill] = {}
-        """The store's standstills, for the monitor and for each relay. They differ if it reads but cannot write."""
+        """The current store outage of the monitor and of each relay. These differ if the store can read but cannot write."""
         self._store = store
         self._clock = clock
         self._poll_interval = poll_interval
@@ -105,7 +105,7 @@ class OutboxMonitor:
         self._ended.wake()
 
     def _poll(self, relays: tuple[WatchedRelay, ...]) -> bool:
-        """Return whether the store answered."""
+        """Wake the relays that have messages, and count their backlogs. Return whether the store responded."""
         try:
             self._prepare()
             waiting = set(self._store.waiting(dict.fromkeys(trigger for relay in relays for trigger in relay.triggers)))

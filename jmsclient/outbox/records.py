@@ -25,12 +25,18 @@ from jmsclient.transport.contract import Peer
 
 _PEER = Peer(product="outbox", version="")
 _EXCHANGE = re.compile(f"queue:///(?:{'|'.join(EXCHANGE_PREFIXES)})[^/]+")
-"""A RabbitMQ exchange. Its routing keys may lead to the same queue, so messages with a key share one outbox queue per exchange."""
+"""The address of a RabbitMQ exchange.
+
+Its routing keys may lead to the same queue, so messages with a key share one outbox queue.
+"""
 _QUEUE_PREFIX = re.compile("^queue:////(?:queues|queue|amq/queue)/(?=.)")
 """RabbitMQ's ways to write the name of a queue as an address."""
 _ROUTED = b"to "
-"""Begins a line before the envelope, with a route that differs from the outbox queue's name. Older relays set such a message
-aside, because they cannot read it. They would ignore a new header, and send it to the wrong queue manager."""
+"""The prefix of a line before the envelope that holds the message's route, if that differs from the outbox queue's name.
+
+Older relays cannot read such a message, so they set it aside. They would ignore a new header instead, and send the message to the
+wrong queue manager.
+"""
 _SENDING = ("persistent", "priority", "time_to_live", "delivery_delay")
 _HEADERS = ("properties", "correlation_id", "reply_to", "type", "content_type", "content_encoding")
 
@@ -89,7 +95,7 @@ def plain_address(uri: str) -> str:
 
 
 def destination_of(queue: str, row: Row) -> str:
-    """Return where a row of this outbox queue is sent."""
+    """Return the destination to which a row of this outbox queue is sent."""
     _, key, envelope = row
     if envelope.startswith(_ROUTED):
         return envelope[len(_ROUTED) : envelope.find(b"\n")].decode(errors="replace")

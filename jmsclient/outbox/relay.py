@@ -51,7 +51,7 @@ class Relay:
     ) -> None:
         self.store = store
         self.trigger = trigger
-        """Whose messages to send; None for everyone's."""
+        """The trigger whose messages this relay sends, or None for the messages of all triggers and of application code."""
         self.sent = 0
         """The number of messages that the broker has confirmed."""
         self.backlog: list[OutboxBacklog] = []
@@ -61,7 +61,7 @@ class Relay:
         self.triggers = [trigger or APPLICATION]
         """The triggers that are known to use this relay (not for applications)."""
         self.monitor = monitor or OutboxMonitor(store, clock, POLL_INTERVAL, RETRY_INTERVAL)
-        """Polls the store, perhaps for other relays too (not for applications)."""
+        """The monitor that polls the store, which several relays may share (not for applications)."""
         self._transport = transport
         self._clock = clock
         self._on_failed = on_failed
@@ -91,7 +91,7 @@ class Relay:
 
     @property
     def store_standstill(self) -> Standstill | None:
-        """Since when and why the store fails (not for applications)."""
+        """The current outage of the store, with its start and cause, or None (not for applications)."""
         return longest_standstill(filter(None, map(self.monitor.outages.get, (self, self.monitor))))
 
     @property
@@ -121,7 +121,7 @@ class Relay:
         self._stop_at = min(self._stop_at, self._clock.monotonic() + timeout)
         self._wakeup.wake()
         self._pause.wake()
-        if self._thread.is_alive() and self._ended.wait(timeout + 0.5):  # a moment more for the batch in progress
+        if self._thread.is_alive() and self._ended.wait(timeout + 0.5):  # extra time for the batch in progress
             self._ended.wake()
             self._thread.join()
         self.monitor.remove(self, max(0.0, self._stop_at - self._clock.monotonic()) + 0.5)
@@ -173,7 +173,7 @@ class Relay:
 
     def _idle_time(self) -> float | None:
         """Return how long to wait if the monitor finds no messages."""
-        if self._delayed:  # another relay may send them, which ends the standstill
+        if self._delayed:  # poll, because another relay may send the delayed messages, which ends the standstill
             return RETRY_INTERVAL
         return DISCOVERY_INTERVAL if self.trigger is None else None
 
@@ -193,7 +193,7 @@ class Relay:
         return progressed
 
     def _queues(self) -> list[OutboxQueue]:
-        """List the queues to serve, and forget the troubles of those that are empty."""
+        """List the queues to serve, and clear the delay state of the queues that have become empty."""
         if self.trigger is None and self._clock.monotonic() >= self._discover_at:
             self.triggers = sorted({*self.triggers, *self.store.triggers()})
             self._discover_at = self._clock.monotonic() + DISCOVERY_INTERVAL
@@ -207,7 +207,7 @@ class Relay:
         return [OutboxQueue(trigger, name) for trigger in self.triggers for name in self.store.destinations(trigger)]
 
     def _connected(self) -> bool:
-        """A disconnected relay takes no lease, because another relay may be connected."""
+        """Return whether the broker is connected. A disconnected relay must not take a lease that another relay could use."""
         try:
             self._transport.ready(self._clock.monotonic())
         except JmsClientError:
@@ -252,7 +252,9 @@ class Relay:
         self._standstills.pop(queue, None)
 
     def _settle(self) -> None:
-        """Record the last batch. It is remembered through an outage of the store, so that it is not sent again."""
+        """Record the result of the last batch in the store. The result is kept through an outage, so that the batch is not sent
+        again.
+        """
         if self._unsettled is None:
             return
         queue, result = self._unsettled

@@ -41,8 +41,11 @@ class BatchSender:
         self._senders: SenderCache | None = None
 
     def send(self, queue: str, rows: Sequence[Row]) -> BatchResult:
-        """Send rows in order. A message waits until the previous one with its key is confirmed, because a broker may reject one
-        message and accept the next."""
+        """Send rows in order, and return the outcome.
+
+        A message waits until the previous message with its key is confirmed, because a broker may reject one message and accept the
+        next.
+        """
         result, deadline = BatchResult(), self._clock.monotonic() + BATCH_TIME
         for wave in _waves(rows):
             for destination, part in _by_destination(queue, wave).items():
@@ -53,7 +56,7 @@ class BatchSender:
                 if self._clock.monotonic() > deadline:
                     return result
             if result.refused or result.error:
-                break  # the store holds the successors of refused messages before it returns the next batch
+                break  # the store holds back later messages with a refused key before it returns the next batch
         return result
 
     def close(self) -> None:

@@ -10,12 +10,14 @@ from jmsclient.outbox.records import plain_address
 
 
 class SpellingOrder:
-    """Makes the queue of a plain address yield to older messages under its other spellings. Use it from one thread."""
+    """Delays the queue of a plain address until older messages under other spellings of that address are sent. Not thread-safe."""
 
     def __init__(self, store: OutboxStore) -> None:
         self._store = store
         self._inherited: dict[str, set[OutboxQueue]] = {}
-        """By trigger, the spelled queues that had messages at first sight and may still have some with a key."""
+        """The queues with other spellings, by trigger, that had messages at the first check and may still have
+        messages with a key.
+        """
 
     def ready(self, queues: list[OutboxQueue]) -> list[OutboxQueue]:
         """Leave out the queues whose destination has older waiting messages under another spelling."""
@@ -26,9 +28,10 @@ class SpellingOrder:
         return [queue for queue in queues if queue not in behind]
 
     def split(self, queue: OutboxQueue, rows: Sequence[Row]) -> tuple[list[Row], dict[int, str]]:
-        """Return the rows to send, and the reasons to set others aside.
+        """Return the rows to send, and the positions to set aside with their reasons.
 
-        Of a key that is refused under another spelling, the first row is set aside, so that the store holds the rest.
+        If a key has a refused message under another spelling, its first row is set aside, so that the store holds back its other
+        rows.
         """
         blocked = self._refused_keys(queue) if any(key for _, key, _ in rows) else {}
         first = {key: position for position, key, _ in reversed(rows) if key in blocked}

@@ -1,4 +1,4 @@
-"""The representation of content that JMS has no place for, or that only Java can hold."""
+"""The representation of content that JMS cannot express, or that only Java can hold."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ PACKED = "jmsclient_properties"
 
 
 def pack_properties(properties: dict[str, Any], limit: int) -> dict[str, Any]:
-    """Return at most `limit` properties. This library's own and any excess are moved into one JSON text."""
+    """Return at most `limit` properties. This library's properties and any excess are packed into one JSON property."""
     if len(properties) <= limit:
         return properties
     names = [name for name in properties if not name.startswith("JMS_jmsclient")]
-    kept = sorted(names, key=lambda name: not name.startswith("JMS"))[: limit - 1]  # the provider must see its own
+    kept = sorted(names, key=lambda name: not name.startswith("JMS"))[: limit - 1]  # keep the provider's properties unpacked
     packed = {name: value for name, value in properties.items() if name not in kept}
     return {**{name: properties[name] for name in kept}, PACKED: json.dumps(packed)}
 

@@ -56,7 +56,7 @@ class MessageDecoder:
         self.failure: Exception | None = None
         """The Java exception that ended the last batch early."""
         self.may_have_timed_out = False
-        """Set by a call in which a wait may have timed out, even if it returned a message. Only the caller clears it."""
+        """Whether a receive may have timed out, even if it returned a message. Only the caller resets this flag."""
 
     @property
     def last_message(self) -> Any:
@@ -69,11 +69,14 @@ class MessageDecoder:
         return None if encoded is None else self._decode_all(encoded)[0]
 
     def receive_many(self, source: Any, limit: int) -> list[Received]:
-        """Wait for a message, and return it with those that follow at once. Check `failure` afterwards."""
+        """Wait for a message, and return it together with any messages that are available at once. Check `failure` afterwards."""
         return self._receive_batch(source, limit, False, None)
 
     def receive_non_persistent(self, consumer: Any, limit: int, *, acknowledge: bool) -> list[Received]:
-        """Like `receive_many`, but a persistent message is the last. `acknowledge`: acknowledge the others individually."""
+        """Receive like `receive_many`, but end the batch after a persistent message.
+
+        With `acknowledge`, each non-persistent message is acknowledged individually.
+        """
         individual = self._context.profile.individual_acknowledge
         return self._receive_batch(consumer, limit, True, individual[1] if individual and acknowledge else None)
 

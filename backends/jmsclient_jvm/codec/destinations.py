@@ -34,7 +34,7 @@ def to_java(context: JvmContext, session: Any, destination: Destination, *, take
 
 
 def from_java(context: JvmContext, destination: Any) -> Destination:
-    """Return our destination for a Java one."""
+    """Convert a Java destination to a `Destination`."""
     api = context.api
     converted = context.profile.python_destination(destination, is_queue=isinstance(destination, api.Queue))
     if isinstance(destination, (api.TemporaryQueue, api.TemporaryTopic)):

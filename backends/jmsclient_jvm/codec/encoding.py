@@ -62,7 +62,7 @@ def encode_message(context: JvmContext, session: Any, content: PlainContent) -> 
 
 
 def encode_selector(session: Any, selector: str | None) -> str | None:
-    """Return a selector that names this library's properties as the provider holds them. Raises a Java exception."""
+    """Return the selector with this library's property names escaped, if the provider needs that. Raises a Java exception."""
     if not selector or _OWN_PREFIX not in selector:
         return selector
     try:
@@ -102,7 +102,11 @@ def _set_property(message: Any, name: str, value: Any) -> None:
 
 
 def _set_vendor_property(profile: Profile, message: Any, name: str, value: Any, *, is_copy: bool) -> None:
-    """Set a property that the vendor acts on. Only a copy, such as a dead letter, is sent although the client refuses it."""
+    """Set a property that the vendor acts on.
+
+    If the client refuses the property, the send fails. A copy, such as a dead letter, is sent with the property's name escaped
+    instead.
+    """
     if value is None:
         return
     try:

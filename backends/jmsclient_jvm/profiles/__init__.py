@@ -27,10 +27,10 @@ PROFILES: tuple[type[Profile], ...] = (
 
 
 def profile_for_scheme(scheme: str) -> Profile:
-    """Return the profile of a short URL, or the plain one."""
+    """Return the profile for a vendor's URL scheme, or the base `Profile` for any other scheme."""
     return next((profile for profile in PROFILES if scheme in profile.schemes), Profile)()
 
 
 def profile_for_factory(class_names: Iterable[str]) -> Profile:
-    """Return the profile for a factory's class or one of its base classes, or the generic one."""
+    """Return the profile for a factory's class or one of its base classes, or else `GenericProfile`."""
     return next((profile for name in class_names for profile in PROFILES if name.startswith(profile.packages)), GenericProfile)()

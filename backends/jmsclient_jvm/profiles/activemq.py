@@ -16,13 +16,13 @@ DEFAULT_PORT = 61616
 
 
 class ArtemisProfile(Profile):
-    """`artemis://host:61616`."""
+    """The profile for Artemis's core client, with URLs such as `artemis://host:61616`."""
 
     schemes = ("artemis",)
     packages = ("org.apache.activemq.artemis.",)
     internal_properties = ("__AMQ_CID", "_AMQ_SCHED_DELIVERY", "_AMQ_LARGE_SIZE", "_AMQ_ROUTING_TYPE")
     overfetches_after_timeout = True
-    individual_acknowledge = (101, "getCoreMessage.acknowledge")  # the core client gathers these until the commit
+    individual_acknowledge = (101, "getCoreMessage.acknowledge")  # the core client buffers these until the commit
 
     def parameters(self, endpoint: Endpoint) -> dict[str, str]:
         return _parameters(endpoint, "org.apache.activemq.artemis.jms.client.ActiveMQConnectionFactory")
@@ -41,7 +41,10 @@ class ArtemisProfile(Profile):
         return session.getClass().getMethod("getCoreSession").invoke(session)  # the JMS interface hides it
 
     def stable_id(self, properties: Mapping[str, Any]) -> str | None:
-        """Artemis converts an AMQP message for each delivery, and makes up an id unless the sender's is a UUID."""
+        """Return the sender's id of an AMQP message.
+
+        Artemis generates a new JMSMessageID per delivery, unless that id is a UUID.
+        """
         native = properties.get("NATIVE_MESSAGE_ID")
         return native if isinstance(native, str) and not native.startswith("ID:AMQP_UUID:") else None
 
@@ -50,7 +53,7 @@ class ArtemisProfile(Profile):
 
 
 class OpenWireProfile(Profile):
-    """`openwire://host:61616`."""
+    """The profile for ActiveMQ Classic's OpenWire client, with URLs such as `openwire://host:61616`."""
 
     schemes = ("openwire",)
     packages = ("org.apache.activemq.ActiveMQ",)

@@ -29,19 +29,19 @@ class Profile:
     poll_interval: ClassVar[float] = 0.1
     """The default duration of one `receive` call in seconds. Closing a consumer may take this long."""
     can_wait: ClassVar[bool] = True
-    """If False, a poll is `receiveNoWait` and a pause."""
+    """Whether `receive` may be called with a timeout. If not, a poll calls `receiveNoWait` and then sleeps."""
     max_properties: ClassVar[int | None] = None
-    """The most properties per message. Further ones are packed into one JSON property."""
+    """The maximum number of properties per message. Any excess is packed into one JSON property."""
     null_text: ClassVar[str | None] = None
     """The body of a TextMessage whose text is null."""
     drains_to_listener: ClassVar[bool] = False
-    """The client reads ahead outside transactions, and on close delivers its buffer only to a MessageListener."""
+    """Whether the client reads ahead outside transactions, and on close delivers its buffer only to a MessageListener."""
     overfetches_after_timeout: ClassVar[bool] = False
-    """A `receive` that reaches its timeout asks the broker again, so the consumer can hold one more than was requested."""
+    """Whether a `receive` that times out requests another message, so that the consumer may hold one message too many."""
     knows_delivery_limits: ClassVar[bool] = False
-    """The profile implements `delivery_limit`."""
+    """Whether the profile implements `delivery_limit`."""
     individual_acknowledge: ClassVar[tuple[int, str] | None] = None
-    """A session mode in which read ahead can acknowledge chosen messages, and the chain of methods that it calls on each."""
+    """The session mode for acknowledging single messages during read ahead, and the chain of methods to call on each message."""
 
     def parameters(self, endpoint: Endpoint) -> dict[str, str]:
         """Translate a short URL into the parameters of a `jvm:` URL."""
@@ -97,7 +97,7 @@ class Profile:
         return target
 
     def address(self, destination: Destination) -> str:
-        """Return the address that a message from this destination shows."""
+        """Return the address to report as the destination of messages that are received from `destination`."""
         return destination.address
 
     def python_destination(self, destination: Any, *, is_queue: bool) -> Destination:
@@ -113,11 +113,11 @@ class Profile:
         return session.createBrowser(source, selector) if selector else session.createBrowser(source)
 
     def delivery_limit(self, source: Any, endpoint: Endpoint) -> int | None:
-        """Return the number of deliveries after which the provider removes a message from a Java queue, if it can tell."""
+        """Return the number of deliveries after which the provider removes a message from a Java queue, or None if unknown."""
         return None
 
     def stable_id(self, properties: Mapping[str, Any]) -> str | None:
-        """Return the id of a received message whose JMSMessageID changes with each delivery, or None."""
+        """Return a stable id for a received message whose JMSMessageID changes with each delivery, or None."""
         return None
 
     def property_value(self, name: str, value: Any) -> Any:

@@ -1,4 +1,4 @@
-"""The profile for a client that has none of its own. It finds the client's prefetch settings by their names."""
+"""The fallback profile for a client without a vendor profile. It finds the client's prefetch settings by their names."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _PREFETCH_GETTER = re.compile(r"get\w*(?:prefetch|consumerWindow|readAhead)\w*",
 
 
 class GenericProfile(Profile):
-    """Applies to any other factory."""
+    """The profile for any factory that no vendor profile matches."""
 
     def configure(self, factory: Any) -> None:
         for name in SWITCHES.keys() & prefetch_settings(factory):
@@ -33,7 +33,7 @@ class GenericProfile(Profile):
 
 
 def prefetch_advice(factory: Any) -> str:
-    """Say how to turn a client's prefetch off."""
+    """Return advice on how to turn a client's prefetch off."""
     active = [name for name, value in prefetch_settings(factory).items() if value]
     if known := [name for name in SWITCHES if name in active]:
         return f"add {'&'.join(f'set.{name}=0' for name in known)} to the URL"

@@ -41,7 +41,10 @@ _BYTE_FIELDS = {
 
 
 class IbmMqProfile(Profile):
-    """`ibmmq://host:1414/QM1?channel=NAME`, `ibmmq:///QM1?ccdt=FILE` or `ibmmq://?bindings=FOLDER&factory=NAME`."""
+    """The profile for IBM MQ's client.
+
+    Its URLs are `ibmmq://host:1414/QM1?channel=NAME`, `ibmmq:///QM1?ccdt=FILE` and `ibmmq://?bindings=FOLDER&factory=NAME`.
+    """
 
     schemes = ("ibmmq",)
     packages = ("com.ibm.mq.",)
@@ -95,7 +98,7 @@ class IbmMqProfile(Profile):
         return replace(detected, reply_rule="ibm_mq")
 
     def delivery_limit(self, source: Any, endpoint: Endpoint) -> int | None:
-        if not self._is_direct:  # a wrapper may not connect as the factory's settings say
+        if not self._is_direct:  # a wrapper may connect with other settings than the factory's
             return None
         return backout_threshold(self._factory, str(source.getBaseQueueName()), endpoint) or None
 

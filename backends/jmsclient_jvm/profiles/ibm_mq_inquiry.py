@@ -1,4 +1,4 @@
-"""Asks a queue manager for a queue's BOTHRESH. JMS has no such call, so this uses a short connection of IBM's classes for Java."""
+"""Queries a queue's BOTHRESH. JMS has no such call, so this module briefly connects through the IBM MQ classes for Java."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ _CONNECTION_NAME = re.compile(r"([^\s,()]+)\s*(?:\((\d+)\))?")
 
 
 def backout_threshold(factory: Any, queue: str, endpoint: Endpoint) -> int | None:
-    """Return the queue's BOTHRESH, or None if the queue manager does not say, as for an alias queue."""
-    with suppress(jpype.JException, TypeError):  # TypeError: the client lacks the classes for Java
+    """Return the queue's BOTHRESH, or None if the queue manager does not report it, as for an alias queue."""
+    with suppress(jpype.JException, TypeError):  # TypeError: the IBM MQ classes for Java are missing
         constants = jpype.JClass("com.ibm.mq.constants.MQConstants")
         for arguments in _connection_arguments(factory, endpoint, constants):
             try:

@@ -10,7 +10,7 @@ _PREFETCH = "imqConsumerFlowLimitPrefetch"
 
 
 class OpenMqProfile(Profile):
-    """Applies to `factory=com.sun.messaging.ConnectionFactory`."""
+    """The profile for `factory=com.sun.messaging.ConnectionFactory`."""
 
     packages = ("com.sun.messaging.",)
     null_text = ""  # OpenMQ delivers an empty text as null

@@ -14,7 +14,7 @@ _FACTORY = "com.amazon.sqs.javamessaging.SQSConnectionFactory"
 
 
 class SqsProfile(Profile):
-    """Applies to an `SQSConnectionFactory` that a Python function returns."""
+    """The profile for an `SQSConnectionFactory` that a Python function returns."""
 
     packages = (_FACTORY,)
     internal_properties = ("JMS_SQS",)

@@ -12,7 +12,10 @@ _TRANSPORTS = {"ems": ("tcp", 7222), "emss": ("ssl", 7243)}
 
 
 class TibcoEmsProfile(Profile):
-    """`ems://host:7222,host:7222`, or `emss://` for TLS. Prefetch is a property of the queue, which a client cannot change."""
+    """The profile for `ems://host:7222,host:7222`, or `emss://` with TLS.
+
+    Prefetch is a queue setting that clients cannot change.
+    """
 
     schemes = tuple(_TRANSPORTS)
     packages = ("com.tibco.tibjms.",)

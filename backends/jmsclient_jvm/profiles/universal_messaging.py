@@ -18,7 +18,7 @@ _NO_RECONNECT = {"nirvana.MaxReconnectAttempts": "0", "nirvana.conxExceptionOnRe
 
 
 class UniversalMessagingProfile(Profile):
-    """`nsp://host:9000,host:9000?factory=NAME`, or `nsps://` for TLS, `nhp://` for HTTP and `nhps://` for HTTPS."""
+    """The profile for `nsp://host:9000,host:9000?factory=NAME`, and for `nsps://` (TLS), `nhp://` (HTTP) and `nhps://` (HTTPS)."""
 
     schemes = ("nsp", "nsps", "nhp", "nhps")
     packages = ("com.pcbsys.nirvana.",)

@@ -25,7 +25,7 @@ _MAX_RECEIVED_DESTINATIONS = 4096
 
 
 class WebLogicProfile(Profile):
-    """`t3://host:7001,host:7001` or `t3s://host:7002`."""
+    """The profile for WebLogic's client, with URLs such as `t3://host:7001,host:7001` or `t3s://host:7002`."""
 
     schemes = tuple(_PORTS)
     packages = ("weblogic.",)
@@ -96,7 +96,7 @@ class WebLogicProfile(Profile):
         return translated
 
     def prepare_send(self, producer: Any, message: Any, properties: Mapping[str, Any]) -> None:
-        """Apply the message's unit of order to the producer, or restore the one that the connection factory gave it."""
+        """Apply the message's unit of order to the producer, or restore the connection factory's default unit."""
         producer = _uncast(producer)
         overridden = self._default_units.containsKey(producer)
         if (unit := properties.get(UNIT_OF_ORDER)) is not None:

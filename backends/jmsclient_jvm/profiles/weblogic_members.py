@@ -27,11 +27,11 @@ class QueueMembers:
     def __init__(self, name: str) -> None:
         self.name = name
         self.is_physical = False
-        """The queue is known not to be distributed."""
+        """Whether the queue is known not to be distributed."""
         self.available: dict[str, Any] = {}
-        """Java destinations by JNDI name. It is replaced and never changed, so readers need no lock."""
+        """The members' Java destinations by JNDI name. The dictionary is replaced and never changed, so readers need no lock."""
         self.last_served = ""
-        """The member that gave the last message to any consumer. The next poll starts after it."""
+        """The member that delivered the last message to any consumer. The next poll starts with the following member."""
         self.failing: set[str] = set()
         self.secrets: list[str] = []
         self._lock = threading.Lock()  # serialises changes to `available`
@@ -39,7 +39,10 @@ class QueueMembers:
         self._registration: Any = None
 
     def watch(self, environment: Mapping[str, str]) -> None:
-        """Follow the queue's JNDI name, and wait for the first report. Without the helper, the members stay unknown."""
+        """Subscribe to the queue's availability, and wait for the first report.
+
+        Without Oracle's helper, the members stay unknown.
+        """
         self.secrets = find_secrets(None, environment)
         callbacks = {
             "onDestinationsAvailable": self._add,
@@ -53,7 +56,7 @@ class QueueMembers:
             self._reported.wait(DISCOVERY_TIMEOUT)
 
     def close(self) -> None:
-        """Stop following the queue. Idempotent."""
+        """Unsubscribe from the queue's availability. Idempotent."""
         registration, self._registration = self._registration, None
         if registration is not None:
             with suppress(jpype.JException):
@@ -152,7 +155,7 @@ class MemberConsumers:
 
 
 class MemberBrowsers:
-    """Shows the members' messages, one member after another. It implements QueueBrowser and its Enumeration."""
+    """Browses the members' messages, one member after another. It implements QueueBrowser and its Enumeration."""
 
     def __init__(self, browsers: list[Any]) -> None:
         self._browsers = browsers

@@ -66,7 +66,7 @@ class SettledReceiver(PollingReceiver):
 
 
 class TopicReceiver(SettledReceiver):
-    """A non-durable subscription. Its messages end with the consumer anyway, so they are redelivered from memory."""
+    """Receives from a non-durable subscription. Closing the consumer discards its messages, so they are redelivered from memory."""
 
     def __init__(self, context: JvmContext, spec: ReceiverSpec, sink: Sink) -> None:
         super().__init__(context, spec, sink)
@@ -132,7 +132,7 @@ class ListeningReceiver(SettledReceiver):
 
 
 class BrowsingReceiver(SettledReceiver):
-    """Shows a queue's messages without consuming them."""
+    """Browses a queue's messages without consuming them."""
 
     def open(self) -> None:
         session = self._slot.session
@@ -152,6 +152,6 @@ class BrowsingReceiver(SettledReceiver):
                 self._deliver_settled([self._decoder.read(message)])
 
     def _fail(self, error: JmsClientError) -> None:
-        """End with the error, because an incomplete list would look complete."""
+        """Close the browser with the error, because an incomplete list would look complete."""
         self._has_more = False
         self._sink.closed(error)

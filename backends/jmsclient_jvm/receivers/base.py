@@ -31,12 +31,12 @@ from jmsclient_jvm.profiles.generic import prefetch_advice
 from jmsclient_jvm.slot import PrefetchingSlot
 
 CONSUMING = (Verb.ACCEPT, Verb.EXPIRE)
-"""The outcomes that remove a message. JMS can express the others only as a redelivery."""
+"""The outcomes that remove a message. JMS can express all other outcomes only as a redelivery."""
 MAX_BATCH = 500
 FIRST_BACKOFF = 0.1
 MAX_BACKOFF = 5.0
 CHURN_BACKLOG = 50
-"""After this many messages without an empty poll, a client that prefetches is worth a warning."""
+"""The number of messages without an empty poll after which a warning about the client's prefetch is logged."""
 
 
 class PollingReceiver(Receiver):
@@ -59,13 +59,13 @@ class PollingReceiver(Receiver):
         self._backlog = 0
         self._problem: str | None = None
         self._takes = False
-        """The vendor's own read ahead is safe, because every message is acknowledged on arrival."""
+        """Whether every message is acknowledged on arrival, which makes the vendor's own read ahead safe."""
         self._outlives_consumers = spec.kind in ("queue", "shared_durable")
-        """The source allows several consumers, and keeps its messages while it has none."""
+        """Whether the source allows several consumers, and keeps its messages while it has no consumer."""
 
     @property
     def problem(self) -> str | None:
-        """Why the requested messages cannot be received, or None."""
+        """The reason why the requested messages cannot be received, or None."""
         return self._problem if self._requested > self._served and not self.is_closed else None
 
     @property
@@ -93,7 +93,7 @@ class PollingReceiver(Receiver):
 
     @abstractmethod
     def _recover(self, error: JmsClientError) -> None:
-        """Prepare the next poll after a failed one. The client may have consumed a message that it could not return."""
+        """Prepare the next poll after a failure. The client may have consumed a message that it could not return."""
 
     @abstractmethod
     def _detach(self) -> None:
@@ -167,7 +167,7 @@ class PollingReceiver(Receiver):
                 self.executor.post(self._poll)
 
     def _diagnose(self, error: Exception) -> JmsClientError:
-        """Translate an error that concerns only this receiver. Raises ConnectionLostError for any other."""
+        """Translate an error that concerns only this receiver. Raises ConnectionLostError if the connection has failed."""
         diagnosed = self._context.diagnose(error)
         self._context.check()
         return diagnosed
@@ -255,7 +255,7 @@ class PollingReceiver(Receiver):
         content, count = received
         expires_at = content.expiration
         if expires_at is not None and expires_at <= self._context.clock.wall():
-            expires_at = None  # the provider just judged it alive; a wrong local clock must not consume it unseen
+            expires_at = None  # the provider considers it unexpired, so a wrong local clock must not discard it
         return Arrival(
             self, tag, content, delivery_count=count, persistent=content.persistent, size=content.size, settled=settled,
             expires_at=expires_at,

@@ -25,7 +25,7 @@ from jmsclient_jvm.session_supply import SHARE_INTERVAL
 from jmsclient_jvm.slot import ConsumerSlot
 
 MAX_PENDING_COMMITS = 4
-"""With this many commits in progress, the receiver waits for one of their sessions instead of opening another."""
+"""The number of commits in progress at which the receiver waits for one of their sessions instead of opening another."""
 IDLE_TIMEOUT = 15.0
 """Seconds between checks for unused sessions. A session that was not used between two checks is closed."""
 
@@ -38,13 +38,13 @@ class PooledReceiver(PollingReceiver):
         self._shares_session = spec.settled_together or not self._outlives_consumers
         self._slots = [ConsumerSlot(context, context.receive_mode)]
         self._current: ConsumerSlot | None = self._slots[0]
-        """Polled until it has a message, because after a timeout the broker may still send the next one there."""
+        """The session being polled. It stays current until it has a message, because the broker may send one after a timeout."""
         self._free: list[ConsumerSlot] = []
         self._finishing: dict[ConsumerSlot, SerialExecutor] = {}
         self._max_sessions = context.max_sessions if self._outlives_consumers else 1
         self._is_at_limit = False
         self._lost_acknowledgement: str | None = None
-        """Why accepted messages will be redelivered, until a flush has reported it."""
+        """The reason why accepted messages will be redelivered. The next flush reports and clears it."""
 
     def open(self) -> None:
         slot = self._slots[0]
@@ -142,7 +142,7 @@ class PooledReceiver(PollingReceiver):
                 self._lost_acknowledgement = f"unacknowledged messages will be redelivered after a failed receive: {error}"
 
     def _next_slot(self) -> ConsumerSlot | None:
-        """Return a free session or a new one. None: the broker refused another."""
+        """Return a free or new session, or None if the broker refused another session."""
         with self._lock:
             if self._free:
                 self._current = self._free.pop()
@@ -171,7 +171,7 @@ class PooledReceiver(PollingReceiver):
 
     def _close_unused(self, seconds: float) -> None:
         if idle := list(iter(partial(self._remove_free, time.monotonic() - seconds), None)):
-            idle[0].executor.post(partial(self._close_extra, idle))  # not between polls: a close may take seconds
+            idle[0].executor.post(partial(self._close_extra, idle))  # on another thread, because a close may take seconds
 
     def _request_shrink(self) -> None:
         self.executor.post(self._shrink)

@@ -1,11 +1,13 @@
 """The receiver for read ahead. It fetches and acknowledges non-persistent messages in batches, before it delivers them.
 
-JMS cannot show a message's delivery mode without receiving it, and a commit consumes all that a session has received. So batches
-begin only after a run of non-persistent messages, and a persistent message ends them for a while. If it arrives within a batch:
+JMS cannot show a message's delivery mode without receiving it, and a commit consumes every message that a session has received.
+Batches therefore begin only after a run of non-persistent messages, and a persistent message suspends batching for a while. If a
+persistent message arrives within a batch:
 
-- With a profile's `individual_acknowledge`, the messages before it are acknowledged, and it returns to the broker uncounted.
-- Otherwise the whole batch is delivered unsettled, and commits once all of it is accepted. After a rollback, its accepted messages
-  are received again and dropped.
+- With a profile's `individual_acknowledge`, the earlier messages are acknowledged. The persistent message returns to the broker
+  without an increase of its delivery count.
+- Otherwise the whole batch is delivered unsettled, and commits once all its messages are accepted. After a rollback, the accepted
+  messages are received again and dropped.
 """
 
 from __future__ import annotations
@@ -25,12 +27,15 @@ from jmsclient_jvm.receivers.pooled import IDLE_TIMEOUT, PooledReceiver
 from jmsclient_jvm.slot import ConsumerSlot
 
 FIRST_RUN = 16
-"""Non-persistent messages that are received one by one at the start, and after an idle period."""
+"""The number of non-persistent messages that are received one by one at the start, and after an idle period."""
 RUN_AFTER_PERSISTENT = 100
 
 
 class StreamingReceiver(PooledReceiver):
-    """Persistent messages are handled as by its base class. Batches use a second connection if the client can prefetch."""
+    """Receives non-persistent messages in batches, and persistent messages like `PooledReceiver`.
+
+    Batches use a second connection if the client can prefetch.
+    """
 
     def __init__(self, context: JvmContext, spec: ReceiverSpec, sink: Sink) -> None:
         super().__init__(context, spec, sink)
@@ -38,13 +43,13 @@ class StreamingReceiver(PooledReceiver):
         self._may_prefetch = False
         self._prefetching: ConsumerSlot | None = None
         self._is_flowing = False
-        """The second connection has delivered a message since the last check for idleness."""
+        """Whether the second connection has delivered a message since the last check for idleness."""
         self._singles_remaining = FIRST_RUN
-        """How many more non-persistent messages must arrive before batches begin."""
+        """The number of further non-persistent messages that must arrive before batches begin."""
         self._mixed: dict[ConsumerSlot, list[Content]] = {}
         """The unsettled batches that end in a persistent message."""
         self._accepted: LRUCache[object, bool] = LRUCache(maxsize=10 * MAX_BATCH)
-        """Accepted messages of such batches, until they are committed. Guarded by the lock."""
+        """The accepted messages of the batches in `_mixed`, until they are committed. Guarded by the lock."""
 
     @property
     def read_ahead_note(self) -> str:  # type: ignore[override]
@@ -78,7 +83,8 @@ class StreamingReceiver(PooledReceiver):
         super()._record_outcome(arrivals, outcome)
 
     def _can_fetch(self) -> bool:
-        if self._prefetching is not None:  # some clients keep prefetched messages until the commit, and later ones would pass them
+        # Some clients keep prefetched messages until the commit, so later messages would overtake them.
+        if self._prefetching is not None:
             return self._prefetching not in self._mixed
         return super()._can_fetch()
 
@@ -116,7 +122,7 @@ class StreamingReceiver(PooledReceiver):
         self._deliver_settled(self._without_accepted(batch))
 
     def _end_batches(self, slot: ConsumerSlot, batch: list[Received]) -> None:
-        """Deal with a batch whose last message is persistent."""
+        """Suspend batching, and deliver a batch whose last message is persistent."""
         self._singles_remaining = RUN_AFTER_PERSISTENT
         if slot.acknowledges_individually:
             self._take(slot, batch[:-1])
@@ -128,7 +134,7 @@ class StreamingReceiver(PooledReceiver):
         self._occupy(slot, len(batch))
         arrivals = [self._arrival(received, slot) for received in batch]
         for arrival in arrivals:
-            arrival.persistent = True  # so that the core keeps it instead of taking it
+            arrival.persistent = True  # so that the core keeps the message unacknowledged instead of taking it
         self._push(arrivals)
 
     def _was_accepted(self, received: Received) -> bool:
@@ -208,7 +214,7 @@ class StreamingReceiver(PooledReceiver):
     def _stop_prefetching(self) -> None:
         if (slot := self._prefetching) is not None:
             slot.close()
-            self._prefetching = None  # only now, so that no poll passes the messages that the client held
+            self._prefetching = None  # reset last, so that no poll overtakes the messages that the client held
 
 
 def _identity(content: Content) -> object:

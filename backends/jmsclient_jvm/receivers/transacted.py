@@ -18,7 +18,7 @@ from jmsclient_jvm.session_supply import RETRY_INTERVAL, SHARE_INTERVAL
 from jmsclient_jvm.slot import Slot
 
 SHARED_POLL_MILLISECONDS = 10
-"""The length of a poll that keeps the session's other receivers waiting."""
+"""The timeout of a poll while the session's other receivers are waiting for their poll."""
 
 
 class Transaction:
@@ -29,7 +29,7 @@ class Transaction:
         self.receivers: list[TransactedReceiver] = []
         self.lock = threading.Lock()  # guards `slot.work`
         self.active: TransactedReceiver | None = None
-        """The receiver whose message is being processed. The others pause, or their messages would prevent the commit."""
+        """The receiver whose message is being processed. Other receivers pause, because their messages would prevent the commit."""
 
     def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
         """Record an outcome. Callable from any thread."""
@@ -48,7 +48,7 @@ class Transaction:
             if arrival.tag is work:
                 work.has_releases |= not accepts
                 work.unsettled -= 1
-            elif accepts:  # it was already rolled back, so its effects must not be committed
+            elif accepts:  # the message was already rolled back, so its effects must not be committed
                 work.has_releases = True
             arrival.settled = True
 
@@ -152,7 +152,7 @@ class TransactedReceiver(PollingReceiver):
     def _recover(self, error: JmsClientError) -> None:
         if self._slot.work.is_empty:
             self._transaction.rollback()
-            if self._backoff:  # only now, because a subscription may end with its consumer
+            if self._backoff:  # not at the first failure, because a subscription may end with its consumer
                 self._close_consumer()
         elif not isinstance(error, DestinationPausedError):  # a commit could consume the message that was not returned
             with self._transaction.lock:
@@ -173,11 +173,13 @@ class TransactedReceiver(PollingReceiver):
 
 
 class SpareReceiver(TransactedReceiver):
-    """Only adds concurrency. It waits for an extra session, and gives that up between transactions if another is needed."""
+    """A receiver that only adds concurrency. It waits for an extra session, and closes it between transactions if sessions are
+    scarce.
+    """
 
     _is_resolved = False
     _empty_since: float | None = None
-    """Since when every poll was empty."""
+    """The time since which every poll has been empty."""
 
     def open(self) -> None:
         self._transaction.receivers.append(self)

@@ -38,7 +38,7 @@ def check_settings(**_: Any) -> list[Any]:
 def _check_routers(alias: str) -> Iterator[Any]:
     labels_by_database: dict[str, list[str]] = {}
     for model in apps.get_models():
-        with suppress(Exception):  # a router that needs a request or an instance; its writes are checked at run time
+        with suppress(Exception):  # a router may need a request or an instance; its writes are checked at run time
             if (other := router.db_for_write(model)) != alias:
                 labels_by_database.setdefault(other, []).append(model._meta.label)
     for other, labels in labels_by_database.items():

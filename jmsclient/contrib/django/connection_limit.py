@@ -1,4 +1,4 @@
-"""Makes async handlers wait for database connections. Each call has its own, so a burst could exhaust the server."""
+"""Makes async handlers wait for database connections. Each call has its own connection, so a burst could exhaust the server."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from jmsclient.events import emit
 from jmsclient.history.failures import is_exhausted
 
 MAX_CONNECTED_CALLS = 20
-"""The async calls of one worker that may hold connections at once. Connections from Django's pool have its limit instead."""
+"""The maximum number of a worker's async calls that hold connections. Pooled connections use the pool's limit instead."""
 RETRY_INTERVAL = 0.5
 QUIET_TIME = 60.0
-"""Seconds without a refused connection after which the next one is logged."""
+"""The seconds that must pass without a refused connection before the next refusal is logged."""
 
 
 class ConnectionLimit:
@@ -80,5 +80,5 @@ class CallConnections:
                 if not is_exhausted(error):
                     raise
                 self._limit.report_exhausted(connection.alias, error)
-            self._ended.wait(RETRY_INTERVAL * random.random())  # noqa: S311  spreads the attempts
+            self._ended.wait(RETRY_INTERVAL * random.random())  # noqa: S311  # jitter
         raise db.OperationalError(f"database {connection.alias!r}: the handler call ended before it got a connection")

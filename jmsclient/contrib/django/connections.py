@@ -22,7 +22,9 @@ SWEEP_INTERVAL = 5.0
 
 
 class ConnectionMiddleware(Middleware):
-    """Closes broken and expired connections around each handler call, and persistent ones when their thread or the run ends."""
+    """Closes broken and expired connections around each handler call, and persistent connections when their thread
+    or the run ends.
+    """
 
     def __init__(self) -> None:
         self._limit = ConnectionLimit()
@@ -39,7 +41,9 @@ class ConnectionMiddleware(Middleware):
 
     @contextmanager
     def around_run(self) -> Iterator[None]:
-        """Track connections while the worker runs, because Django leaves a thread's open until garbage collection."""
+        """Track connections while the worker runs, because Django leaves an ended thread's connections open until garbage
+        collection.
+        """
         self._running = True
         connection_created.connect(self._track)
         self._sweep()

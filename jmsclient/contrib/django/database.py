@@ -57,7 +57,7 @@ def create_tables(connection: Any) -> None:
 
 
 class DjangoDatabase:
-    """A source for `SqlHistory`. Thread-safe. Raises ConfigurationError if the database cannot hold a history."""
+    """A connection source for `SqlHistory`. Thread-safe. Raises ConfigurationError if the database cannot hold a history."""
 
     def __init__(self, alias: str) -> None:
         connection = supported_connection(alias)
@@ -129,7 +129,8 @@ class DjangoDatabase:
                 raise
             raise kind(f"database {self._alias!r}: {type(error).__name__}: {error}") from error
         finally:
-            if connection.vendor == "postgresql" and not connection.in_atomic_block:  # only a DjangoWorker would close it
+            # Without a DjangoWorker, no middleware would close a stale connection.
+            if connection.vendor == "postgresql" and not connection.in_atomic_block:
                 with suppress(db.Error, HistoryUnavailableError), time_limit(connection, watchdog, limit):
                     connection.close_if_unusable_or_obsolete()
 

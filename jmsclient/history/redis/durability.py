@@ -20,33 +20,33 @@ from jmsclient.history.redis.url import ConfirmPolicy
 CHECK_INTERVAL = 60.0
 EVICTING_CHECK_INTERVAL = 5.0
 QUIET_TIME = 600.0
-"""Seconds without an eviction after which the next one is reported."""
+"""The seconds that must pass without an eviction before the next eviction is reported."""
 CONFIRM_TIMEOUT_FRACTION = 0.75
-"""How much of the time limit of the whole question the server may wait for replicas or its disk."""
+"""The fraction of the operation timeout for which the server may wait for its replicas or its disk."""
 MIN_FSYNC_VERSION = (7, 2)
 MARK_MISSING, MARK_CHANGED = 1, 2
 TRUSTED = b"0"
-"""The time of loss in a mark after `history trust`."""
+"""The value that `history trust` writes as the time of the last loss, meaning that nothing was lost."""
 REDIRECTIONS = (redis.exceptions.AskError, redis.exceptions.TryAgainError)
 """A cluster's replies for a slot that is moving or has moved."""
 
 
 class WriteConfirmation:
-    """The question that follows a script, and what its answer has to be (TR-51)."""
+    """Builds the WAIT or WAITAOF request that follows each script call, and checks its response (TR-51)."""
 
     def __init__(self, confirm: ConfirmPolicy, display_name: str, operation_timeout: float = OPERATION_TIMEOUT) -> None:
         self._confirm = confirm
         self._display_name = display_name
         self._timeout = operation_timeout * CONFIRM_TIMEOUT_FRACTION
-        milliseconds = max(1, int(self._timeout * 1000))  # 0 would be for ever
+        milliseconds = max(1, int(self._timeout * 1000))  # 0 would mean no time limit
         wait: Request = ("WAITAOF", 1, 0, milliseconds) if confirm.fsync else ("WAIT", confirm.replicas, milliseconds)
         self.requests: tuple[Request, ...] = (wait,) if confirm else ()
         self.replicas = confirm.replicas
         self.level = 1 + confirm.replicas if confirm else 0
-        """The script's argument: 0 without confirmation, else 1 plus the number of replicas."""
+        """The confirmation argument of the script: 0 without confirmation, otherwise 1 plus the number of replicas."""
 
     def unsupported_reason(self, server: dict[str, str]) -> str | None:
-        """Why this server cannot confirm so; None: it can, or will say so itself."""
+        """Return why a server with this INFO cannot confirm writes as configured, or None if no obstacle is known."""
         if not self._confirm.fsync:
             return None
         version = server.get("redis_version", "")
@@ -57,7 +57,7 @@ class WriteConfirmation:
         return f"history {self._display_name}: confirm=fsync needs Redis 7.2 or Valkey, the server is Redis {version}"
 
     def check(self, responses: list[Any]) -> None:
-        """Raises HistoryUnavailableError where too few confirmed."""
+        """Raise HistoryUnavailableError unless enough replicas, or the disk, confirmed the write in time."""
         for response in responses:
             if isinstance(response, Exception):
                 raise HistoryUnavailableError(f"history {self._display_name}: confirm={self._confirm}: {response}") from response
@@ -70,15 +70,17 @@ class WriteConfirmation:
 
 
 class EvictionCheck:
-    """Reads `maxmemory-policy` and the count of evicted keys at the start and every minute, or more often if the policy evicts
-    (TR-52): an evicted entry is a forgotten one."""
+    """Monitors the server's `maxmemory-policy` and evicted keys, because an evicted entry lets its message run again (TR-52).
+
+    The check runs at the start and then every minute, or more often if the policy allows eviction.
+    """
 
     def __init__(self, connections: ConnectionManager, display_name: str) -> None:
         self._connections = connections
         self._display_name = display_name
         self._check_at = 0.0
         self._reported_policy: str | None = None
-        self._evicted: dict[Any, int] = {}  # by pool
+        self._evicted: dict[Any, int] = {}  # the last count of evicted keys, by connection pool
         self._evicted_at = -math.inf
         self.strict = False
 
@@ -87,7 +89,7 @@ class EvictionCheck:
         return time.monotonic() >= self._check_at
 
     def check(self) -> str | None:
-        """The first policy that evicts, None where none does. Says what it finds, once. Raises one of FAILURES."""
+        """Return the first policy that allows eviction, or None, and log each new finding once. Raises one of REDIS_ERRORS."""
         self._check_at = time.monotonic() + CHECK_INTERVAL
         policies = {self._policy(pool) for pool in self._connections.servers.pools()}
         evicting = next((policy for policy in sorted(policies - {None, "noeviction"}, key=str)), None)
@@ -115,7 +117,7 @@ class EvictionCheck:
             emit("history", name, text, level=level, history=self._display_name, policy=policy or None)
 
     def _count_evictions(self, policies: set[str | None]) -> None:
-        """Report keys that were evicted since the last check. Evictions that go on are reported once."""
+        """Report the keys that were evicted since the last check. A continuous series of evictions is reported only once."""
         evicted = 0
         for pool in self._connections.servers.pools():
             with self._connections.connection(pool) as connection:
@@ -137,7 +139,7 @@ class EvictionCheck:
     def _policy(self, pool: Any) -> str | None:
         with self._connections.connection(pool) as connection:
             policy = read_info(connection, "memory").get("maxmemory_policy")
-            return policy or _setting(connection, "maxmemory-policy")  # an older server, or a user who may only read settings
+            return policy or _setting(connection, "maxmemory-policy")  # INFO may lack the field, or be forbidden to this user
 
 
 class PersistenceCheck:
@@ -149,7 +151,7 @@ class PersistenceCheck:
         self._unchecked = threading.Semaphore()
 
     def check(self) -> None:
-        """Check the servers, unless that has been done. Raises one of FAILURES."""
+        """Check the servers, unless an earlier check has succeeded. Raises one of REDIS_ERRORS."""
         if not self._unchecked.acquire(blocking=False):
             return
         try:
@@ -165,7 +167,7 @@ class PersistenceCheck:
             emit("history", "history_not_persistent", text, level=logging.WARNING, history=self._display_name)
 
     def _is_volatile(self, pool: Any) -> bool:
-        """A server that hides its settings gets the benefit of the doubt."""
+        """Return whether both AOF and snapshots are off. A server that hides its settings is assumed to be persistent."""
         with self._connections.connection(pool) as connection:
             return read_info(connection, "persistence").get("aof_enabled") == "0" and _setting(connection, "save") == ""
 
@@ -177,11 +179,13 @@ class DataLossReporter:
         self._display_name = display_name
         self._lock = threading.Lock()  # guards _seen
         self._seen: dict[str, set[object]] = {}
-        """The times of loss that each mark has had. Replies may arrive out of order, so the latest is not enough."""
+        """All loss times seen so far, by loss mark. The latest time is not enough, because replies may arrive out of order."""
 
     def observe(self, key: str, change: int, lost_at: object) -> None:
-        """Take what the script said of the mark under `key`. Only the first caller after a loss finds a `change`, and all other
-        processes find a new `lost_at`."""
+        """Report a data loss once, given the state that the script returned for the loss mark under `key`.
+
+        Only the first script call after a loss returns a nonzero `change`. Other processes detect the loss by a new `lost_at`.
+        """
         if lost_at in self._seen.get(key, ()):
             return
         with self._lock:

@@ -33,7 +33,7 @@ from jmsclient.history.entries import (
 
 PREFIX = "jmsclient"
 MAX_DURATION = 1e9
-"""Seconds: longer leases and lives are cut to it, about 31 years, so that times stay whole numbers in a script."""
+"""The limit for leases and times to live, in seconds (about 31 years), so that Lua's numbers represent all times exactly."""
 ENTRY_FIELDS = ("s", "t", "f", "l", "a", "c", "u", "o", "r", "w", "h", "n", "v", "k", "q", "z")
 PARKED_FIELDS = ("p", "r", "d", "n", "w", "a", "e", "k", "q", "z", "s", "l")
 
@@ -43,18 +43,21 @@ ALL_ENTRIES = f"{PREFIX}:entry:{{*"
 
 
 class KeyLayout:
-    """The keys of one namespace. `is_cluster`: for a cluster, where the mark and the set of triggers are kept per trigger, in the
-    slot of its entries, because one script call reaches one slot only."""
+    """Builds the Redis keys of one namespace.
+
+    A script call on a cluster can access only one slot. With `is_cluster`, each trigger therefore has its own loss mark and its own
+    set of triggers, in the slot of its entries.
+    """
 
     def __init__(self, namespace: str, *, is_cluster: bool = False) -> None:
         self._namespace = escaped(namespace)
         self._is_cluster = is_cluster
         self.entries = f"{PREFIX}:entry:{{{self._namespace}:*"
-        """A pattern that every entry's key fits."""
+        """The SCAN pattern that matches the key of every entry."""
         self.all_triggers = f"{PREFIX}:triggers:{{{self._namespace}:*" if is_cluster else f"{PREFIX}:triggers:{self._namespace}"
-        """The set of triggers with parked messages; on a cluster the pattern of such sets."""
+        """The key of the set of triggers with parked messages. On a cluster, the SCAN pattern that matches all such sets."""
         self.marks = f"{MARK}:{{{self._namespace}:*"
-        """A pattern that every mark fits, on a cluster."""
+        """The SCAN pattern that matches every loss mark on a cluster."""
 
     def tag(self, trigger: str) -> str:
         return f"{{{self._namespace}:{escaped(trigger)}}}"
@@ -63,7 +66,7 @@ class KeyLayout:
         return (self.prefix(trigger, source) + id_).encode("utf-8", "surrogatepass")
 
     def prefix(self, trigger: str, source: str) -> str:
-        """What the keys of its entries begin with; the message's id follows."""
+        """Return the prefix of the entry keys for this trigger and source. The message id completes the key."""
         return _entry_prefix(self._namespace, trigger, source)
 
     def index(self, trigger: str) -> bytes:
@@ -110,7 +113,7 @@ _STATES = {state.value.encode(): state for state in State}
 
 @lru_cache(maxsize=1024)
 def escaped(text: str) -> str:
-    """A name as part of a key: without colons and braces, so that no two names give one key."""
+    """Percent-encode a name for use in a key. The result has no colons or braces, so different names give different keys."""
     return quote(text, safe="/", errors="surrogatepass")
 
 
@@ -121,7 +124,7 @@ def _index(namespace: str, trigger: str) -> bytes:
 
 @lru_cache(maxsize=1024)
 def _entry_prefix(namespace: str, trigger: str, source: str) -> str:
-    """`namespace` is escaped already."""
+    """Return the prefix of entry keys. `namespace` must already be escaped."""
     return f"{PREFIX}:entry:{{{namespace}:{escaped(trigger)}}}:{escaped(source)}:"
 
 
@@ -140,7 +143,7 @@ def _optional(value: str | bytes | None) -> str | bytes:
 
 
 def script_arguments(command: Command) -> tuple[str | bytes | int, ...]:
-    """What the verb needs beside token and history_ttl, in the script's order."""
+    """Return the command's own arguments, other than its token and `history_ttl`, in the order that the script expects."""
     match command:
         case Claim():
             lease = _microseconds(command.lease)
@@ -184,15 +187,15 @@ def _pack_completion(token: str, messages: Sequence[Outgoing]) -> bytes:
 
 
 def decode_replies(responses: Sequence[Any], now: int) -> list[Reply]:
-    """What the script answered to commands that are alike; `now`: the server's time."""
+    """Decode the script's responses to one batch of commands. `now` is the server's time in microseconds."""
     first = responses[0]
-    if isinstance(first, int) and responses.count(first) == len(responses):  # as most groups: claimed or completed in one go
+    if isinstance(first, int) and responses.count(first) == len(responses):  # usually all responses are equal
         return [_decode_reply(first, now)] * len(responses)
     return [_decode_reply(response, now) for response in responses]
 
 
 def _decode_reply(response: Any, now: int) -> Reply:
-    if isinstance(response, int):  # what happens to almost every message
+    if isinstance(response, int):  # the compact response, which almost every message gets
         return KNOWN if response == 0 else Reply(True, None, "", abs(response), cautious=response < 0)
     done, lost, fencing_token, attempt, token, fields, *cautious = response
     entry = None if fields is None else _decode_entry(fields, now)
@@ -200,15 +203,15 @@ def _decode_reply(response: Any, now: int) -> Reply:
 
 
 def decode_lookup(fields: Any, ttl_milliseconds: int, now: int) -> Entry | None:
-    if isinstance(fields, Exception):  # another program's value under our key
+    if isinstance(fields, Exception):  # another program has stored a different type under this key
         return Entry(state=State.UNKNOWN, version=0)
     if fields[0] is None:
         return None
     state, fence, lease, started, updated, outcome = (fields[index] for index in (0, 2, 3, 5, 6, 7))
-    fields[2], fields[6] = fence or started, updated or started  # left out of a new entry
+    fields[2], fields[6] = fence or started, updated or started  # a new entry omits these fields
     if state == b"completed":
         fields[3], fields[7] = b"0", outcome or b"done"
-    elif not lease:  # no deadline: locked as long as the key lives (TR-41)
+    elif not lease:  # without a lease end, the entry is locked until the key expires (TR-41)
         fields[3] = b"%d" % (now + ttl_milliseconds * 1000 if ttl_milliseconds >= 0 else 2**53)
     return _decode_entry(fields, now)
 
@@ -237,7 +240,7 @@ def _decode_entry(fields: Sequence[Any], now: int) -> Entry:
 
 
 def _age(since: bytes | None, now: int) -> float:
-    """Seconds."""
+    """Return the seconds from `since` to `now`, which are both in microseconds."""
     age = now - int(since) if since else 0
     return age / 1_000_000 if age > 0 else 0.0
 
@@ -271,17 +274,20 @@ EncodedTemplate = tuple[str | bytes | int, ...]
 
 
 class TemplateCache:
-    """What lasting commands come to: how their keys begin, and their setting. Thread-safe: plain stores of whole values."""
+    """Caches the key prefix and the encoded arguments of reusable template commands (`CommandBatch.lasting`).
+
+    Thread-safe without a lock, because each update is a single dictionary operation.
+    """
 
     MAX_SIZE = 1000
 
     def __init__(self) -> None:
         self._templates: dict[
             int, tuple[Command, str, EncodedTemplate]
-        ] = {}  # with the command, so that no other gets its identity
+        ] = {}  # Keyed by `id(command)`. The value references the command, so that no other object can reuse its id.
 
     def get(self, batch: CommandBatch, keys: KeyLayout, trigger_number: int) -> tuple[str, EncodedTemplate]:
-        """`trigger_number`: its number in the call."""
+        """Return the batch's key prefix and encoded template. `trigger_number` is its trigger's position in the call, from 1."""
         command = batch.like
         cached = self._templates.get(id(command))
         if cached is not None and trigger_number == 1:
@@ -296,13 +302,16 @@ class TemplateCache:
 
 
 class ScriptCall:
-    """The commands of one script call: their keys and arguments. What is alike (verb, lease, owner, lives) is sent once: arguments
-    cost more than the rest of a call."""
+    """The keys and arguments of one call of the Lua script.
+
+    Values that commands share (verb, lease, owner, time to live) are sent once as a template, because passing arguments is the most
+    expensive part of a call.
+    """
 
     __slots__ = ("_entries", "_keys", "_runs", "_templates", "_triggers", "mark", "triggers_key")
 
     def __init__(self, keys: KeyLayout, batches: Sequence[CommandBatch], cache: TemplateCache) -> None:
-        """Prepare one call for at least one command. On a cluster all of them are one trigger's."""
+        """Prepare a call for at least one command. On a cluster, all commands must belong to the same trigger."""
         self._keys = keys
         self.mark = keys.mark(batches[0].like.trigger)
         self.triggers_key = keys.triggers(batches[0].like.trigger)
@@ -324,20 +333,21 @@ class ScriptCall:
                 self._templates.append(template)
                 number = numbers[id(command)] = len(self._templates)
             self._runs.append((number, tokens))
-            if "".join(batch.ids).isascii():  # as nearly all: the client packs texts faster than bytes
+            if "".join(batch.ids).isascii():  # the usual case; the client packs str faster than bytes
                 self._entries += [prefix + id_ for id_ in batch.ids]
             else:
                 raw = prefix.encode()
                 self._entries += [raw + id_.encode("utf-8", "surrogatepass") for id_ in batch.ids]
 
     def request(self, verb: str, script: str | bytes, run_id: str, *, confirmation: int) -> tuple[Any, ...]:
-        """The call. After its keys come the number of indexes among them, `run_id`, and `confirmation` (see
-        `WriteConfirmation.level`); then the settings, each after how many it has; then the runs: which setting, how many
-        tokens, and they."""
+        """Return the EVAL or EVALSHA request, in the layout that the header of `redis.lua` describes.
+
+        `confirmation` is `WriteConfirmation.level`.
+        """
         triggers, entries, templates = self._triggers, self._entries, self._templates
         arguments: list[Any] = [verb, script, 2 + len(triggers) + len(entries), self.triggers_key, self.mark]
         for trigger in triggers:
-            arguments.append(self._keys.index(trigger))  # noqa: PERF401  a comprehension costs more, once a group
+            arguments.append(self._keys.index(trigger))  # noqa: PERF401  # a comprehension is slower for so few items
         arguments += entries
         arguments += (len(triggers), run_id, confirmation, len(templates))
         for template in templates:

@@ -8,7 +8,7 @@ from typing import Any
 from jmsclient.history.notices import Notice
 from jmsclient.history.redis.encoding import PREFIX, escaped
 
-# A value is "POSTED EXPIRES TEXT", in milliseconds. What has expired is removed by whoever reads, or adds a new name.
+# A value is "POSTED EXPIRES TEXT", with times in milliseconds. Reading, or posting under a new name, removes expired notices.
 _SCRIPT = """
 local time = redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
@@ -32,7 +32,7 @@ return found
 
 
 class RedisNoticeBoard:
-    """A `NoticeBoard`. `evaluate(script, key, *arguments)` runs a script on the server that has the key."""
+    """A `NoticeBoard` in Redis. `evaluate(script, key, *arguments)` runs a script on the server that has the key."""
 
     def __init__(self, namespace: str, evaluate: Callable[..., Any]) -> None:
         self._prefix = f"{PREFIX}:notices:{escaped(namespace)}:"

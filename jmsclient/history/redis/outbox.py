@@ -15,7 +15,10 @@ _SCRIPT = Path(__file__).with_name("outbox.lua").read_text(encoding="utf-8")
 
 
 class RedisOutbox(OutboxStore):
-    """`evaluate(script, key, *arguments)` runs a script on the key's server, and `scan(pattern)` lists keys on all servers."""
+    """An `OutboxStore` in Redis.
+
+    `evaluate(script, key, *arguments)` runs a script on the key's server, and `scan(pattern)` lists keys on all servers.
+    """
 
     def __init__(self, namespace: str, evaluate: Callable[..., Any], scan: Callable[[str], Iterable[bytes]]) -> None:
         self._namespace = namespace

@@ -15,9 +15,9 @@ from jmsclient.history.redis.encoding import ScriptCall
 from jmsclient.history.redis.servers import ConnectionManager, Request, is_read_only, receive, send
 
 SCRIPT = Path(__file__).with_name("redis.lua").read_bytes()
-SHA = hashlib.sha1(SCRIPT).hexdigest()  # noqa: S324  the name Redis gives a script
+SHA = hashlib.sha1(SCRIPT).hexdigest()  # noqa: S324  # Redis identifies a script by its SHA-1
 MAX_ATTEMPTS = 3
-"""How often a group is asked while its keys keep moving to another server."""
+"""The maximum number of times that a call is sent while its keys keep moving to another server."""
 
 
 class ScriptRunner:
@@ -28,8 +28,11 @@ class ScriptRunner:
         self.confirmation = confirmation
 
     def send(self, calls: Sequence[ScriptCall]) -> PendingCalls:
-        """Parts on one server share a connection. Raises one of FAILURES, or HistoryUnavailableError where a server cannot
-        confirm; then nothing is on its way."""
+        """Send the calls without reading their responses. Calls to the same server share a connection.
+
+        After an error, no call remains pending. Raises one of REDIS_ERRORS, or HistoryUnavailableError if a server cannot confirm
+        writes as configured.
+        """
         connections = self.connections
         pending = PendingCalls(self, calls)
         by_pool, by_call = pending.connections_by_pool, pending.connections_by_call
@@ -47,7 +50,7 @@ class ScriptRunner:
         return pending
 
     def requests(self, verb: str, script: str | bytes, call: ScriptCall, connection: Any) -> list[Request]:
-        """The script, and what has to be asked on the same connection after it."""
+        """Return the script request, followed by the confirmation request that must use the same connection, if any."""
         server, wait_requests = self.connections.server_info(connection), self.confirmation.requests
         unsupported_reason = self.confirmation.unsupported_reason(server) if wait_requests else None
         if unsupported_reason is not None:
@@ -56,7 +59,7 @@ class ScriptRunner:
 
 
 class PendingCalls:
-    """The calls of one group that are on their way. Either `responses` or `abandon` is called, once; one thread at a time."""
+    """Script calls whose responses have not been read. Call either `responses` or `abandon` once, from one thread at a time."""
 
     __slots__ = ("_calls", "_runner", "connections_by_call", "connections_by_pool")
 
@@ -64,13 +67,15 @@ class PendingCalls:
         self._runner = runner
         self._calls = calls
         self.connections_by_pool: dict[Any, Any] = {}
-        """The connections on which answers are to come, by pool."""
+        """The borrowed connections on which responses are expected."""
         self.connections_by_call: list[Any] = []
-        """The connection that each part was sent on."""
+        """The connection on which each call was sent, in the order of the calls."""
 
     def responses(self) -> list[list[Any]]:
-        """Return each part's confirmed answer. If the keys have moved to another server, the calls are repeated there, which their
-        tokens make safe. Raises as `ScriptRunner.send` does."""
+        """Wait for the result of each call and for its confirmation. Raises the same errors as `ScriptRunner.send`.
+
+        If the keys have moved to another server, the calls are repeated on that server. The commands' tokens make that safe.
+        """
         runner = self._runner
         connections, servers = runner.connections, runner.connections.servers
         pending = self
@@ -99,7 +104,7 @@ class PendingCalls:
         return results
 
     def abandon(self) -> None:
-        """Give the connections back without reading the answers, which are of no use any more."""
+        """Close and release the connections without reading the responses."""
         self._release_connections(reusable=False)
 
     def _receive(self) -> list[list[Any]]:
@@ -118,6 +123,6 @@ class PendingCalls:
         return responses
 
     def _release_connections(self, *, reusable: bool) -> None:
-        """A connection whose answer is still to come is given up: the answer must not be taken for that of the next question."""
+        """Release the connections. Unless `reusable`, close them, so that a late response is not matched to the next request."""
         while self.connections_by_pool:
             self._runner.connections.release(*self.connections_by_pool.popitem(), reusable=reusable)

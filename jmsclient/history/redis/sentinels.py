@@ -1,7 +1,7 @@
 """Tracks which server Redis Sentinel names as the master.
 
-During a planned failover the old master accepts writes for about 10 more seconds and then discards them, so waiting for an error
-is not enough. Only the Sentinel that leads a failover knows that it has begun, so one thread watches each Sentinel.
+During a planned failover, the old master accepts writes for about 10 more seconds and then discards them, so waiting for an error
+is not enough. Only the Sentinel that leads a failover reports that it has begun, so one thread watches each Sentinel.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from jmsclient.history.redis.url import Address, Host
 
 POLL_INTERVAL = 1.0
 UNSUBSCRIBED_POLL_INTERVAL = 0.1
-"""Applies to a Sentinel that is unreachable or does not let this user subscribe."""
+"""The seconds between polls of a Sentinel that is unreachable or does not let this user subscribe to its events."""
 _EVENTS = ("+try-failover", "+elected-leader", "+promoted-slave", "+switch-master")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class _Report:
-    """One Sentinel's view. `epoch` rises with each failover; `promoting` means that `master` is about to be replaced."""
+    """The state that one Sentinel reports. `epoch` rises with each failover. `promoting` means that `master` is being replaced."""
 
     master: Host
     epoch: int
@@ -64,7 +64,7 @@ class SentinelWatcher:
             return self._current.master
 
     def master_failed(self) -> None:
-        """Briefly accept a lower epoch too, because Sentinels that were reinstalled count from zero again."""
+        """Accept reports with a lower epoch for a short time, because reinstalled Sentinels count from zero again."""
         with self._changed:
             self._failed_at = time.monotonic()
 

@@ -1,6 +1,7 @@
 """Routes requests to Redis servers through redis-py's pools. Thread-safe.
 
-A request stays on one connection, so that it reaches a known server run (TR-53) and WAIT covers its writes (TR-51).
+Related requests stay on one connection, so that they reach a server with a known run id (TR-53), and WAIT covers their writes
+(TR-51).
 """
 
 from __future__ import annotations
@@ -31,29 +32,32 @@ except ImportError:
 
 Request = tuple[Any, ...]
 RECENT_USE_SECONDS = 0.1
-"""Seconds since its last answer in which a connection is used again without a look whether it is alive."""
+"""The seconds after its last response during which a connection is reused without the pool's health check."""
 REDIS_ERRORS = (redis.exceptions.RedisError, redis.exceptions.RedisClusterException, OSError)
-"""What these raise where a server does not answer, or answers with an error. A cluster's own is no RedisError."""
+"""The errors that a failed Redis request can raise. RedisClusterException is not a subclass of RedisError."""
 
 
 class Servers(ABC):
-    """`is_cluster`: keys are on servers by their hash tag, and one script call reaches one slot."""
+    """Finds the server for a key, in a standalone, Sentinel or cluster deployment.
+
+    If `is_cluster` is true, keys are distributed by their hash tag, and a script call can access only one slot.
+    """
 
     is_cluster = False
 
     @abstractmethod
     def pool(self, key: bytes | str) -> Any:
-        """The pool of connections to the server that has this key. Raises one of FAILURES."""
+        """Return the connection pool of the server that has this key. Raises one of REDIS_ERRORS."""
 
     @abstractmethod
     def pools(self) -> list[Any]:
-        """One pool for each server that has keys. Raises one of FAILURES."""
+        """Return the connection pool of each server that has keys. Raises one of REDIS_ERRORS."""
 
-    def invalidate(self) -> None:  # noqa: B027  where there is one server, there is nothing to look for
-        """A server said that it has the key no longer, or did not answer: look again before the next question."""
+    def invalidate(self) -> None:  # noqa: B027  # a single server has no topology to refresh
+        """Refresh the topology before the next request, because a key has moved or a server did not respond."""
 
     def is_replaced(self, pool: Any) -> bool:
-        """Return whether another server has taken over from this pool's, whose latest writes may then be lost."""
+        """Return whether another server has replaced this pool's server, whose latest writes may then be lost."""
         return False
 
     @abstractmethod
@@ -113,13 +117,13 @@ class SentinelMaster(Servers):
 
 
 class Cluster(Servers):
-    """A cluster, whose nodes are asked for when the first question is."""
+    """A Redis Cluster. Its nodes are discovered at the first request."""
 
     is_cluster = True
 
     def __init__(self, address: Address) -> None:
         self._address = address
-        self._lock = threading.Lock()  # guards the making of the client
+        self._lock = threading.Lock()  # guards creating and refreshing the client
         self._client: Any = None
         self._stale = False
 
@@ -151,13 +155,13 @@ class Cluster(Servers):
             return self._client
 
     def _connect(self) -> Any:
-        node = cast(Any, ClusterNode)  # redis-py leaves it without types
+        node = cast(Any, ClusterNode)  # redis-py has no type annotations for this class
         nodes = [node(host, port) for host, port in self._address.hosts]
         return RedisCluster(startup_nodes=nodes, **self._address.settings)
 
 
 def open_servers(address: Address) -> Servers:
-    """Nothing is called yet."""
+    """Return the servers for an address, without connecting."""
     if address.kind == "cluster":
         return Cluster(address)
     if address.kind == "sentinel":
@@ -166,14 +170,16 @@ def open_servers(address: Address) -> Servers:
 
 
 class ConnectionManager:
-    """Questions on the connections of `servers`, and what is known about each connection."""
+    """Lends connections to `servers`, sends requests on them, and caches the server information of each connection."""
 
     def __init__(self, servers: Servers) -> None:
         self.servers = servers
         self._server_info: WeakKeyDictionary[Any, dict[str, str]] = WeakKeyDictionary()
-        self._recent: deque[tuple[Any, Any, float]] = deque()  # pool, connection, since when; append and pop are atomic
+        # Recently used connections, each with its pool and its time of release. No lock is needed, because append and pop are
+        # atomic.
+        self._recent: deque[tuple[Any, Any, float]] = deque()
         self._process = os.getpid()
-        self._reopened: WeakSet[Any] | None = None  # the connections that were reopened since the last `renew`
+        self._reopened: WeakSet[Any] | None = None  # the connections that were reopened since `reconnect_all`
 
     def reconnect_all(self) -> None:
         """Reopen each connection before its next use, because after a failover the same address may lead to another server."""
@@ -181,8 +187,10 @@ class ConnectionManager:
 
     @contextmanager
     def connection(self, pool: Any) -> Iterator[Any]:
-        """A connected connection of this pool, for a `with`. Given up where the question did not end: an answer that is still to
-        come must not be taken for that of the next."""
+        """Borrow a connection from the pool for the duration of the block.
+
+        If the block raises, the connection is closed, so that a late response is not matched to the next request.
+        """
         connection = self.borrow(pool)
         reusable = False
         try:
@@ -192,20 +200,20 @@ class ConnectionManager:
             self.release(pool, connection, reusable=reusable)
 
     def borrow(self, pool: Any) -> Any:
-        """Take a connection, which the caller passes to `release`."""
+        """Borrow a connection. The caller must pass it to `release`."""
         connection = self._take(pool)
         reopened = self._reopened
         if reopened is not None and connection not in reopened:
             reopened.add(connection)
             self._forget_server_info(connection)
-            connection.disconnect()  # the next send connects
+            connection.disconnect()  # the next request reconnects
         return connection
 
     def _take(self, pool: Any) -> Any:
-        """One that was asked a moment ago, if there is one: a pool's look at a connection costs as much as a question."""
+        """Return a recently used connection if possible, because the pool's health check costs as much as a request."""
         if self._process != os.getpid():
             self._process = os.getpid()
-            self._recent.clear()  # they are the parent's
+            self._recent.clear()  # after a fork, these connections belong to the parent
         while self._recent:
             try:
                 owner_pool, connection, last_used = self._recent.pop()
@@ -217,7 +225,7 @@ class ConnectionManager:
         return pool.get_connection()
 
     def release(self, pool: Any, connection: Any, *, reusable: bool) -> None:
-        """`reusable`: nothing is to come any more."""
+        """Release a borrowed connection. Pass `reusable=False` to close it if a response may still arrive."""
         if reusable:
             self._recent.append((pool, connection, time.monotonic()))
         else:
@@ -225,7 +233,7 @@ class ConnectionManager:
             pool.release(connection)
 
     def execute(self, pool: Any, requests: Sequence[Request]) -> list[Any]:
-        """All in one write; the answers in order, an error of the server as an exception among them."""
+        """Send the requests in one write, and return their responses in order. An error response is returned as an exception."""
         with self.connection(pool) as connection:
             send(connection, requests)
             responses = receive(connection, len(requests))
@@ -234,8 +242,10 @@ class ConnectionManager:
         return responses
 
     def server_info(self, connection: Any) -> dict[str, str]:
-        """What the server at the other end says of itself (`run_id`, `redis_version`, …), asked once a connection; empty where it
-        may not be asked."""
+        """Return the server section of INFO, such as `run_id` and `redis_version`, which is cached per connection.
+
+        The result is empty if the user may not run INFO.
+        """
         info = self._server_info.get(connection)
         if info is None:
             info = read_info(connection, "server")
@@ -244,7 +254,7 @@ class ConnectionManager:
         return info
 
     def _forget_server_info(self, connection: Any) -> None:
-        """A connection is made anew, perhaps to another server: forget what was known of the old one."""
+        """Drop the cached information when a connection reconnects, because it may now reach another server."""
         self._server_info.pop(connection, None)
 
 
@@ -254,7 +264,7 @@ def is_read_only(response: object) -> bool:
 
 
 def send(connection: Any, requests: Sequence[Request]) -> None:
-    if pack_command is not None:  # what redis-py ends up with, without its look at every argument
+    if pack_command is not None:  # redis-py also calls this function, but checks every argument first
         connection.send_packed_command([b"".join(map(pack_command, requests))])
     else:
         connection.send_packed_command(connection.pack_commands(requests))
@@ -271,7 +281,7 @@ def receive(connection: Any, count: int) -> list[Any]:
 
 
 def read_info(connection: Any, section: str) -> dict[str, str]:
-    """The lines of one section of INFO by name; empty where the user may not ask."""
+    """Return the fields of one section of INFO, or an empty dictionary if the user may not run INFO."""
     send(connection, [("INFO", section)])
     (response,) = receive(connection, 1)
     if not isinstance(response, bytes | str):

@@ -1,7 +1,11 @@
 """A durable history on Redis or Valkey.
 
-The Lua script mirrors `entries.apply` on the server's clock (TR-43), with one EVALSHA per batch and slot. It is not a
-function library, which clients would overwrite. redis-py's retries are off: the caller retries with the same token (TR-39).
+The Lua script mirrors `entries.apply` on the server's clock (TR-43), with one EVALSHA per exchange and cluster slot. It is not a
+Redis function library, because clients would overwrite each other's versions. redis-py's retries are turned off, because the caller
+retries with the same token (TR-39).
+
+The script keeps a loss mark: a key with the server's run id and the time of the last data loss. A missing or changed mark shows
+that the server was emptied, restarted or replaced (TR-53).
 """
 
 from __future__ import annotations
@@ -59,16 +63,22 @@ from jmsclient.history.redis.url import ConfirmPolicy, parse_address
 READ_BATCH_SIZE = 100
 MARK_REFRESH_INTERVAL = 4.0
 MIN_VALUE_LIMIT, DEFAULT_VALUE_LIMIT = 1 << 20, 512 << 20
-"""The server's `proto-max-bulk-len`, in bytes."""
+"""The smallest possible and the default value of the server's `proto-max-bulk-len`, in bytes."""
 
 T = TypeVar("T")
 
 
 @forward_deprecated_members
 class RedisHistory(DocumentHistory):
-    """Thread-safe, as redis-py's pools are. `client` is a redis-py client that decodes nothing and repeats nothing, or a `Servers`;
-    the history closes it. `display_name` stands for the server in errors, without secrets; `confirm` says when a write counts.
-    The time limit is the client's; `operation_timeout` says what it is."""
+    """A `DocumentHistory` on Redis or Valkey. Thread-safe.
+
+    Args:
+        client: A `Servers` object, or a redis-py client without response decoding and retries. The history closes it.
+        namespace: Separates the entries of unrelated workers.
+        display_name: The server's name in errors and events, without secrets.
+        confirm: The confirmation that each write needs. Default: none.
+        operation_timeout: The client's time limit in seconds. The history uses it only to limit the wait for confirmations.
+    """
 
     durable = True
     sends_ahead = True
@@ -94,7 +104,7 @@ class RedisHistory(DocumentHistory):
         self._eviction = EvictionCheck(self._connections, display_name)
         self._persistence = PersistenceCheck(self._connections, display_name)
         self._loss = DataLossReporter(display_name)
-        self._lost_at: dict[str, object] = {}  # by mark
+        self._lost_at: dict[str, object] = {}  # the time of the last data loss, by the key of the loss mark
         self._marked_at: dict[str, float] = {}
         self._templates = TemplateCache()
         self._closed = False
@@ -103,8 +113,7 @@ class RedisHistory(DocumentHistory):
 
     @classmethod
     def from_url(cls, url: str, *, namespace: str = "default", operation_timeout: float = OPERATION_TIMEOUT) -> RedisHistory:
-        """A history on the server or servers that `url` names; connects when first used. Raises ConfigurationError, without
-        secrets."""
+        """Create a history for a Redis URL. It connects at first use. Raises ConfigurationError, without secrets."""
         address = parse_address(url, operation_timeout)
         return cls(
             open_servers(address),
@@ -115,8 +124,10 @@ class RedisHistory(DocumentHistory):
         )
 
     def check(self, *, strict: bool = False) -> None:
-        """Eviction policy (TR-52), persistence, what `confirm` needs (TR-51), and whether anything was lost (TR-53). A server that
-        does not answer is looked at when it does."""
+        """Check the eviction policy (TR-52), persistence, support for `confirm` (TR-51) and data loss (TR-53).
+
+        An unreachable server is checked later, when it responds.
+        """
         self._eviction.strict = self._eviction.strict or strict
         try:
             unsupported_reason = self._unsupported_reason()
@@ -128,9 +139,10 @@ class RedisHistory(DocumentHistory):
             raise ConfigurationError(unsupported_reason)
         if policy is not None and strict:
             raise ConfigurationError(self._eviction.warning_text(policy))
-        if not self._servers.is_cluster:  # there each trigger has a mark, and hears of it with its first message
+        if not self._servers.is_cluster:  # on a cluster, each trigger checks its own loss mark with its first message
             with suppress(HistoryUnavailableError):
-                self.exchange([Release(trigger="probe", id="probe", token=new_token())])  # of nothing, for the mark
+                # Changes no entry, but checks the loss mark.
+                self.exchange([Release(trigger="probe", id="probe", token=new_token())])
 
     def exchange(self, commands: Sequence[Command]) -> list[Reply]:
         if not commands:
@@ -147,7 +159,8 @@ class RedisHistory(DocumentHistory):
         try:
             return self._send_batches(asked)
         except HistoryUnavailableError as error:
-            if isinstance(error.__cause__, redis.exceptions.MaxConnectionsError):  # sent when an earlier group's is free again
+            # Defer the send until an earlier call has released its connection.
+            if isinstance(error.__cause__, redis.exceptions.MaxConnectionsError):
                 return super().begin(asked)
             return Sent(partial(_raise, error))
 
@@ -167,7 +180,7 @@ class RedisHistory(DocumentHistory):
         started: int | None = None
         for index in self._indexes(trigger):
             server_time, keys = self._query(index, [("TIME",), ("ZRANGE", index, 0, -1)])
-            # One time for all, or ages of two triggers could not be compared.
+            # Use the same time for all triggers, so that the ages of their messages are comparable.
             started = now = self._microseconds(server_time) if started is None or self._servers.is_cluster else started
             parked += self._read_parked(index, keys, now, is_undecided)
         return sorted(parked, key=lambda message: -message.age)
@@ -184,14 +197,14 @@ class RedisHistory(DocumentHistory):
         return sorted(parked, key=lambda message: -message.age)[:limit]
 
     def purge_expired(self) -> int:
-        """Always 0: the server removes what is past its history_ttl by itself."""
+        """Return 0, because Redis expires entries itself."""
         return 0
 
     def lost_at(self, trigger: str) -> object:
         return self._lost_at.get(self._keys.mark(trigger))
 
     def trust(self, triggers: Iterable[str] = ()) -> bool:
-        """The mark is the server's: it stands for all namespaces, but on a cluster, where each trigger has one."""
+        """Clear the loss mark. A single server has one mark for all namespaces, and a cluster has one mark per trigger."""
         keys: set[str | bytes] = {self._keys.mark(trigger) for trigger in (*triggers, "")}
         if self._servers.is_cluster:
             keys = {self._keys.mark(trigger) for trigger in triggers}
@@ -216,19 +229,23 @@ class RedisHistory(DocumentHistory):
             self._refresh_mark(key if isinstance(key, str) else key.decode())
 
     def _check_durability(self, mark: str) -> None:
-        """Notice an eviction or a loss without waiting for a message."""
+        """Check for evictions and data loss, so that an idle trigger detects them too."""
         self._call(self._persistence.check)
         if self._eviction.is_due:
             self._call(self._eviction.check)
         if mark not in self._marked_at or time.monotonic() - self._marked_at[mark] < MARK_REFRESH_INTERVAL:
             return
         self._marked_at[mark] = time.monotonic()
-        # Without replicas, read first: a needless write would count as unconfirmed for the workers that do confirm.
+        # Without confirming replicas, run the script only if the mark has changed. Running it records an unconfirmed write, which
+        # would affect the workers that do use confirmation.
         if self._confirmation.replicas or self._query(mark, [("HGET", mark, "l")]) != [self._lost_at[mark]]:
             self._call(partial(self._refresh_mark, mark))
 
     def _refresh_mark(self, key: str) -> None:
-        """Run the script without commands. A promoted replica is trusted only if the mark was written since it started."""
+        """Run the script without commands, to rewrite the loss mark.
+
+        After a failover, the new master is trusted only if the mark was written while that server was already running.
+        """
         with self._connections.connection(self._servers.pool(key)) as connection:
             run_id = self._connections.server_info(connection).get("run_id", "")
             send(connection, [("EVAL", SCRIPT, 2, key, key, 0, run_id, self._confirmation.level, 0)])
@@ -244,12 +261,12 @@ class RedisHistory(DocumentHistory):
         return namespaces_of(self._scan(ALL_ENTRIES))
 
     def statistics(self) -> dict[str, int]:
-        """Entries by state, by a walk over the server's keys: for people, not for a hot path."""
+        """Count the entries by state. This scans all keys, so it is meant for tools and not for message processing."""
         counts: Counter[str] = Counter()
         for pool in self._call(self._servers.pools):
             seen: set[bytes] = set()
             for keys in self._scan_server(pool, self._keys.entries):
-                new_keys = [key for key in keys if key not in seen]  # a walk may name a key twice
+                new_keys = [key for key in keys if key not in seen]  # SCAN may return a key twice
                 seen.update(new_keys)
                 states = self._states(pool, new_keys)
                 counts.update(state.decode() for state in states if isinstance(state, bytes))
@@ -266,14 +283,14 @@ class RedisHistory(DocumentHistory):
     def __repr__(self) -> str:
         return f"RedisHistory({self._display_name!r}, namespace={self.namespace!r})"
 
-    # -- a group --------------------------------------------------------------------------------------------------------
+    # -- script calls ---------------------------------------------------------------------------------------------------
 
     def _send_batches(self, batches: Sequence[CommandBatch]) -> Sent:
         positions_by_call, calls = self._plan_calls(batches)
         pending = self._call_scripts(calls, lambda: self._send(calls))
 
         def replies() -> list[list[Reply]]:
-            results: list[list[Reply]] = [[]] * len(batches)  # each is replaced: its position is in one part
+            results: list[list[Reply]] = [[]] * len(batches)  # placeholders; the loop replaces every item
             for positions, call, (header, *responses) in zip(
                 positions_by_call, calls, self._call_scripts(calls, pending.responses), strict=True
             ):
@@ -289,10 +306,13 @@ class RedisHistory(DocumentHistory):
         return Sent(replies, pending.abandon)
 
     def _call_scripts(self, calls: Sequence[ScriptCall], operation: Callable[[], T]) -> T:
-        """Like `_call`. The server closes the connection on a value that is too large, which must not pass for an outage."""
+        """Run `operation` like `_call`, but raise HistoryDataError if a value is too large.
+
+        The server closes the connection on such a value, which must not be mistaken for an outage.
+        """
         try:
             return self._call(operation)
-        except HistoryDataError:  # it has explained itself first
+        except HistoryDataError:  # the server sent an error before it closed the connection
             self._connections.reconnect_all()
             raise
         except HistoryUnavailableError as error:
@@ -310,7 +330,10 @@ class RedisHistory(DocumentHistory):
                 raise HistoryDataError(f"history {self._display_name}: a value of {size} bytes exceeds proto-max-bulk-len, {limit}")
 
     def _plan_calls(self, batches: Sequence[CommandBatch]) -> tuple[list[Sequence[int]], list[ScriptCall]]:
-        """Which commands belong together: all of them; on a cluster those of one trigger, whose keys are in one slot."""
+        """Return the positions of the batches in each script call, and the calls.
+
+        A single server gets one call. A cluster gets one call per trigger, because a call can access only one slot.
+        """
         if not self._servers.is_cluster:
             return [range(len(batches))], [ScriptCall(self._keys, batches, self._templates)]
         positions: dict[str, list[int]] = {}
@@ -334,7 +357,7 @@ class RedisHistory(DocumentHistory):
                 return unsupported_reason
         return None
 
-    # -- other questions ----------------------------------------------------------------------------------------------
+    # -- other requests -----------------------------------------------------------------------------------------------
 
     def _call(self, operation: Callable[[], T]) -> T:
         if self._closed:
@@ -348,7 +371,10 @@ class RedisHistory(DocumentHistory):
             raise translate_error(self._display_name, error) from error
 
     def _query(self, key: bytes | str, requests: Sequence[Request]) -> list[Any]:
-        """The answers of the server that has the key; errors about single keys are among them. Raises HistoryUnavailableError."""
+        """Send requests to the server that has `key`, and return the responses. Raises HistoryUnavailableError.
+
+        An error about a single key, such as a wrong type, is returned in the list.
+        """
 
         def execute() -> list[Any]:
             responses = self._connections.execute(self._servers.pool(key), requests)
@@ -371,7 +397,7 @@ class RedisHistory(DocumentHistory):
         return int(server_time[0]) * 1_000_000 + int(server_time[1])
 
     def _indexes(self, trigger: str | None) -> list[bytes]:
-        """The keys of the indexes of parked messages: of one trigger, or of all that have any."""
+        """Return the keys of the indexes of parked messages, for one trigger or for all triggers."""
         if trigger is not None:
             return [self._keys.index(trigger)]
         sets: list[bytes | str] = [self._keys.all_triggers]
@@ -408,7 +434,7 @@ class RedisHistory(DocumentHistory):
         for start in range(0, len(keys), READ_BATCH_SIZE):
             chunk = keys[start : start + READ_BATCH_SIZE]
             for key, values in zip(chunk, self._query(index, [("HMGET", key, *PARKED_FIELDS) for key in chunk]), strict=True):
-                if isinstance(values, list) and values[0] is not None:  # not settled since it was listed
+                if isinstance(values, list) and values[0] is not None:  # skip a message that was settled after it was listed
                     state, lease = values.pop(-2), values.pop()
                     if predicate(state, values[7] is not None, int(lease or 0) <= now):
                         yield decode_parked(key, values, now)

@@ -25,7 +25,7 @@ Host = tuple[str, int]
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ConfirmPolicy:
-    """When a write counts as made (TR-51): at once, when `replicas` have it too, or when it is on the server's disk (`fsync`)."""
+    """The confirmation that a write needs (TR-51): none, a number of `replicas`, or a flush to the server's disk (`fsync`)."""
 
     replicas: int = 0
     fsync: bool = False
@@ -39,8 +39,14 @@ class ConfirmPolicy:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Address:
-    """What a URL says. `kind` is "" (one server), "sentinel" or "cluster"; `settings` are redis-py's, of each connection,
-    `sentinel` those of connections to Sentinels; `display_name` stands for it in errors, without secrets."""
+    """A parsed Redis URL.
+
+    Attributes:
+        kind: "sentinel", "cluster", or empty for a single server.
+        settings: The redis-py options for connections to the data servers.
+        sentinel: The redis-py options for connections to the Sentinels.
+        display_name: The name to use in errors, without secrets.
+    """
 
     kind: str
     hosts: tuple[Host, ...]
@@ -52,7 +58,7 @@ class Address:
 
 
 def parse_confirm(text: str) -> ConfirmPolicy:
-    """`none`, `fsync` or `replicas(N)` with N from 1 on. Raises ConfigurationError."""
+    """Parse `none`, `fsync` or `replicas(N)` with N >= 1. Raises ConfigurationError."""
     if keyword := parse_keyword(text, ("none", "fsync")):
         return ConfirmPolicy(fsync=keyword == "fsync")
     match = re.fullmatch(r"replicas\((\d{1,3})\)", text.strip().lower())
@@ -62,14 +68,16 @@ def parse_confirm(text: str) -> ConfirmPolicy:
 
 
 def parse_address(url: str, operation_timeout: float = OPERATION_TIMEOUT) -> Address:
-    """No answer is waited for longer than `operation_timeout` seconds (TR-49). Raises ConfigurationError that names what is
-    expected, without secrets."""
+    """Parse a Redis URL, and limit its socket timeouts to `operation_timeout` seconds (TR-49).
+
+    Raises ConfigurationError with the expected form of the URL, and without secrets.
+    """
     scheme, _, kind = url.partition(":")[0].lower().partition("+")
     try:
         return _parse(url, scheme, kind, operation_timeout)
     except ConfigurationError:
         raise
-    except (ValueError, TypeError, IndexError):  # their text may hold a piece of the password
+    except (ValueError, TypeError, IndexError):  # the error's text may contain part of the password
         name = url.partition(":")[0]
         expected_address = {"": "HOST[:PORT][/DB]", "sentinel": "HOST[:PORT][,…]/SERVICE[/DB]", "cluster": "HOST[:PORT][,…]"}.get(
             kind, "HOST"
@@ -82,7 +90,7 @@ def parse_address(url: str, operation_timeout: float = OPERATION_TIMEOUT) -> Add
 
 def _parse(url: str, scheme: str, kind: str, operation_timeout: float) -> Address:
     parts = urlsplit(url)
-    if "@" in parts.path + parts.fragment or has_misplaced_parameter(parts.path):  # part of a password would be taken for a name
+    if "@" in parts.path + parts.fragment or has_misplaced_parameter(parts.path):  # part of a password could be mistaken for a name
         raise ValueError
     credentials, at, host_list = parts.netloc.rpartition("@")
     hosts = tuple(_host(host_text, PORTS[kind]) for host_text in host_list.split(","))
@@ -123,7 +131,7 @@ def _host(text: str, port: int) -> Host:
 
 
 def _split_query(query: str) -> tuple[str, dict[str, Any], ConfirmPolicy]:
-    """What is not redis-py's is taken out of the query."""
+    """Split a query into the options for redis-py, the Sentinel credentials and the confirmation policy."""
     rest: list[tuple[str, str]] = []
     sentinel: dict[str, Any] = {}
     confirm = ConfirmPolicy()
@@ -147,7 +155,7 @@ def _with_enforced_settings(settings: dict[str, Any], operation_timeout: float) 
 
 
 def _validate_settings(settings: dict[str, Any]) -> None:
-    """Make a connection that is not connected, only to see that the options are known."""
+    """Check that redis-py accepts the options, by creating a connection object without connecting it."""
     connection_class = settings.get("connection_class", Connection)
     options = {name: value for name, value in settings.items() if name not in ("connection_class", "max_connections")}
     assert issubclass(connection_class, Connection | SSLConnection) or connection_class.__name__ == "UnixDomainSocketConnection"

@@ -1,4 +1,4 @@
-"""Applies a group of commands to the tables of `SqlHistory`, inside a transaction that the caller provides."""
+"""Applies commands to the tables of `SqlHistory`, inside a transaction that the caller provides."""
 
 from __future__ import annotations
 
@@ -21,7 +21,11 @@ _POSTGRESQL_WRITER = replace(_SQLITE_WRITER, copy=None, add=tables.APPEND)
 
 
 class EntryBatch:
-    """The reads and writes of one transaction. `in_snapshot` has the key and token of each claim whose row must not be renewed."""
+    """The reads and writes of one transaction.
+
+    `in_snapshot` has the key and token of each claim whose handler works on a snapshot. Renewing such a claim must not change its
+    row, so the renewal goes to a separate row.
+    """
 
     def __init__(
         self, connection: Any, namespace: str, store_clock: tables.StoreClock, outbox: SqlOutbox, in_snapshot: set[tuple[Key, str]]
@@ -39,14 +43,20 @@ class EntryBatch:
         self._values: list[Any] = []
 
     def exchange(self, commands: Sequence[Command], preamble: Sequence[str] = (), since_loss: float = math.inf) -> list[Reply]:
-        """Apply commands in order and store their outgoing messages. PostgreSQL runs `preamble` in the first round trip.
-        A claim is cautious if the database may have lost entries less than its `history_ttl` ago (TR-53)."""
+        """Apply commands in order and store their outgoing messages.
+
+        Args:
+            commands: The commands.
+            preamble: Statements that PostgreSQL runs first, in the same round trip.
+            since_loss: The seconds since the database may have lost entries. A claim is cautious if this is less than its
+                `history_ttl` (TR-53).
+        """
         replies: list[Reply | None] = [None] * len(commands)
         cautious = [since_loss < command.history_ttl and isinstance(command, Claim) for command in commands]
         if not all(cast("Claim", command).undeterred for command in compress(commands, cautious)):
             postgresql.lock(
                 self._connection, self._namespace, commands, preamble
-            )  # the shortcuts would claim any id without an entry
+            )  # Skip the fast paths below, because they would claim any id that has no entry.
         elif len(commands) == 1 and isinstance(claim := commands[0], Claim) and not claim.decided:
             if reply := shortcuts.claim_new(self._connection, self._key(claim), claim, self._store_clock, preamble):
                 reply.cautious = cautious[0]
@@ -73,7 +83,7 @@ class EntryBatch:
         return all_replies
 
     def complete(self, completion: Complete, preamble: Sequence[str]) -> bool:
-        """Run the statements `preamble` and apply a completion. Return False if another owner holds the entry."""
+        """Run the `preamble` statements and apply a completion. Return False if another owner holds the entry."""
         if self._sqlite:
             for statement in preamble:
                 run(self._connection, statement)

@@ -1,4 +1,4 @@
-"""Statements and errors of `SqlHistory`, for SQLAlchemy, sqlite3 and psycopg, without importing them."""
+"""Runs statements and translates errors for `SqlHistory` on SQLAlchemy, sqlite3 and psycopg, without importing them."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ EXPECTED_SOURCE = "a SQLAlchemy Engine, or a function that returns a sqlite3 or 
 SAVEPOINT_NAME = "jmsclient_handler"
 RELEASE_SAVEPOINT = f"RELEASE SAVEPOINT {SAVEPOINT_NAME}"
 NO_SAVEPOINT = ("3B001", "25P01")
-"""What PostgreSQL says where there is none of that name, or no transaction."""
+"""PostgreSQL's SQLSTATE codes for an unknown savepoint and for a missing transaction."""
 ABORTED = "25P02"
 ACTIVE, IN_TRANSACTION, IN_FAILED_TRANSACTION = 1, 2, 3
 """libpq's transaction states."""
@@ -36,7 +36,7 @@ MISSING_TABLES_ADVICE = (
 
 
 class Result:
-    """Rows of a query, or how many rows a statement changed."""
+    """The rows of a query, or the number of rows that a statement changed."""
 
     __slots__ = ("count", "rows")
 
@@ -46,8 +46,10 @@ class Result:
 
 
 def driver_of(connection: Any) -> str:
-    """`sqlite3`, `psycopg` or `psycopg2`: of a DB-API connection, or of the one below a SQLAlchemy Connection. Raises
-    ConfigurationError."""
+    """Return the driver's name for a DB-API or SQLAlchemy connection: `sqlite3`, `psycopg` or `psycopg2`.
+
+    Raises ConfigurationError for any other driver.
+    """
     if name := driver_name(raw_connection(connection).__class__):
         return name
     raise ConfigurationError(
@@ -63,14 +65,14 @@ def driver_name(connection_class: type) -> str | None:
 
 
 def raw_connection(connection: Any) -> Any:
-    """The driver's own connection."""
-    if hasattr(connection, "exec_driver_sql"):  # SQLAlchemy's
+    """Return the driver's connection, unwrapping a SQLAlchemy Connection."""
+    if hasattr(connection, "exec_driver_sql"):  # a SQLAlchemy Connection
         return connection.connection.driver_connection
     return connection
 
 
 def run(connection: Any, statement: str, values: Sequence[Any] = ()) -> Result:
-    """One statement, its values marked by `?`, on any of these connections, inside whatever transaction it is in."""
+    """Run one statement with `?` placeholders in the connection's current transaction, on any supported driver."""
     driver, raw = driver_of(connection), raw_connection(connection)
     if driver == "sqlite3" and raw.row_factory is None and raw.text_factory is str:
         return _execute(connection, statement, values)
@@ -86,8 +88,10 @@ def run(connection: Any, statement: str, values: Sequence[Any] = ()) -> Result:
 
 
 def run_script(connection: Any, statements: Sequence[str], values: Sequence[Any] = ()) -> Sequence[Any]:
-    """Run PostgreSQL statements in one round trip, and return the rows of the last one. The driver quotes `values` into the text,
-    because the server binds values only to a single statement."""
+    """Run several PostgreSQL statements in one round trip, and return the rows of the last statement.
+
+    The driver quotes `values` into the text, because the server can bind values only to a single statement.
+    """
     raw, script = raw_connection(connection), "; ".join(statements).replace("?", "%s")
     if raw is not connection and not connection.in_transaction():
         connection.begin()  # otherwise SQLAlchemy's commit() would do nothing
@@ -102,8 +106,11 @@ def run_script(connection: Any, statements: Sequence[str], values: Sequence[Any]
 
 
 def _required_settings(driver: str) -> dict[str, Any]:
-    """Return the connection attributes that the history's statements need: rows are tuples, and nothing is prepared, because a
-    pooler such as PgBouncer may run the next transaction on another server connection."""
+    """Return the connection attributes that the history's statements need.
+
+    Rows must be tuples. Statements must not be prepared, because a pooler such as PgBouncer may run the next transaction on another
+    server connection.
+    """
     if driver == "psycopg":
         psycopg = sys.modules[driver]
         return {"row_factory": psycopg.rows.tuple_row, "cursor_factory": psycopg.Cursor, "prepare_threshold": None}
@@ -123,8 +130,8 @@ def _execute(connection: Any, statement: str, values: Sequence[Any]) -> Result:
 
 
 def errors_of(connection: Any) -> tuple[type[BaseException], ...]:
-    """What the driver, and SQLAlchemy around it, raise."""
-    if hasattr(connection, "exec_driver_sql"):  # after a disconnect it has no driver connection to inspect
+    """Return the exception classes that the connection can raise. The driver's base error comes first."""
+    if hasattr(connection, "exec_driver_sql"):  # after a disconnect, SQLAlchemy has no driver connection to inspect
         return (connection.dialect.dbapi.Error, OSError, sys.modules["sqlalchemy.exc"].SQLAlchemyError)
     return (sys.modules[driver_of(connection)].Error, OSError)
 
@@ -148,10 +155,13 @@ def atomic(connection: Any) -> Iterator[None]:
 
 
 def set_savepoint(connection: Any, label: str, preamble: Sequence[str]) -> bool:
-    """Set a savepoint, so that `RELEASE_SAVEPOINT` fails if the transaction has ended and the driver has begun another. PostgreSQL
-    also runs `preamble`, and appends `label` to its `application_name` for this transaction.
+    """Set a savepoint, so that `RELEASE_SAVEPOINT` fails later if the handler has ended the transaction.
 
-    Return whether the transaction works on a snapshot, and so cannot write a row that changes after its first query."""
+    On PostgreSQL, also run the `preamble` statements, and append `label` to `application_name` for this transaction.
+
+    Returns:
+        Whether the transaction works on a snapshot, and so cannot write a row that changes after its first query.
+    """
     if driver_of(connection) == "sqlite3":
         run(connection, f"SAVEPOINT {SAVEPOINT_NAME}")
         return False
@@ -163,7 +173,7 @@ def set_savepoint(connection: Any, label: str, preamble: Sequence[str]) -> bool:
 
 @contextmanager
 def checking_savepoint(connection: Any) -> Iterator[None]:
-    """Raise IllegalStateError if `RELEASE_SAVEPOINT` fails because the handler has ended or aborted the transaction."""
+    """Raise IllegalStateError if releasing the savepoint fails because the handler has ended or aborted the transaction."""
     try:
         yield
     except errors_of(connection) as error:
@@ -180,8 +190,10 @@ def checking_savepoint(connection: Any) -> Iterator[None]:
 
 @contextmanager
 def handler_errors(connection: Any) -> Iterator[None]:
-    """Raise HistoryUnavailableError if an outage of the history's database has hit the handler in the block, however the handler
-    or its ORM has wrapped the error, and even if it has swallowed a lost connection."""
+    """Raise HistoryUnavailableError if the handler in the block was hit by an outage of the history's database.
+
+    The outage is detected even if the handler or its ORM has wrapped the error, or has swallowed the error of a lost connection.
+    """
     raw = raw_connection(connection)
     try:
         yield
@@ -196,7 +208,7 @@ def handler_errors(connection: Any) -> Iterator[None]:
         raise
     if is_lost(raw, connection):
         raise DatabaseDisconnectedError("the history's database: the handler's connection was lost")
-    if getattr(raw, "closed", False) or getattr(connection, "closed", False):  # as by psycopg's `with connection:`
+    if getattr(raw, "closed", False) or getattr(connection, "closed", False):  # for example by psycopg's `with connection:`
         raise IllegalStateError(TRANSACTION_ENDED)
 
 
@@ -210,15 +222,17 @@ def check_encoding(connection: Any) -> None:
 
 
 def is_lost(raw: Any, connection: Any = None) -> bool:
-    """Return whether a driver connection has failed, as opposed to being open or closed by its user. psycopg2 forgets the
-    difference when SQLAlchemy closes it, so SQLAlchemy's `connection` is asked too."""
+    """Return whether a driver connection has failed, as opposed to being open or closed by its user.
+
+    psycopg2 loses this distinction when SQLAlchemy closes the connection, so the SQLAlchemy `connection` is checked too.
+    """
     return bool(
         getattr(connection, "invalidated", False) or getattr(raw, "broken", False) or getattr(raw, "closed", 0) == _PSYCOPG2_BROKEN
     )
 
 
-class history_errors:  # noqa: N801  a context manager; a generator would cost more, several times per message
-    """Turn the driver's errors in the block into the history's."""
+class history_errors:  # noqa: N801  # a class, because a generator-based context manager is slower and runs per message
+    """A context manager that translates driver errors into history errors."""
 
     def __init__(self, connection: Any) -> None:
         self._connection, self._raw = connection, raw_connection(connection)

@@ -1,7 +1,8 @@
-"""Notices that a PostgreSQL history has failed over or was restored, and may have lost entries (TR-53).
+"""Detects that a PostgreSQL history has failed over or was restored, and may have lost entries (TR-53).
 
-There are two kinds of evidence. Any process can compare the server with the history's mark (`marks.py`). A process that was running
-at the time also checks that its latest completions still exist, which catches a copied data directory and a stale mark.
+There are two kinds of evidence. Any process can compare the server with the history's stored mark (`marks.py`). A process that was
+running at the time also checks that its latest completions, called witnesses, still exist. That detects a copied data directory and
+a stale mark.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from jmsclient.history.sql.marks import LOCK, ServerMark, ServerState, read_back
 CHECK_INTERVAL = 1.0
 UNSUPPORTED_CHECK_INTERVAL = 60.0
 LOSS_REPORT_PERIOD = 86400.0
-"""Seconds after a loss during which a starting process reports it: the default `history_ttl`."""
+"""The seconds after a loss during which a starting process still reports it. This equals the default `history_ttl`."""
 _UNSUPPORTED = ("0A", "42", "55000", "XX")
 """SQLSTATE prefixes with which a server refuses a feature, a function or a privilege."""
 
@@ -39,7 +40,7 @@ class _Witness(NamedTuple):
 
 
 class _Observation(NamedTuple):
-    """The server's time and state, and the mark that applies. `is_stored` is False if that mark has yet to be written."""
+    """The server's time and state, and the mark that applies. `is_stored` is False if that mark has not been written yet."""
 
     now: float
     server: ServerState
@@ -48,9 +49,9 @@ class _Observation(NamedTuple):
 
 
 class FailoverDetector:
-    """Records and reports the losses of one history. Thread-safe.
+    """Records and reports the data losses of one history. Thread-safe.
 
-    `transaction` lends a connection in a transaction of its own, and `display_name` returns the history's name for events.
+    `transaction` lends a connection in a new transaction, and `display_name` returns the history's name for events.
     """
 
     def __init__(
@@ -59,14 +60,15 @@ class FailoverDetector:
         self.enabled = False
         """Whether the database is known to be PostgreSQL."""
         self.lost_at: float | None = None
-        """Identifies the latest loss. None if a check is pending."""
+        """The time of the latest loss, or None if a check is pending."""
         self._namespace = namespace
         self._transaction = transaction
         self._display_name = display_name
-        self._checking = threading.Lock()  # held for a whole check; only checks change the fields below, except the last two
+        # Held for a whole check. Only checks change the fields below, except `_latest` and `_check_at`.
+        self._checking = threading.Lock()
         self._supported = True
         self._last_observation: _Observation | None = None
-        self._cautious_since = -math.inf  # monotonic
+        self._cautious_since = -math.inf  # a monotonic time
         self._witnesses: tuple[_Witness, ...] = ()
         self._latest: tuple[_Witness, ...] = ()
         self._check_at = -math.inf
@@ -87,8 +89,8 @@ class FailoverDetector:
     def since_loss(self, connection: Any, commands: Sequence[Command], preamble: Sequence[str]) -> float:
         """Return the seconds since the latest loss that was not dismissed, or infinity.
 
-        If a claim depends on the answer, the server is asked in the claim's own transaction, after `preamble`, so that
-        no failover can come between the two.
+        If a claim depends on the result, query the server in the claim's own transaction, after the `preamble` statements. No
+        failover can then happen between the check and the claim.
         """
         decisive = (
             self.enabled and self._supported and any(isinstance(command, Claim) and not command.undeterred for command in commands)
@@ -100,20 +102,20 @@ class FailoverDetector:
         return math.inf if observation.mark.trusted else observation.now - observation.mark.lost_at
 
     def record_batch(self, commands: Sequence[Command], replies: Sequence[Reply]) -> None:
-        """Remember the last completion of a committed group."""
+        """Remember the last successful completion among these committed commands as a witness."""
         for command, reply in zip(reversed(commands), reversed(replies), strict=True):
             if isinstance(command, Complete) and reply.done:
                 return self.record_completion(command)
         return None
 
     def record_completion(self, completion: Complete | None) -> None:
-        """Remember a committed completion."""
+        """Remember a committed completion as a witness, whose absence would prove a loss."""
         if completion is not None:
             self._latest = (_Witness(completion, time.monotonic() + 0.9 * completion.history_ttl),)
 
     def _check(self, *, trust: bool) -> bool:
         """Bring the mark up to date and report a new loss. Return whether the history was cautious."""
-        # If this check fails, the next one needs these witnesses, although completions on a new server may replace `_latest`.
+        # Keep the witnesses for the next check, in case this check fails and completions on a new server replace `_latest`.
         latest = self._latest
         self._witnesses += tuple(witness for witness in latest if witness not in self._witnesses)
         try:
@@ -135,7 +137,7 @@ class FailoverDetector:
         observation = self._inspect(connection)
         if observation is not None and (trust or not observation.is_stored):
             run(connection, LOCK)
-            observation = self._inspect(connection)  # another process may have written the mark meanwhile
+            observation = self._inspect(connection)  # another process may have written the mark before we got the lock
         if observation is None:
             if trust:
                 raise HistoryUnavailableError(f"history {self._display_name()} is a read-only standby; connect to the primary")
@@ -156,7 +158,8 @@ class FailoverDetector:
         if server.timeline is None:
             return None
         changed = last is None or last.server != server
-        # Processes may differ in their durability. The weakest has the last word, so they do not overwrite each other forever.
+        # Processes may use different durability settings. The weakest setting wins, so that they do not keep overwriting each
+        # other's marks.
         outdated = mark is None or (mark.server != server and (changed or server.durability < mark.server.durability))
         backup_at = read_backup_time(connection) if outdated else None
         previous = mark or (last and last.mark)

@@ -1,8 +1,8 @@
-"""The marks that record which PostgreSQL server a history was last used on, and the rule that tells a loss from them (TR-53).
+"""Marks that record which PostgreSQL server a history last used, and the rule that detects data loss from them (TR-53).
 
-Marks are rows of `jmsclient_clock`, which every release creates and only SQLite needs for its time. The row with the highest
-`clock_offset` is the current mark, and its `boot_id` holds JSON. Rows are only inserted, because the table has no primary key, and
-PostgreSQL refuses to update or delete such rows if a publication covers them.
+Marks are rows of `jmsclient_clock`, a table that every release creates and that only SQLite uses for timekeeping. The row with the
+highest `clock_offset` is the current mark, and its `boot_id` holds JSON. Rows are only inserted, because the table has no primary
+key, and PostgreSQL refuses to update or delete such rows if a publication covers them.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any
 from jmsclient.history.sql.drivers import run, run_script
 
 NOT_DURABLE, ON_DISK, ON_STANDBYS = range(3)
-"""Where a transaction is stored when its commit returns."""
+"""The durability levels: where a transaction is stored by the time its commit returns."""
 NO_LOSS = 0.0
 LOCK = "SELECT pg_advisory_xact_lock(5065)"
 # Every role may call these functions.
@@ -35,20 +35,20 @@ _WRITE = "INSERT INTO jmsclient_clock (clock_offset, boot_id) VALUES (?, ?)"
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ServerState:
-    """What a connection can find out about its server. Times are the server's, in seconds since the epoch."""
+    """The identity and settings of a PostgreSQL server. Times come from the server, in seconds since the epoch."""
 
     database: str
-    """Identifies the cluster, the database and the table of entries. Restoring a dump changes it."""
+    """The ids of the cluster, the database and the table of entries. Restoring a dump changes them."""
     timeline: str | None
-    """Changes with a promotion or a point-in-time recovery. None on a standby."""
+    """The WAL timeline, which changes with a promotion or a point-in-time recovery. None on a standby."""
     started_at: float
     recovered_to: str | None
     """The log position at which the last recovery ended, or None after a clean start."""
     table_file: int
-    """Changes when the table is truncated or rewritten."""
+    """The file node of the table of entries, which changes when the table is truncated or rewritten."""
     durability: int
     standbys: list[int]
-    """The processes that serve the synchronous standbys, so that a standby that reconnects gets a new mark."""
+    """The ids of the processes that serve synchronous standbys. A standby that reconnects therefore causes a new mark."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -59,11 +59,11 @@ class ServerMark:
     server: ServerState
     written_at: float
     backup_at: float | None
-    """When the base backup that the server started from was written: 0 if there was none, None if that is unknown."""
+    """The time of the base backup that the server started from: 0 if there was no backup, None if the time is unknown."""
     lost_at: float = NO_LOSS
     cause: str = ""
     trusted: bool = True
-    """False from a loss until `history trust`."""
+    """Whether the entries are considered complete. False from a loss until `history trust` is run."""
 
     def loss_cause(self, server: ServerState, backup_at: float | None) -> str | None:
         """Return how a server that holds this mark may have lost entries, or None if nothing suggests that it has."""
@@ -71,7 +71,8 @@ class ServerMark:
         if server.database != before.database:
             return "was restored from a dump, copied or recreated"
         if server.timeline != before.timeline:
-            # A mark that is newer than the server reached it by replication, so it was one of the standbys that commits waited for.
+            # If the mark was written after this server started, it arrived by replication. The server was then one of the standbys
+            # that commits waited for.
             was_synchronous = before.durability == ON_STANDBYS and self.written_at >= server.started_at
             return None if was_synchronous else "failed over or was recovered to an earlier time"
         if None not in (backup_at, self.backup_at) and backup_at not in (0, self.backup_at):
@@ -82,7 +83,7 @@ class ServerMark:
 
 
 def read_mark(connection: Any, preamble: Sequence[str] = ()) -> tuple[float, ServerState, ServerMark | None]:
-    """Run the statements `preamble`, and return the server's time, its state and the current mark."""
+    """Run the `preamble` statements, and return the server's time, its state and the current mark."""
     [row] = run_script(connection, [*preamble, _READ])
     now, number, text, database, timeline, started_at, recovered_to, table_file, commit_mode, names, standbys = row
     durability = _durability(commit_mode, names, len(standbys))
@@ -103,7 +104,7 @@ def read_mark(connection: Any, preamble: Sequence[str] = ()) -> tuple[float, Ser
 
 
 def write_mark(connection: Any, mark: ServerMark) -> None:
-    """Make this the current mark. The transaction must have taken `LOCK` before it read the previous one."""
+    """Store the current mark. The transaction must have taken `LOCK` before it read the previous mark."""
     stored = asdict(mark)
     run(connection, _WRITE, (stored.pop("number"), json.dumps(stored)))
 
@@ -114,7 +115,7 @@ def read_backup_time(connection: Any) -> float | None:
 
 
 def _durability(commit_mode: str, standby_names: str, standbys: int) -> int:
-    """Return ON_STANDBYS only if commits wait for every standby, because any of them could be promoted."""
+    """Return the durability level. ON_STANDBYS requires that commits wait for all standbys, because any standby may be promoted."""
     if commit_mode == "off":
         return NOT_DURABLE
     count = re.match(r"(?i)\s*(?:any|first)?\s*(\d+)\s*\(", standby_names)
@@ -123,5 +124,5 @@ def _durability(commit_mode: str, standby_names: str, standbys: int) -> int:
 
 
 def _known_fields(kind: type, stored: dict[str, Any]) -> dict[str, Any]:
-    """Leave out fields that a later release has added."""
+    """Return the stored values that are fields of `kind`, ignoring fields that a later release has added."""
     return {field.name: stored[field.name] for field in fields(kind)}

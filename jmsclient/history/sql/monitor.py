@@ -1,13 +1,13 @@
 # ruff: noqa: S608  statements are built from constants
-"""Tells a slow handler's PostgreSQL transaction from one whose worker or connection is dead (TR-49).
+"""Distinguishes a slow handler's PostgreSQL transaction from a transaction whose worker or connection is dead (TR-49).
 
-- The server ends a transaction that stays idle for a lease, which frees a dead worker's locks. A live worker pings instead.
-- A handler's statement has no time limit. If its response is overdue, the worker asks the server whether it is still running.
-- A worker that takes a message over ends the transactions of its earlier runs, which can no longer commit.
-- A handler that waits for a lock has its worker end the blocking transactions whose leases have expired.
+- The server ends a transaction that stays idle for a lease, which frees a dead worker's locks. A live worker pings to prevent that.
+- A handler's statement has no time limit. If its response is overdue, the worker checks whether the server is still running it.
+- A worker that takes over a message ends the transactions of its earlier runs, which can no longer commit.
+- If a handler waits for a lock, its worker ends the blocking transactions whose leases have expired.
 
-A transaction is found by a label in its `application_name`. Unlike a process id or TCP keepalives, that works behind PgBouncer,
-and unlike a query, setting it does not take the handler's snapshot.
+A transaction is found by a label in its `application_name`. Unlike a process id or TCP keepalives, a label works behind PgBouncer.
+Setting the label also does not start the handler's snapshot, as a query would.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from jmsclient.history.sql.tables import idle_timeout
 from jmsclient.history.sql.watchdog import TICK, Watchdog, disconnect
 
 UNREACHABLE_TIMEOUT = 60.0
-"""Seconds that a handler waits for its statement while the server cannot be asked about it."""
+"""The seconds that a handler's statement may remain unanswered while the monitor cannot query the server."""
 _LABELLED = "FROM pg_stat_activity WHERE datname = current_database() AND right(application_name, 26) = ANY (?)"
 _IS_WORKING = f"SELECT wait_event_type {_LABELLED} AND wait_event_type IS DISTINCT FROM 'Client'"
 _TERMINATE = f"SELECT pg_terminate_backend(pid) {_LABELLED} AND usename = session_user"
@@ -37,8 +37,11 @@ _BLOCKERS = """SELECT right(application_name, 26) FROM pg_stat_activity
 _AWAITS_STANDBY = """SELECT 1 FROM pg_stat_activity
     WHERE wait_event = 'SyncRep' AND query_start < clock_timestamp() - make_interval(secs => ?) LIMIT 1"""
 _PACED_BY_HANDLER = ("_stream_send_gen", "_start_copy_gen", "_executemany_gen_pipeline")
-"""psycopg's generators for `stream`, `copy` and `executemany`. These keep the connection while the handler consumes or produces
-rows, so the server may be idle for long, and no ping fits in."""
+"""The names of psycopg's generators for `stream`, `copy` and `executemany`.
+
+They occupy the connection while the handler consumes or produces rows, so the server may be idle for long and the monitor cannot
+send a ping.
+"""
 
 Steps = Generator[Any, Any, Any]
 
@@ -61,18 +64,18 @@ def blockers(connection: Any) -> set[str]:
 def check_standby(connection: Any, age: float) -> None:
     """Raise HistoryUnavailableError if a commit has waited for a synchronous standby for `age` seconds.
 
-    Such a commit keeps its server process after the client has given up, so further writes would use up the server's connections.
-    Terminating it is no remedy, because that makes it visible without replication.
+    Such a commit keeps its server process after the client has disconnected, so further writes would use up the server's
+    connections. Terminating the process is no remedy, because that makes the commit visible without replication.
     """
     if run(connection, _AWAITS_STANDBY, (age,)).rows:
         raise HistoryUnavailableError("the history's database: commits are waiting for a synchronous standby")
 
 
 class TransactionMonitor:
-    """Watches one transaction on a psycopg connection. Only a slow one gets a thread.
+    """Watches one transaction on a psycopg connection. It starts a thread only if the transaction is slow.
 
-    `reading` lends another connection, and `limit` is the time in seconds within which a live server responds.
-    `unblock` is called while the handler waits for a lock.
+    `reading` lends another connection, and `limit` is the time in seconds within which a live server responds. `unblock` is called
+    while the handler waits for a lock.
     """
 
     def __init__(
@@ -97,16 +100,17 @@ class TransactionMonitor:
         self.idle_timeout = idle_timeout(lease + limit)
         """The statement with which the transaction must begin."""
         self._waiting_since: float | None = None
-        """While the handler waits for the server: when data last moved."""
-        self._lock = threading.Lock()  # held while the monitor uses the connection, so that it never does after the handler
+        """The time of the last socket activity while the handler waits for the server, or None if it is not waiting."""
+        # Held while the monitor uses the connection, so that it cannot do so after the handler has returned.
+        self._lock = threading.Lock()
         self._watching = True
 
     @contextmanager
     def watching(self) -> Iterator[None]:
         """Watch the transaction while the block runs the handler."""
         timer = self._watchdog.after(TICK, self._start)
-        # All of psycopg's I/O goes through `wait`. The connection's status cannot tell a handler that waits for the server from
-        # one that is slow to read its rows.
+        # Wrap `wait`, through which all of psycopg's I/O goes. The connection's status is the same whether the handler is waiting
+        # for the server or is slow to read its rows.
         self._raw.wait = lambda steps, *more, **options: self._wait(self._tracked(steps), *more, **options)
         try:
             yield
@@ -133,7 +137,7 @@ class TransactionMonitor:
             self._waiting_since = None
 
     def _without_idle_timeout(self, steps: Steps) -> Steps:
-        """Lift the timeout until the next ping, and then run `steps`."""
+        """Disable the idle timeout until the next ping, and then run `steps`."""
         if self._raw.pgconn.pipeline_status:
             self._stop_timer_in_pipeline()
         elif self._raw.pgconn.transaction_status == IN_TRANSACTION:
@@ -141,7 +145,7 @@ class TransactionMonitor:
         return (yield from steps)
 
     def _stop_timer_in_pipeline(self) -> None:
-        """A query would consume the handler's results, but any message stops the server's timer until the next sync."""
+        """Stop the server's idle timer until the next sync, with a flush request. A query would consume the handler's results."""
         self._raw.pgconn.send_flush_request()
         self._raw.pgconn.flush()
 
@@ -188,7 +192,7 @@ class TransactionMonitor:
     def _ping(self) -> bool:
         """Restart the server's idle timer. Return False if the handler is using the connection."""
         raw, pgconn = self._raw, self._raw.pgconn
-        # After an error, the handler's next statement fails too.
+        # Errors are ignored here, because the handler's next statement fails with them too.
         with self._lock, suppress(HistoryUnavailableError, OSError, sys.modules["psycopg"].Error):
             if not (self._watching and raw.lock.acquire(blocking=False)):
                 return False

@@ -23,7 +23,7 @@ Transaction = Callable[[], AbstractContextManager[Any]]
 
 
 class SqlNoticeBoard:
-    """A `NoticeBoard` in a table. `writing` and `reading` lend a connection, and `now` tells the store's time on it."""
+    """A `NoticeBoard` in a table. `writing` and `reading` lend a connection, and `now(connection)` returns the store's time."""
 
     def __init__(self, namespace: str, *, writing: Transaction, reading: Transaction, now: Callable[[Any], float]) -> None:
         self._namespace = quote(namespace, errors="surrogatepass")

@@ -1,5 +1,5 @@
 # ruff: noqa: S608  statements are built from constants and integers
-"""The outbox of the SQL histories: one table of messages, and one of relay leases. Older releases ignore both."""
+"""The outbox of the SQL histories: a table of messages and a table of relay leases. Older releases ignore both."""
 
 from __future__ import annotations
 
@@ -27,8 +27,9 @@ EXACT_COUNT = 10_000
 _ROWS_PER_INSERT = 150  # old SQLite versions allow 999 parameters
 _KEYS_PER_QUERY = 500
 _KEY_INDEX = "jmsclient_outbox_keys"
-"""Finds refused and held messages by key. Tables from older releases may lack it, which is only slower."""
-# One expression instead of columns: PostgreSQL then cannot prefer the primary key, and a hash of it fits any index row.
+"""The index that finds refused and held messages by key. Tables from older releases may lack it, which only costs speed."""
+# The index covers one expression instead of several columns. PostgreSQL then cannot choose the primary key instead, and the
+# expression's hash always fits in an index row.
 _LABEL = "namespace || ' ' || trigger_id || ' ' || destination || ' ' || state || ' ' || order_key"
 _INDEXED = {"sqlite": "({})", "postgresql": "hashtextextended({}, 0)"}
 
@@ -49,7 +50,7 @@ _HAS_WAITING = """(SELECT id FROM jmsclient_outbox WHERE namespace = ? AND trigg
 _HEAD_AND_TAIL = f"""SELECT count(*), min(stored_at), min(id), max(id),
     (SELECT id FROM jmsclient_outbox WHERE {_QUEUE} AND state = ? ORDER BY id DESC LIMIT 1)
     FROM (SELECT id, stored_at FROM jmsclient_outbox WHERE {_QUEUE} AND state = ? ORDER BY id LIMIT ?) AS head"""
-# The table's statistics in PostgreSQL are always out of date, and any plan but an index scan reads the whole backlog.
+# PostgreSQL's statistics for this table are always out of date, and any plan other than an index scan reads the whole backlog.
 _FOLLOW_INDEX = "SELECT set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true)"
 
 
@@ -81,7 +82,7 @@ def schema(dialect: str) -> list[str]:
             leases,
             _key_index(dialect),
         ]
-    # Deleted rows slow down reads of a queue's head until they are vacuumed, so that must not depend on the table's size.
+    # Deleted rows slow down reading a queue's head, so vacuum after a fixed number of rows, regardless of the table's size.
     vacuum = "WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 10000)"
     return [
         f"{create} (id BIGINT GENERATED ALWAYS AS IDENTITY, {columns}, envelope BYTEA NOT NULL, PRIMARY KEY {order}) {vacuum}",
@@ -96,7 +97,7 @@ def row_values(namespace: str, trigger: str, message: Outgoing) -> tuple[Any, ..
 
 
 class SqlOutbox(OutboxStore):
-    """An `OutboxStore` in tables. `writing` and `reading` lend a connection, and `now` returns the store's time on it."""
+    """An `OutboxStore` in tables. `writing` and `reading` lend a connection, and `now(connection)` returns the store's time."""
 
     def __init__(
         self, namespace: str, *, writing: Transaction, reading: Transaction, now: Callable[[Any], float], create: bool = True
@@ -201,7 +202,7 @@ class SqlOutbox(OutboxStore):
                 self._by_key(connection, requeue, key, "held", [message.key])
 
     def _blocked(self, connection: Any, queue: Sequence[str], keys: Sequence[str]) -> set[str]:
-        """Return those of `keys` that a refused message has."""
+        """Return the members of `keys` that are blocked by a refused message."""
         any_refused = f"SELECT id FROM jmsclient_outbox WHERE {_REFUSED} ORDER BY id LIMIT 1"
         if not keys or not _seek(connection, any_refused, queue).rows:
             return set()
@@ -242,7 +243,10 @@ class SqlOutbox(OutboxStore):
         return self._distinct("destination", "namespace = ? AND trigger_id = ? AND state = ?", self._key(trigger, state))
 
     def _size_and_age(self, key: Sequence[str], state: str) -> tuple[int, float]:
-        """Count at most EXACT_COUNT rows, and extrapolate to the last position, so that a long backlog costs no more."""
+        """Return the number of messages in a state, and the age of the oldest.
+
+        Above EXACT_COUNT, the number is extrapolated from the last position, so that a long backlog takes no longer to count.
+        """
         [(count, oldest, first, last_counted, last)] = self._query(_HEAD_AND_TAIL, (*key, state, *key, state, EXACT_COUNT))
         if not count:
             return 0, 0.0
@@ -283,7 +287,7 @@ def _key_index(dialect: str) -> str:
 
 
 def _lock(connection: Any, key: Iterable[str]) -> None:
-    """Serialize the changes to a queue's states, so that no message is held behind one that has just been resolved."""
+    """Lock a queue until the transaction ends, so that no message is held behind a refusal that was just resolved."""
     if driver_of(connection) != "sqlite3":
         run(connection, f"{_FOLLOW_INDEX}, pg_advisory_xact_lock(hashtextextended(?, 5065))", (" ".join(key),))
 
@@ -296,7 +300,7 @@ def _id_condition(positions: Sequence[int]) -> str:
 
 
 def _ascii(text: str) -> str:
-    """Escape what a database may refuse in any encoding."""
+    """Escape NUL and non-ASCII characters, which a database may refuse depending on its encoding."""
     return text.encode("ascii", "backslashreplace").decode().replace("\0", "\\x00")
 
 

@@ -1,8 +1,9 @@
 # ruff: noqa: S608  statements are built from constants
-"""Reads and writes a group of history entries on PostgreSQL in a fixed number of round trips.
+"""Reads and writes many history entries on PostgreSQL in a fixed number of round trips.
 
-One upsert performs the two common transitions: claiming a new id, and completing one's own claim. It must write the same rows as
-`entries.apply`, which handles all other commands. No plan depends on table statistics, which lag behind a growing history.
+One upsert performs the two common transitions: claiming a new id, and completing a claim with its own token. It must write the same
+rows as `entries.apply`, which handles all other commands. No query plan depends on table statistics, because they lag behind a
+growing history.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from jmsclient.history.sql.rows import COLUMNS, Key, from_row
 from jmsclient.history.sql.tables import escape
 
 NO_FLUSH = "SET LOCAL synchronous_commit = off"
-# Every release takes these locks, in this order.
+# All releases take these locks in the same order, so that workers of different versions do not deadlock.
 _LOCK = """SELECT count(pg_advisory_xact_lock(name))
     FROM (SELECT hashtextextended(json_array_elements_text(?), 5064) AS name ORDER BY 1) AS names"""
 _UPSERT = f"""INSERT INTO jmsclient_entries AS e (namespace, trigger_id, source, id, state, token, fencing_token, lease_until,
@@ -44,10 +45,10 @@ _to_json = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 def lock_and_upsert(
     connection: Any, namespace: str, commands: Sequence[Command], *, preamble: Sequence[str], clock_offset: float
 ) -> list[Reply | None]:
-    """Run the statements `preamble`, lock all entries, and perform the common transitions, in one round trip.
+    """Run the `preamble` statements, lock all entries, and perform the common transitions, in one round trip.
 
     Returns:
-        For each command its reply, or None if the caller still has to apply it.
+        The reply to each command, or None for a command that the caller still has to apply.
     """
     counts = Counter([command.id for command in commands])
     batches: dict[tuple[Any, ...], list[Command]] = {}
@@ -64,7 +65,7 @@ def lock_and_upsert(
 
 
 def lock(connection: Any, namespace: str, commands: Sequence[Command], preamble: Sequence[str]) -> None:
-    """Run the statements `preamble` and lock all entries, in one round trip."""
+    """Run the `preamble` statements and lock all entries, in one round trip."""
     run_script(connection, [*preamble, _LOCK], (_lock_names(namespace, commands),))
 
 

@@ -15,11 +15,11 @@ COLUMNS = (
     "outcome, reason, owner, body_hash, copies, version, decision, decided_by, decided_at"
 )
 Key = tuple[str, str, str, str]
-"""Namespace, trigger, source, id."""
+"""The primary key of an entry: namespace, trigger, source and id."""
 
 
 def to_row(stored: StoredEntry) -> tuple[Any, ...]:
-    """The values of an entry's row, in the order of `COLUMNS`."""
+    """Return the values of an entry's row, in the order of `COLUMNS`."""
     return (
         stored.state.value,
         stored.token,
@@ -47,11 +47,11 @@ FIELDS = tuple(field.name for field in fields(StoredEntry))  # in the order of C
 
 
 def from_row(row: Sequence[Any]) -> StoredEntry:
-    """An entry of a state that this version does not know is UNKNOWN."""
-    values = dict(zip(FIELDS, row, strict=False))  # one of format 1 that an entry was made over ends with its version
+    """Return the entry for a row. An unrecognised state becomes `State.UNKNOWN`."""
+    values = dict(zip(FIELDS, row, strict=False))  # a `made_over` value in format 1 lacks the decision fields
     try:
         values["state"] = State(values["state"])
-    except ValueError:  # of a version that this one does not know
+    except ValueError:  # written by a later release
         values["state"] = State.UNKNOWN
     if values["before"] is not None:
         values["before"] = _from_json(values["before"])
@@ -71,8 +71,7 @@ def _from_json(text: str) -> StoredEntry:
 
 
 def parked_from_row(row: Sequence[Any], now: float) -> ParkedMessage:
-    """A parked message from its row: trigger, id, source, reason, delivery count, parked at, copies, owner, attempt, envelope,
-    decision, by, decided at."""
+    """Return the parked message for a row of the query that joins parked messages with their entries."""
     trigger, id_, source, reason, delivery_count, parked_at, copies, owner, attempt, envelope, decision, by, decided_at = row
     return ParkedMessage(
         trigger=trigger,
@@ -112,7 +111,7 @@ class RowWriter:
     write: str
     park: str
     copy: str | None
-    """Reads the envelope for `add` to replace. None if `add` appends."""
+    """The statement that reads the envelope which `add` replaces, or None if `add` appends to the envelope."""
     add: str
     unpark: str
 

@@ -1,7 +1,8 @@
 # ruff: noqa: S608  statements are built from constants
-"""Plain statements that claim one new id or complete one's own claim. Both write the same row as `entries.apply`.
+"""Fast paths that claim one new id, or complete one claim with its own token. Both write the same row as `entries.apply`.
 
-In-transaction mode runs them per message. SQLite saves a read, and PostgreSQL plans them in half the time of the group upsert.
+Handlers that use a `HistoryTransaction` need these statements for every message. On SQLite they save a read, and PostgreSQL plans
+them in half the time of the upsert in `postgresql.py`.
 """
 
 from __future__ import annotations
@@ -46,7 +47,10 @@ def claim_new(connection: Any, key: Key, claim: Claim, store_clock: StoreClock, 
 
 
 def complete_own(connection: Any, key: Key, completion: Complete, store_clock: StoreClock, preamble: Sequence[str]) -> bool:
-    """Complete a claim, or return False unless it is this token's and has no parked copy. PostgreSQL runs `preamble` before."""
+    """Complete a claim, and return whether that succeeded. PostgreSQL runs `preamble` in the same round trip.
+
+    This fast path applies only if the claim has the completion's token and no parked copy.
+    """
     outcome, token, ttl = completion.outcome, completion.token, completion.history_ttl
     if driver_of(connection) == "sqlite3":
         now = store_clock.now(connection)

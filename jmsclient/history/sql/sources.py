@@ -41,13 +41,16 @@ from jmsclient.history.sql.sqlite_pool import SqlitePool
 from jmsclient.history.sql.watchdog import TICK, Watchdog
 
 IDLE_TIMEOUT = 5.0
-"""Seconds after which an unused PostgreSQL connection is closed, long before a firewall would forget it."""
+"""The seconds after which an unused PostgreSQL connection is closed, long before a firewall would drop it."""
 _WAS_AUTOCOMMIT = "jmsclient_was_autocommit"
 
 
 def _connect_error(error: Exception) -> HistoryUnavailableError:
-    """Describe a failed connection attempt. Drivers quote a connection string that they cannot parse, so a text that may contain
-    part of one is left out, and so is the cause."""
+    """Return the history error for a failed connection attempt.
+
+    Drivers quote a connection string that they cannot parse. If the text may contain such a string, both the text and the cause are
+    omitted.
+    """
     text = str(driver_error(error))
     quotes_input = type(error).__name__ == "ProgrammingError" or any(mark in text for mark in ("=", "@", "://"))
     if quotes_input:
@@ -59,7 +62,7 @@ def _connect_error(error: Exception) -> HistoryUnavailableError:
 
 
 class SqlSource(ABC):
-    """Connections for transactions. Thread-safe; a transaction belongs to the thread that began it.
+    """Provides connections for transactions. Thread-safe, but a transaction belongs to the thread that began it.
 
     Connecting, rolling back and a handler's commit each take at most `limit` seconds.
     """
@@ -76,11 +79,14 @@ class SqlSource(ABC):
     def transaction(
         self, limit: float | None = None, *, wait: float | None = None, writes: bool = True, flush: bool = True
     ) -> Iterator[Any]:
-        """A connection in a transaction of its own, which is committed at the end and rolled back by an exception.
+        """Lend a connection in a new transaction. Commit at the end of the block, or roll back if it raises.
 
-        With `limit`, it is the history's: it may take that many seconds, and the driver's errors become HistoryUnavailableError.
-        Without, the block is a handler, which may take any time and whose errors pass. SQLite's write lock is waited for `wait`
-        seconds (None: as the connection has it). Without `flush`, SQLite may commit without waiting for the disk.
+        Args:
+            limit: The time limit in seconds for one of the history's own transactions, whose driver errors become
+                HistoryUnavailableError. Pass None for a handler, which may take any time and whose errors propagate.
+            wait: Seconds to wait for SQLite's write lock. None uses the connection's setting.
+            writes: Whether SQLite takes the write lock at the start.
+            flush: If false, SQLite may commit without waiting for the disk.
         """
         connection = self._connect(for_handler=limit is None)
         raw = raw_connection(connection)
@@ -105,13 +111,13 @@ class SqlSource(ABC):
         self._release(connection)
 
     def close(self) -> None:
-        """Let go of what waits for the next transaction."""
+        """Close the idle connections and stop the threads that open connections."""
         self._connectors.shutdown(TICK)
 
     def _connect(self, *, for_handler: bool) -> Any:
-        """Return a connection. If the server has no more, wait for one within the time limit.
+        """Return a connection. If the server has no free connection, wait within the time limit.
 
-        Handlers leave an idle connection to the history, which could otherwise not renew their leases on a full server.
+        Handlers leave one idle connection for the history. Otherwise it could not renew their leases on a full server.
         """
         if self._process != os.getpid():
             self._reset_after_fork()
@@ -123,7 +129,7 @@ class SqlSource(ABC):
             except ConnectionsExhaustedError:
                 if waited >= self._limit / 2:
                     raise
-                time.sleep(pause := 0.02 + waited * random.random())  # noqa: S311  spreads the attempts
+                time.sleep(pause := 0.02 + waited * random.random())  # noqa: S311  # jitter
                 waited += pause
         return connection
 
@@ -131,7 +137,7 @@ class SqlSource(ABC):
         self._process, self._connectors = os.getpid(), _connector_pool()
 
     def _open_in_time(self) -> Any | None:
-        """Run `_open` on another thread, because neither the application's function nor its engine can be interrupted."""
+        """Run `_open` on another thread with a timeout, because the application's function or engine cannot be interrupted."""
         attempt: futures.Future[Any] = futures.Future()
         context = contextvars.copy_context()
 
@@ -156,9 +162,10 @@ class SqlSource(ABC):
             self._release(attempt.result())
 
     def _roll_back(self, connection: Any, raw: Any, error: BaseException) -> None:
-        if connection is not raw and connection.closed:  # the handler has returned it to the engine, and it may be in use again
+        # The handler has returned the connection to the engine, so another thread may be using it.
+        if connection is not raw and connection.closed:
             return
-        # A rollback would wait for ever for a stream of rows that the handler has left unfinished.
+        # A rollback would block forever if the handler has left a stream of rows unfinished.
         streaming = driver_of(raw) != "sqlite3" and not raw.closed and raw.info.transaction_status == ACTIVE
         try:
             if not streaming:
@@ -172,7 +179,7 @@ class SqlSource(ABC):
 
     def _begin_sqlite(self, raw: Any, wait: float | None, writes: bool, flush: bool) -> None:
         """Take the write lock at once, because SQLite does not wait for it in a transaction that has already read."""
-        if raw.in_transaction:  # begun by the driver, and still empty
+        if raw.in_transaction:  # the driver began this transaction, and it is still empty
             raw.execute("COMMIT")
         self._configure_sqlite(raw, wait, flush)
         raw.execute("BEGIN IMMEDIATE" if writes else "BEGIN")
@@ -183,11 +190,11 @@ class SqlSource(ABC):
 
     @abstractmethod
     def _take(self, *, keep_spare: bool) -> Any | None:
-        """Return a connection for which no server has to respond, or None."""
+        """Return a connection that is available without contacting a server, or None. `keep_spare` leaves one connection idle."""
 
     @abstractmethod
     def _open(self) -> Any | None:
-        """Return a connection for another thread, or None if `_take` has one now."""
+        """Open a connection that another thread can use, or return None if the caller must call `_take` again."""
 
     @abstractmethod
     def _begin(self, connection: Any) -> None: ...
@@ -205,11 +212,11 @@ class SqlSource(ABC):
 
 
 def _connector_pool() -> ThreadPool:
-    return ThreadPool("jmsclient-history-connect", math.inf)  # attempts that hang must not delay the next one
+    return ThreadPool("jmsclient-history-connect", math.inf)  # unlimited, so that a hanging attempt does not delay the next
 
 
 class DriverSource(SqlSource):
-    """Reuses the connections that `connect` opens: PostgreSQL's on any thread, SQLite's on their own thread."""
+    """Pools the connections that `connect` opens. PostgreSQL connections move between threads, but SQLite connections do not."""
 
     def __init__(self, connect: Callable[[], Any], watchdog: Watchdog, limit: float) -> None:
         super().__init__(watchdog, limit)
@@ -228,7 +235,7 @@ class DriverSource(SqlSource):
 
     def _reset_after_fork(self) -> None:
         super()._reset_after_fork()
-        self._idle = {}  # they are the parent's
+        self._idle = {}  # these connections belong to the parent process
 
     def _configure_sqlite(self, raw: Any, wait: float | None, flush: bool) -> None:
         if not self._sqlite.configure(raw, wait, flush):
@@ -249,7 +256,7 @@ class DriverSource(SqlSource):
 
     def _open(self) -> Any | None:
         connection = self._create_connection()
-        if self._is_sqlite:  # only the thread that has opened it may use it
+        if self._is_sqlite:  # only the thread that opened a SQLite connection may use it
             self._close(connection)
             return None
         return connection
@@ -257,8 +264,8 @@ class DriverSource(SqlSource):
     def _create_connection(self) -> Any:
         try:
             connection = self._connect_function()
-        except Exception as error:  # noqa: BLE001  the application's own call, which knows no error of ours
-            raise _connect_error(error)  # noqa: B904  it sets the cause
+        except Exception as error:  # noqa: BLE001  # the application's function may raise any error
+            raise _connect_error(error)  # noqa: B904  # `_connect_error` sets the cause
         self._is_sqlite = driver_of(connection) == "sqlite3"
         if not self._is_sqlite:
             with self._watchdog.limit(connection, self._limit), history_errors(connection):
@@ -270,7 +277,7 @@ class DriverSource(SqlSource):
             connection.autocommit = False
 
     def _commit(self, connection: Any) -> None:
-        if getattr(connection, "autocommit", None) is True:  # of sqlite3, whose commit() then does nothing
+        if getattr(connection, "autocommit", None) is True:  # in this mode, sqlite3's commit() does nothing
             run(connection, "COMMIT")
         else:
             connection.commit()
@@ -289,13 +296,15 @@ class DriverSource(SqlSource):
     def _expire(self, connection: Any) -> None:
         if self._idle.pop(connection, None) is None:
             return
-        if self._handler_connections and not self._idle:  # a waiting handler would take its place on a full server
+        # Keep the last idle connection for lease renewals. On a full server, a waiting handler would take the freed slot.
+        if self._handler_connections and not self._idle:
             self._keep(connection)
         else:
             self._close(connection)
 
     def _discard(self, connection: Any, raw: Any, *, reusable: bool) -> None:
-        if getattr(raw, "closed", False) or not reusable:  # after a restart or failover, each would fail one more call
+        # After a restart or failover, every idle connection is dead too, and each would fail one more call.
+        if getattr(raw, "closed", False) or not reusable:
             self._close_idle()
         if not self._sqlite.release(connection, reusable=False):
             self._close(connection)
@@ -310,7 +319,7 @@ class DriverSource(SqlSource):
 
 
 def _opens_sqlite(connect: Any) -> bool:
-    """Return whether a function evidently opens SQLite connections. If not, its first connection tells."""
+    """Return whether a function evidently opens SQLite connections. Otherwise, its first connection determines the driver."""
     function = getattr(connect, "func", connect)
     if isinstance(function, type):
         return driver_name(function) == "sqlite3"
@@ -318,17 +327,20 @@ def _opens_sqlite(connect: Any) -> bool:
 
 
 class EngineSource(SqlSource):
-    """Connections of a SQLAlchemy Engine, from the engine's pool."""
+    """Takes connections from the pool of a SQLAlchemy Engine."""
 
     def __init__(self, engine: Any, watchdog: Watchdog, limit: float) -> None:
         super().__init__(watchdog, limit)
         self._engine = engine
         self._busy_until = 0.0
-        """Shortly after the last transaction, unless that has failed."""
+        """The time until which the pool counts as recently used. A commit extends it, and a failure resets it."""
         self._attempts: set[object] = set()
 
     def _take(self, *, keep_spare: bool) -> Any | None:
-        """A busy pool that has an idle connection and does not ping it needs no server, which saves two thread switches."""
+        """Take a connection on this thread if no server has to respond, which saves two thread switches.
+
+        That holds for SQLite, and for a recently used pool that has an idle connection and does not ping it.
+        """
         pool = self._engine.pool
         idle = time.monotonic() < self._busy_until and hasattr(pool, "checkedin") and pool.checkedin()
         ready = idle and not getattr(pool, "_pre_ping", False)
@@ -343,8 +355,11 @@ class EngineSource(SqlSource):
         return math.inf if overflow < 0 else int(pool.size() + overflow - pool.checkedout())
 
     def _open_in_time(self) -> Any | None:
-        """An attempt that times out although it had a slot hangs in `connect` or `pool_pre_ping`. It would keep the slot for
-        minutes, so the engine gets a new pool."""
+        """Open a connection with a timeout, and replace the engine's pool if the attempt hangs.
+
+        An attempt that times out although the pool had a free slot is stuck in `connect` or `pool_pre_ping`. It would occupy that
+        slot for minutes.
+        """
         self._attempts.add(attempt := object())
         pool, has_slot = self._engine.pool, self._free_slots() >= len(self._attempts)
         try:
@@ -359,8 +374,8 @@ class EngineSource(SqlSource):
     def _open(self) -> Any:
         try:
             connection = self._engine.connect()
-        except Exception as error:  # noqa: BLE001  also from the application's creator or event listeners
-            raise _connect_error(error)  # noqa: B904  it sets the cause
+        except Exception as error:  # noqa: BLE001  # the application's creator or event listeners may raise any error
+            raise _connect_error(error)  # noqa: B904  # `_connect_error` sets the cause
         driver_of(connection)
         return connection
 
@@ -381,7 +396,7 @@ class EngineSource(SqlSource):
                 raw_connection(connection).autocommit = True
 
     def _discard(self, connection: Any, raw: Any, *, reusable: bool) -> None:
-        """If the connection was lost, the rollback has made SQLAlchemy replace all connections of its pool."""
+        """Return a failed connection to the pool. If it was lost, SQLAlchemy's rollback has already invalidated the whole pool."""
         self._busy_until = 0.0
         if driver_of(raw) != "sqlite3" and (raw.closed or not reusable):
             connection.invalidate()
@@ -389,7 +404,7 @@ class EngineSource(SqlSource):
 
 
 def open_source(source: Any, watchdog: Watchdog, limit: float) -> SqlSource:
-    """Raises ConfigurationError for what gives no connections."""
+    """Return the `SqlSource` for an Engine or a connect function. Raises ConfigurationError for any other object."""
     if hasattr(source, "sync_engine"):
         raise ConfigurationError("SqlHistory cannot use an AsyncEngine; pass an Engine from sqlalchemy.create_engine")
     if hasattr(source, "dialect") and hasattr(source, "connect"):

@@ -21,7 +21,7 @@ from jmsclient.history.sweeper import Sweeper
 from jmsclient.system.boot_clock import BootClock
 
 SWEEP_BATCH_SIZE = 500
-"""Rows that a sweep deletes before it lets others write."""
+"""The number of rows that a sweep deletes before it releases the write lock."""
 
 _KEY = "namespace = ? AND trigger_id = ? AND source = ? AND id = ?"
 _SELECT = f"SELECT {COLUMNS} FROM entries WHERE {_KEY}"  # noqa: S608  constants
@@ -44,9 +44,10 @@ _WRITER = RowWriter(delete=_DELETE, write=_WRITE, park=_PARK, copy=_COPY, add=_A
 
 
 class SqliteHistory(DocumentHistory):
-    """Thread-safe, among processes too, and through forks (`SqliteConnection`).
+    """A `DocumentHistory` in its own SQLite file. It is safe to use from several threads and processes, and after a fork.
 
-    `clock` is the machine's. Raises StoreError or StoreFormatError for a file that cannot be used; then nothing was written.
+    `clock` is the machine's boot clock. The constructor raises StoreError or StoreFormatError if the file is unusable, and leaves
+    the file unchanged.
     """
 
     durable = True
@@ -60,14 +61,14 @@ class SqliteHistory(DocumentHistory):
         operation_timeout: float = OPERATION_TIMEOUT,
     ) -> None:
         self.namespace = namespace
-        # One path, whatever links lead to it: SQLite has its log beside the file that they lead to.
+        # Resolve symbolic links, because SQLite keeps its write-ahead log next to the real file.
         self._file = file = SqliteConnection(Path(os.path.realpath(path)), clock or BootClock(), operation_timeout)
         self.display_url = f"sqlite:{file.path}"
         self.notices = SqlNoticeBoard(namespace, writing=file.transaction, reading=file.locked, now=lambda _: file.now())
         self.outbox: SqlOutbox = SqlOutbox(namespace, writing=file.transaction, reading=file.locked, now=lambda _: file.now())
         self._sweeper = Sweeper(SYSTEM_CLOCK, self.purge_expired)
-        if file.migrates:  # a command that only reads does not sweep
-            self._sweeper.watch(float("inf"))  # what earlier processes left is swept too
+        if file.migrates:  # a read-only CLI command does not sweep
+            self._sweeper.watch(float("inf"))  # also sweep the entries that earlier processes left
 
     def exchange(self, commands: Sequence[Command]) -> list[Reply]:
         if not commands:
@@ -152,7 +153,7 @@ class SqliteHistory(DocumentHistory):
 
 
 def _delete_all(connection: sqlite3.Connection, keys: Iterable[Key], now: float) -> int:
-    """Delete those of the keys' entries that have expired. Returns how many."""
+    """Delete the entries with these keys if they have expired, and return the number deleted."""
     return sum(connection.execute(f"{_DELETE} AND expires_at <= ?", (*key, now)).rowcount for key in keys)
 
 

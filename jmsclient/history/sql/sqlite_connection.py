@@ -1,7 +1,7 @@
 """The thread-safe and fork-safe connection to a history file.
 
-Each use checks that the file is still in place, since other processes cannot see a deleted one. A missing file makes the
-history unavailable (TR-49). A replacement is marked as having lost entries (TR-53).
+Each use checks that the file is still in place, because other processes cannot see writes to a deleted file. A missing file makes
+the history unavailable (TR-49). A replaced file is marked as having lost entries (TR-53).
 """
 
 from __future__ import annotations
@@ -30,16 +30,18 @@ _LOSS = "SELECT max(at) FROM losses"
 
 
 class SqliteConnection:
-    """Thread-safe: one connection and a lock, the file's own lock among processes; a fork's child gets a connection of its own.
+    """One connection to a history file, shared by all threads under a lock. A forked child opens its own connection.
 
-    Raises StoreError or StoreFormatError when made, for a file that cannot be used; then nothing was written."""
+    SQLite's file locks coordinate the processes. The constructor raises StoreError or StoreFormatError if the file is unusable, and
+    leaves the file unchanged.
+    """
 
     def __init__(self, path: Path, clock: BootClock, timeout: float) -> None:
         self.path = path
         self.migrates = may_migrate("history")
         self._clock = clock
         self._timeout = timeout
-        self._lock = threading.Lock()  # guards what follows; held for one transaction
+        self._lock = threading.Lock()  # guards the connection and its state; held for a whole transaction
         self._closed = False
         KIND.check_file(path)
         try:
@@ -69,24 +71,26 @@ class SqliteConnection:
         return connection
 
     def now(self) -> float:
-        """The file's time (TR-43)."""
+        """Return the store's time: the boot clock plus the file's offset (TR-43)."""
         return self._clock.now() + self._offset
 
     def is_cautious(self, connection: sqlite3.Connection, claim: Claim, now: float) -> bool:
-        """Whether the file may have lost the entry that this claim does not find (TR-53). Only where that decides about the claim
-        is it worth a look at what other processes have written down."""
+        """Return whether the file may have lost the entry that this claim did not find (TR-53).
+
+        The losses that other processes have recorded are read only if the result decides the claim.
+        """
         if not claim.undeterred:
             self._lost_at = self._read_loss(connection)
         return now < self._lost_at + claim.history_ttl
 
     def trust(self, connection: sqlite3.Connection) -> bool:
-        """Forget that anything was lost; whether that was written down."""
+        """Clear the recorded losses, and return whether there were any."""
         self._lost_at = -math.inf
         return connection.execute("DELETE FROM losses").rowcount > 0
 
     @contextmanager
     def transaction(self) -> Iterator[sqlite3.Connection]:
-        """The time limit covers the wait for our own threads and for other processes."""
+        """Lend the connection in a write transaction. One time limit covers the wait for other threads and for other processes."""
         deadline = time.monotonic() + self._timeout
         with self.locked(deadline) as connection:
             try:
@@ -100,11 +104,12 @@ class SqliteConnection:
 
     @contextmanager
     def locked(self, deadline: float | None = None) -> Iterator[sqlite3.Connection]:
-        """The connection, for one thread, which waits for it until `deadline` (None: for the time limit)."""
+        """Lend the connection to this thread alone. Wait for it until `deadline`, or by default for the operation timeout."""
         acquired: list[bool] = []
         timeout = self._timeout if deadline is None else max(0.0, deadline - time.monotonic())
         try:
-            # One call acquires and notes it: an exception of a signal handler comes before both or after both.
+            # Acquire the lock and record the result in a single C call. An exception from a signal handler then cannot occur
+            # between the two steps and leave the lock held.
             acquired.extend(map(self._lock.acquire, (True,), (timeout,)))
             if not acquired[0]:
                 raise self._unavailable(f"busy for {self._timeout:g} s")
@@ -117,9 +122,9 @@ class SqliteConnection:
 
     @contextmanager
     def reading(self) -> Iterator[sqlite3.Connection]:
-        """A connection for long reads: with a write-ahead log they hold up no writer."""
+        """Lend a separate connection for a long read. With a write-ahead log, it does not block writers."""
         with self.locked():
-            pass  # the file is there
+            pass  # only checks that the file is still in place
         try:
             with closing(connect(self.path, self._timeout)) as connection:
                 yield self._in_current_format(connection)
@@ -127,7 +132,7 @@ class SqliteConnection:
             raise history_error(f"history {str(self.path)!r}: {error}", error) from error
 
     def close(self) -> None:
-        """Idempotent."""
+        """Close the connection. Idempotent."""
         with self._lock:
             if self._closed:
                 return
@@ -136,23 +141,26 @@ class SqliteConnection:
             if self._process == os.getpid() and self._connection is not None:
                 self._connection.close()
 
-    # -- under the lock -----------------------------------------------------------------------------------------------------
+    # -- called with the lock held ------------------------------------------------------------------------------------------
 
     def _current_connection(self) -> sqlite3.Connection:
         if self._closed:
             raise self._unavailable("it is closed")
-        if self._process != os.getpid():  # SQLite's connections must not cross a fork; the parent's is let go, not closed
+        # A SQLite connection must not be used after a fork. The child stops using the parent's connection, but must not close it.
+        if self._process != os.getpid():
             _INHERITED_CONNECTIONS.append(self._connection)
             self._connection = connect(self.path, self._timeout)
             self._process = os.getpid()
         missing = self._in_place.missing()
         if missing is None and self._connection is not None:
             return self._connection
-        if not self.path.exists():  # it is not made here: what was moved away may come back, and would be written over ours
+        # Do not create a new file. The old file may be moved back, and would then overwrite the new entries.
+        if not self.path.exists():
             self._disconnect()
             raise self._unavailable("it was removed while in use; restore it together with its -wal file")
         if self._connection is not None:
-            # Not opened anew at once: other processes may be writing to what they have open, until they look as well.
+            # Reopen only at the next use, because other processes may still write to the old files until they detect the change
+            # too.
             self._disconnect()
             raise self._unavailable(f"{str(missing)!r} was removed or replaced while it was in use")
         return self._reopen(lost=missing is not None)
@@ -163,7 +171,7 @@ class SqliteConnection:
             connection.close()
 
     def _reopen(self, *, lost: bool) -> sqlite3.Connection:
-        """What has its place now."""
+        """Open the file that is now at the history's path. If `lost` is true, record and report that entries may be lost."""
         try:
             KIND.check_file(self.path)
             self._open()
@@ -189,4 +197,4 @@ class SqliteConnection:
 
 
 _INHERITED_CONNECTIONS: list[sqlite3.Connection | None] = []
-"""Connections that a fork brought along: closing or collecting them would drop the parent's locks on the file."""
+"""The connections inherited through a fork. They are kept alive, because closing them would disturb the file's locks."""

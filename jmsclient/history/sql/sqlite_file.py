@@ -1,7 +1,7 @@
 """Validation, schema and time base of a SQLite history file.
 
-Time is the boot clock plus an offset stored once per boot, from the wall clock or the last known time if that is later. So
-leases end with their boot, and `history_ttl` keeps running between boots (TR-43).
+The store's time is the boot clock plus an offset that is stored once per boot. The offset comes from the wall clock, or from the
+last stored time if that is later. Leases therefore end with a reboot, while `history_ttl` keeps running (TR-43).
 """
 
 from __future__ import annotations
@@ -23,7 +23,10 @@ APPLICATION_ID = 0x4A4D5348  # "JMSH"
 FORMAT = 2
 KIND = DatabaseKind(name="history", application_id=APPLICATION_ID, format=FORMAT)
 SHARED_LOCK_RANGE = 0x40000002, 510
-"""Where in its file an SQLite that has it open holds a shared lock, and how long that is; the same of a log's shared memory."""
+"""The offset and length of the bytes that SQLite locks in shared mode while it has a database file open.
+
+SHARED_MEMORY_LOCK_RANGE is the equivalent for the `-shm` file.
+"""
 SHARED_MEMORY_LOCK_RANGE = 128, 1
 
 _SCHEMA = (
@@ -50,12 +53,12 @@ _ADDED_TABLES = {"losses": "CREATE TABLE IF NOT EXISTS losses (at REAL NOT NULL)
 
 
 def shared_memory_of(path: Path) -> Path:
-    """Where processes that have this file open agree who reads and writes."""
+    """Return the path of the `-shm` file, through which processes coordinate their use of the write-ahead log."""
     return path.with_name(f"{path.name}-shm")
 
 
 def connect(path: Path, wait: float = OPERATION_TIMEOUT) -> sqlite3.Connection:
-    """A connection that waits so many seconds for others, and whose commits survive a power failure. It makes no file."""
+    """Open an existing file with commits that survive a power failure. `wait` is the timeout for locks, in seconds."""
     uri = f"{path.as_uri()}?mode=rw"
     connection = sqlite3.connect(uri, uri=True, timeout=wait, isolation_level=None, check_same_thread=False)
     try:
@@ -67,23 +70,24 @@ def connect(path: Path, wait: float = OPERATION_TIMEOUT) -> sqlite3.Connection:
 
 
 class ForkLockKeeper:
-    """Files that this process has connections to. A forked child takes the locks on them that SQLite takes itself to have there:
-    it remembers its parent's, which the system does not give to a child.
+    """Makes a forked child acquire the shared locks on the SQLite files that its parent has open.
 
-    Without them the parent, or whoever comes after it, takes itself for alone when it closes or opens the file: the write-ahead log
-    is removed or begun anew under the child, and what that writes is lost. They are held until the child ends."""
+    A child inherits SQLite's record of the parent's locks, but not the locks themselves. Without them, another process that opens
+    or closes the file would assume that it is the only user. It would remove or reset the write-ahead log while the child is using
+    it, and the child's writes would be lost. The child holds these locks until it exits.
+    """
 
     def __init__(self) -> None:
-        self._paths: list[Path] = []  # one for each; append and remove are atomic: no lock
+        self._paths: list[Path] = []  # one item per connection; needs no lock, because append and remove are atomic
         self._descriptors: list[int] = []
         after_fork(self._lock_in_child)
 
     def add(self, path: Path) -> None:
-        """A connection was opened."""
+        """Record that a connection to the file was opened."""
         self._paths.append(path)
 
     def remove(self, path: Path) -> None:
-        """A connection to the file was closed: a forked child need not take its locks any more."""
+        """Record that a connection to the file was closed."""
         self._paths.remove(path)
 
     def _lock_in_child(self) -> None:
@@ -92,9 +96,9 @@ class ForkLockKeeper:
             self._lock(shared_memory_of(path), *SHARED_MEMORY_LOCK_RANGE)
 
     def _lock(self, path: Path, start: int, length: int) -> None:
-        with contextlib.suppress(OSError):  # the file is gone: there is nothing to hold
+        with contextlib.suppress(OSError):  # a deleted file needs no lock
             file = os.open(path, os.O_RDONLY)
-            self._descriptors.append(file)  # never closed: that would drop every lock on it
+            self._descriptors.append(file)  # never closed, because closing any descriptor releases all locks on the file
             lock_range_shared(file, start, length)
 
 
@@ -102,10 +106,10 @@ fork_locks = ForkLockKeeper()
 
 
 def prepare(connection: sqlite3.Connection, path: Path, clock: BootClock, *, migrate: bool) -> float:
-    """Make the tables of a new file and write down a new boot; returns the clock's offset. Safe among processes.
+    """Create the tables of a new file, record a new boot, and return the clock's offset. Processes may call this concurrently.
 
-    The tables are committed before the journal becomes a write-ahead log, so that the file's own header says whose it is.
-    Without `migrate`, an existing file keeps its tables as they are.
+    The tables are committed before the switch to a write-ahead log, so that the application id is in the main file's header.
+    Without `migrate`, the tables of an existing file are not changed.
     """
     KIND.check_name(connection, path)
     connection.execute("BEGIN IMMEDIATE")
@@ -158,13 +162,13 @@ def _offset(connection: sqlite3.Connection, clock: BootClock) -> float:
     offset = now - clock.now()
     connection.execute("DELETE FROM boot")
     connection.execute("INSERT INTO boot VALUES (?, ?)", (clock.boot_id, offset))
-    # Whoever held a lease is gone with its boot.
+    # The machine has rebooted, so all lease holders are dead.
     connection.execute("UPDATE entries SET lease_until = ? WHERE lease_until IS NULL OR lease_until > ?", (now, now))
     return offset
 
 
 def _enable_wal(connection: sqlite3.Connection) -> None:
-    """The switch needs the file for itself for a moment, and SQLite does not always wait for that."""
+    """Switch to a write-ahead log, with retries, because SQLite does not always wait for the exclusive lock that this needs."""
     deadline = time.monotonic() + OPERATION_TIMEOUT
     while True:
         try:

@@ -61,7 +61,7 @@ class _ThreadSlot(threading.local):
 
 
 class SqlitePool:
-    """Thread-safe. A nested transaction's connection and a connection to an in-memory database are not kept."""
+    """Keeps one connection per thread. Thread-safe. Connections of nested transactions and in-memory databases are not kept."""
 
     def __init__(self) -> None:
         self._slot = _ThreadSlot()
@@ -101,7 +101,7 @@ class SqlitePool:
         return True
 
     def close(self) -> None:
-        """Close this thread's connection. The others are closed when their threads end."""
+        """Close this thread's connection. The other connections are closed when their threads end."""
         self._closed = True
         if (pooled := self._slot.pooled) is not None and not pooled.in_use:
             self._discard(pooled)

@@ -1,7 +1,7 @@
 """A history in the application's database, which commits a handler's writes together with its completion (TR-36).
 
-The claim commits first. Completion checks its token inside the handler's transaction, so an abandoned run leaves nothing and
-counts as New, and a late owner rolls back. Handlers need not use the transaction.
+The claim commits first. The completion checks its token inside the handler's transaction. An abandoned run therefore leaves no
+writes and its message counts as New, and a worker that has lost its claim rolls back. Handlers do not have to use the transaction.
 """
 
 from __future__ import annotations
@@ -49,14 +49,14 @@ from jmsclient.history.sweeper import Sweeper
 from jmsclient.system.boot_clock import BootClock
 
 SWEEP_BATCH_SIZE = 500
-"""Rows that a sweep deletes before it lets others write."""
+"""The number of rows that a sweep deletes in one transaction, so that it does not block other writers for long."""
 NO_ROW_LIMIT = 2**31 - 1
 MAX_OWN_CONNECTIONS = 8
-"""The history's own calls at one time. Without a limit, a stall of the database would open a connection per trigger."""
+"""The limit on the history's own concurrent calls. Without it, a stalled database would cause a connection per trigger."""
 DEFAULT_LEASE = 30.0
 QUIET_TIME = 60.0
-"""Seconds without a shortage of connections after which the next one is logged."""
-# A call gets its time limit once more for each of these amounts of outgoing messages.
+"""The seconds that must pass without a shortage of connections before the next shortage is logged."""
+# The time limit of a call grows by one operation timeout for each of these amounts of outgoing messages.
 MESSAGES_PER_LIMIT = 2000
 BYTES_PER_LIMIT = 4 << 20
 SEPARATE_DATABASES = (
@@ -69,7 +69,7 @@ ENTRIES_NOT_WRITABLE = (
 )
 
 Lender = Callable[[Watchdog, float], AbstractContextManager[Any]]
-"""Lends a connection in a transaction that ends with the block. Beginning and ending each take at most the given seconds."""
+"""A function that lends a connection in a transaction. Beginning and ending it each take at most the given seconds."""
 
 
 class SqlHistory(DocumentHistory):
@@ -106,17 +106,17 @@ class SqlHistory(DocumentHistory):
         self._own_connections = threading.Semaphore(MAX_OWN_CONNECTIONS)
         self._shortage_over_at = 0.0
         self._disconnected_at: float | None = None
-        """When a transaction last lost its connection, until the server is known not to be stuck in its commit."""
+        """The time at which a transaction last lost its connection. Cleared once no commit is found to be waiting for a standby."""
         self._store_clock = tables.StoreClock(clock or BootClock())
         self._create = create
         self._timeout = operation_timeout
         self._closed = False
         self._prepared = False
         self._may_be_unshared = False
-        """Nobody has looked yet whether the tables are there on another connection, which is not a matter of course."""
+        """Whether the database is in memory, and it has not been verified yet that other connections see its tables."""
         self._may_lack_notices = create
         self._in_snapshot: set[tuple[Key, str]] = set()
-        """Key and token of each claim whose handler runs at REPEATABLE READ or SERIALIZABLE."""
+        """The key and token of each claim whose handler runs at REPEATABLE READ or SERIALIZABLE."""
         self._transactional_triggers: set[str] = set()
         self._leases: dict[str, float | None] = {}
         """The lease of each trigger's latest claim."""
@@ -129,7 +129,7 @@ class SqlHistory(DocumentHistory):
         self._failover = FailoverDetector(namespace, self._writing, lambda: self.display_url or type(self).__name__)
         self._sweeper = Sweeper(SYSTEM_CLOCK, self.purge_expired)
 
-    # -- the contract -------------------------------------------------------------------------------------------------
+    # -- the DocumentHistory interface --------------------------------------------------------------------------------
 
     def exchange(self, commands: Sequence[Command]) -> list[Reply]:
         if not commands:
@@ -216,7 +216,7 @@ class SqlHistory(DocumentHistory):
 
     @contextmanager
     def lent_transaction(self, lend: Lender, completion: Complete | None) -> Iterator[HistoryTransaction]:
-        """Do what `transaction` does, on a framework's connection (not for applications)."""
+        """Work like `transaction`, but on a connection that a framework lends (not for applications)."""
         self.prepare()
         block, connection, handling = self._begin(lend, completion)
         try:
@@ -252,9 +252,11 @@ class SqlHistory(DocumentHistory):
             yield HistoryTransaction(connection)
 
     def _begin(self, lend: Lender, completion: Complete | None) -> tuple[ExitStack, Any, AbstractContextManager[None]]:
-        """Begin a handler's transaction. Wait while the server has no free connection, and replace dead ones for up to a lease.
+        """Begin a handler's transaction. Wait while the server has no free connection, and retry lost connections for up to a
+        lease.
 
-        Returns the context manager that ends the transaction, its connection, and the result of `_prepare_for_handler`.
+        Returns:
+            The context manager that ends the transaction, its connection, and the context manager to run the handler in.
         """
         deadline = time.monotonic() + self._lease_of(completion)
         while True:
@@ -298,11 +300,11 @@ class SqlHistory(DocumentHistory):
     def _handling(
         self, connection: Any, completion: Complete | None, snapshot: bool, monitor: TransactionMonitor | None, commit_within: float
     ) -> Iterator[None]:
-        """Run the handler in the block, and then write its completion. That locks the entry until the commit."""
+        """Run the handler in the block, and then write its completion, which locks the entry until the commit."""
         raw = raw_connection(connection)
         preamble = [RELEASE_SAVEPOINT] if driver_of(raw) == "sqlite3" else [RELEASE_SAVEPOINT, tables.idle_timeout(commit_within)]
-        # On a snapshot, renewals go to a separate row. If they changed the entry's row, a handler that outlasts one renewal could
-        # never commit. A takeover does change that row, so it still rolls the handler back.
+        # If the handler works on a snapshot, renewals go to a separate row. If they changed the entry's row, a handler that
+        # outlasts one renewal could never commit. A takeover does change that row, so it still rolls the handler back.
         claims = {(self._key(completion), completion.token)} if completion and snapshot else set()
         self._in_snapshot.update(claims)
         try:
@@ -339,7 +341,7 @@ class SqlHistory(DocumentHistory):
             trigger: The trigger's name.
             id: The message's id.
             token: The claim's token.
-            source: Where the id came from, which is part of the entry's key.
+            source: The origin of the id, such as `JMSMessageID`. It is part of the entry's key.
             outcome: The outcome to record.
             history_ttl: Seconds to keep the entry.
 
@@ -353,14 +355,14 @@ class SqlHistory(DocumentHistory):
             self._complete(connection, completion)
 
     def _complete(self, connection: Any, completion: Complete, *preamble: str) -> None:
-        if self._create and not self._prepared and tables.missing(connection):  # nothing was asked of this history yet
+        if self._create and not self._prepared and tables.missing(connection):  # this may be the first use of the history
             tables.create(connection)
         if not self._batch(connection).complete(completion, preamble):
             raise LeaseLostError(
                 f"trigger {completion.trigger!r}, id {completion.id!r}: another owner holds the entry; roll this transaction back"
             )
 
-    # -- inside -------------------------------------------------------------------------------------------------------
+    # -- internals ----------------------------------------------------------------------------------------------------
 
     def _key(self, command: Command) -> Key:
         return (self.namespace, command.trigger, command.source, command.id)
@@ -369,7 +371,7 @@ class SqlHistory(DocumentHistory):
         return EntryBatch(connection, self.namespace, self._store_clock, self.outbox, self._in_snapshot)
 
     def _record_claims(self, commands: Sequence[Command], replies: Sequence[Reply]) -> None:
-        """Note the claims' leases, and end the transactions of earlier runs, whose locks the next run would wait for."""
+        """Record the claims' leases, and end the transactions of earlier runs, whose locks would block the next run."""
         labels = []
         for command, reply in zip(commands, replies, strict=True):
             if isinstance(command, Claim):
@@ -377,18 +379,22 @@ class SqlHistory(DocumentHistory):
                 if command.take_over and reply.done and reply.attempt > 1:
                     labels.append(label_of(self._key(command)))
         if labels:
-            with suppress(HistoryUnavailableError), self._reading() as connection:  # their idle timeout remains
+            # If this fails, the idle timeout still ends those transactions.
+            with suppress(HistoryUnavailableError), self._reading() as connection:
                 terminate(connection, labels)
 
     def _end_dead_blockers(self) -> None:
-        """End the blocking transactions whose leases have expired. No takeover may come while all handlers wait for their locks."""
+        """End the blocking transactions whose leases have expired.
+
+        A takeover would end them too, but no takeover happens while all handlers are waiting for their locks.
+        """
         with suppress(HistoryUnavailableError), self._reading() as connection:
-            if not (labels := blockers(connection)):  # which spares the scan
+            if not (labels := blockers(connection)):  # avoid the table scan below
                 return
             rows = run(connection, tables.EXPIRED_LEASES, (self._store_clock.now(connection),)).rows
             lapsed: list[Any] = [tuple(tables.decode_key_part(connection, text) for text in row) for row in rows]
             keys = [key for key in lapsed if label_of(key) in labels]
-            entries = self._batch(connection).lookup(keys)  # it knows the renewals that are kept in separate rows
+            entries = self._batch(connection).lookup(keys)  # this includes the renewals that are stored in separate rows
             terminate(
                 connection, [label_of(key) for key, entry in zip(keys, entries, strict=True) if entry and not entry.lease_left]
             )
@@ -415,8 +421,11 @@ class SqlHistory(DocumentHistory):
             emit("history", "connections_exhausted", f"handlers wait for a free connection: {error}", level=logging.WARNING)
 
     def _is_expendable(self, command: Command) -> bool:
-        """Return whether a power failure may lose this command. That holds for the claim of a handler that runs in a transaction:
-        the handler's commit flushes the claim too, and until then the message is New with or without it."""
+        """Return whether this command may be lost in a power failure, so that it needs no flush to disk.
+
+        That is true for the claim of a handler that runs in a transaction. The handler's commit flushes the claim too, and until
+        that commit the message is New whether or not the claim exists.
+        """
         return isinstance(command, Claim) and command.take_over and command.trigger in self._transactional_triggers
 
     def _read_parked(self, query: str, trigger: str | None, limit: int) -> list[ParkedMessage]:
@@ -429,21 +438,23 @@ class SqlHistory(DocumentHistory):
 
     @contextmanager
     def _writing(self) -> Iterator[Any]:
-        """A transaction of the history's own, within the time limit."""
+        """Lend a connection in a write transaction, with the operation timeout."""
         self.prepare()
         with self._limited_transaction(writes=True) as connection:
             yield connection
 
     @contextmanager
     def _reading(self) -> Iterator[Any]:
-        """A connection in a transaction that only reads: on SQLite it waits for no writer."""
+        """Lend a connection in a read-only transaction. On SQLite, it does not wait for writers."""
         self.prepare()
         with self._limited_transaction(writes=False) as connection:
             yield connection
 
     def _notice_transaction(self, *, writes: bool) -> AbstractContextManager[Any]:
-        """A transaction for the notices. A database of an earlier version gets their table only here, so that a user who may make
-        no tables loses the heartbeat and not the history."""
+        """Return a transaction for notices, after creating their table if an older release did not create it.
+
+        The table is created here and not in `prepare`, so that a user who may not create tables loses only the heartbeat.
+        """
         self.prepare()
         if self._may_lack_notices:
             with self._limited_transaction(writes=True) as connection:
@@ -475,8 +486,10 @@ class SqlHistory(DocumentHistory):
         self._prepared = True
 
     def _is_shared_between_threads(self) -> bool:
-        """Another thread sees the tables: SQLAlchemy gives each thread one connection to a database in memory. Raises
-        HistoryUnavailableError."""
+        """Return whether another thread sees the tables. Raises HistoryUnavailableError.
+
+        With an in-memory database, SQLAlchemy may give each thread its own connection, and so its own database.
+        """
         future: SignalSafeFuture[bool] = SignalSafeFuture(SYSTEM_CLOCK)
 
         def sees_tables() -> bool:
@@ -494,7 +507,7 @@ class SqlHistory(DocumentHistory):
 
     @contextmanager
     def _connection(self, limit: float, *, writes: bool = True, flush: bool = True) -> Iterator[Any]:
-        """Lend a connection in a transaction of the history's own, for `limit` seconds."""
+        """Lend a connection for one of the history's own transactions, which may take `limit` seconds."""
         self._check_open()
         counted = self._is_postgresql
         if counted and not self._own_connections.acquire(timeout=self._limit):

@@ -17,11 +17,11 @@ from jmsclient.system.boot_clock import BootClock
 
 NAMES = ("jmsclient_entries", "jmsclient_entries_expire", "jmsclient_parked", "jmsclient_clock")
 TIMEOUT_MARGIN = 1.0
-"""Seconds that client and server wait beyond a statement's time limit before each takes the other for dead."""
+"""The seconds that client and server wait beyond a statement's time limit before they consider the other side dead."""
 _KEY = "namespace = ? AND trigger_id = ? AND source = ? AND id = ?"
 _NAMES = f"namespace, trigger_id, source, id, {COLUMNS}"
 _UPDATES = ", ".join(f"{name} = excluded.{name}" for name in COLUMNS.split(", "))
-SELECT = f"SELECT {COLUMNS} FROM jmsclient_entries WHERE {_KEY}"  # noqa: S608  constants, as all below
+SELECT = f"SELECT {COLUMNS} FROM jmsclient_entries WHERE {_KEY}"  # noqa: S608  # all statements here are built from constants
 WRITE = (
     f"INSERT INTO jmsclient_entries ({_NAMES}) VALUES ({', '.join('?' * 23)}) "  # noqa: S608
     f"ON CONFLICT (namespace, trigger_id, source, id) DO UPDATE SET {_UPDATES}"
@@ -83,7 +83,7 @@ def schema(dialect: str) -> list[str]:
 
 
 def missing(connection: Any, names: Sequence[str] = NAMES) -> bool:
-    """Whether tables have to be made. Locks nothing."""
+    """Return whether any of the named tables or indexes is missing. This takes no locks."""
     if driver_of(connection) != "sqlite3":
         condition = " OR ".join(f"to_regclass('{name}') IS NULL" for name in names)
         return bool(run(connection, f"SELECT {condition}").rows[0][0])
@@ -92,7 +92,7 @@ def missing(connection: Any, names: Sequence[str] = NAMES) -> bool:
 
 
 def create(connection: Any, statements: Sequence[str] = ()) -> None:
-    """Make what is not there yet: everything, or what these statements make. Safe among processes."""
+    """Run the given CREATE statements, or by default create all missing tables. Processes may call this concurrently."""
     postgresql = driver_of(connection) != "sqlite3"
     if postgresql:
         run(connection, "SELECT pg_advisory_xact_lock(5064)")
@@ -101,12 +101,12 @@ def create(connection: Any, statements: Sequence[str] = ()) -> None:
 
 
 def is_in_memory(connection: Any) -> bool:
-    """The database is no file, and ends with its connection, unless it is one that several share."""
+    """Return whether this is an in-memory SQLite database, which other connections may not share."""
     return driver_of(connection) == "sqlite3" and not run(connection, "PRAGMA database_list").rows[0][2]
 
 
 class StoreClock:
-    """The store's time on a connection in a transaction: seconds."""
+    """Provides the store's time in seconds. `now` needs a connection in a transaction."""
 
     def __init__(self, clock: BootClock) -> None:
         self._clock = clock
@@ -131,7 +131,7 @@ class StoreClock:
         now = max(float(last), self._clock.wall())
         run(connection, "DELETE FROM jmsclient_clock")
         run(connection, "INSERT INTO jmsclient_clock VALUES (?, ?)", (self._clock.boot_id, now - self._clock.now()))
-        # Whoever held a lease is gone with its boot.
+        # The machine has rebooted, so all lease holders are dead.
         run(connection, "UPDATE jmsclient_entries SET lease_until = ? WHERE lease_until IS NULL OR lease_until > ?", (now, now))
         return now - self._clock.now()
 
@@ -150,8 +150,11 @@ def renewal_key(key: Key) -> Key:
 
 
 def set_timeouts(connection: Any, seconds: float) -> None:
-    """Limit the time of each statement of a new transaction (TR-49). The same round trip sets READ COMMITTED, so that the
-    transaction sees the writes of the lock holders that it waits for."""
+    """Limit the time of each statement in a new transaction (TR-49).
+
+    The same round trip sets READ COMMITTED, so that the transaction sees the writes of a lock holder after it has waited for the
+    lock.
+    """
     if driver_of(connection) != "sqlite3":
         run(connection, timeout_statements(seconds))
 
@@ -162,18 +165,18 @@ def timeout_statements(seconds: float) -> str:
 
 
 def idle_timeout(seconds: float) -> str:
-    """Return the statement that has PostgreSQL end this transaction, and free its locks, if the client falls silent. 0 is never."""
+    """Return the statement that makes PostgreSQL end this transaction after `seconds` of inactivity. 0 disables the timeout."""
     return f"SET LOCAL idle_in_transaction_session_timeout = {int(min(seconds * 1000, 2**31 - 1))}"
 
 
 def lock_entries(connection: Any, keys: Iterable[Key]) -> None:
-    """Wait until nobody else writes these entries, until the end of the transaction."""
+    """Lock these entries against other writers until the transaction ends."""
     if driver_of(connection) != "sqlite3":
         run(connection, _LOCK, (["\x1f".join(encode_key(connection, key)) for key in keys],))
 
 
 def encode_key(connection: Any, key: Sequence[str]) -> Key:
-    """A key as this database can keep it: PostgreSQL has no text with a NUL in it."""
+    """Return a key in the form that this database stores. PostgreSQL needs escapes, because its text cannot contain NUL."""
     return tuple(key if driver_of(connection) == "sqlite3" else map(escape, key))  # type: ignore[return-value]
 
 
@@ -183,7 +186,7 @@ def escape(text: str) -> str:
 
 
 def decode_key_part(connection: Any, text: str) -> str:
-    """What `encode_key` was made of."""
+    """Reverse `encode_key` for one part of a key."""
     if driver_of(connection) == "sqlite3" or "\\" not in text:
         return text
     return re.sub(r"\\(.)", lambda match: "\0" if match[1] == "0" else match[1], text)

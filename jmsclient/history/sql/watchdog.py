@@ -1,6 +1,7 @@
 """Ends a hung database call by shutting its socket down (TR-49), and runs the other timers of a SQL history.
 
-It sends no cancel request, because that makes a COMMIT that waits for a synchronous standby succeed without replication.
+The watchdog sends no cancel request, because cancelling makes a COMMIT that waits for a synchronous standby succeed without
+replication.
 """
 
 from __future__ import annotations
@@ -18,11 +19,11 @@ from jmsclient.history.failures import DatabaseDisconnectedError
 from jmsclient.history.sql.drivers import driver_of
 
 TICK = 0.5
-"""The thread's longest sleep. No timer is shorter, so setting one never has to wake the thread."""
+"""The longest time that the watchdog's thread sleeps. No timer is shorter, so setting a timer never has to wake the thread."""
 
 
 class Watchdog:
-    """Runs timers on a thread that exists while any is set. Thread-safe."""
+    """Runs timers on a thread that exists only while a timer is set. Thread-safe."""
 
     def __init__(self) -> None:
         self._wakeup = SYSTEM_CLOCK.wakeup()
@@ -36,7 +37,7 @@ class Watchdog:
         number = next(self._numbers)
         with self._lock:
             if self._thread is None or not self._thread.is_alive():
-                self._timers.clear()  # after a fork, they concern the parent's sockets
+                self._timers.clear()  # after a fork, the inherited timers refer to the parent's sockets
                 self._thread = threading.Thread(target=self._run, name="jmsclient-history-watchdog", daemon=True)
                 self._thread.start()
             self._timers[number] = (time.monotonic() + seconds, action)
@@ -48,11 +49,11 @@ class Watchdog:
             return self._timers.pop(number, None) is not None
 
     def limit(self, raw: Any, seconds: float) -> AbstractContextManager[None]:
-        """Limit the block's calls on a driver connection, like `limit_current`. SQLite has no server to wait for."""
+        """Limit the time of the block's calls on a driver connection. Does nothing for SQLite, which has no server to wait for."""
         return nullcontext() if driver_of(raw) == "sqlite3" else _TimeLimit(self, lambda: raw, seconds)
 
     def limit_current(self, raw: Callable[[], Any], seconds: float) -> AbstractContextManager[None]:
-        """After `seconds` in the block, disconnect the driver connection that `raw` returns then.
+        """Disconnect the driver connection that `raw()` returns, if the block is still running after `seconds`.
 
         Raises DatabaseDisconnectedError if that makes the block fail.
         """
@@ -81,7 +82,7 @@ class Watchdog:
 
 
 class _TimeLimit:
-    """The context manager of `Watchdog.limit_current`. It is a class because a generator costs more, several times per message."""
+    """The context manager of `Watchdog.limit_current`. A class is faster than a generator, and this runs per message."""
 
     def __init__(self, watchdog: Watchdog, raw: Callable[[], Any], seconds: float) -> None:
         self._watchdog, self._raw, self._seconds = watchdog, raw, seconds
