@@ -1,6 +1,6 @@
-"""Owns what an embedded: URL may say: the store, the template of queues made on first use, the broker's own pauses at start.
+"""Parses the parameters of an `embedded:` URL: the store, the default destination settings and the pauses at startup.
 
-Must not know of brokers. Source: RA-1, IF-13; "The three pauses", at start.
+See rules RA-1 and IF-13, and "Pauses" in docs/reference/in-flight.md.
 """
 
 from __future__ import annotations
@@ -29,10 +29,16 @@ _READ_AHEAD = {option.value: option for option in DefaultReadAhead if option is 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class BrokerParameters:
-    """`store`: the absolute path of the store file, None: in memory; `defaults`: of queues made on first use; `startup`: the
-    broker's pauses at start, None: as each destination says; `private`: it ends with its last connection although it is in
-    memory, as a test's broker should; `attach`: where another process holds the store, connect to that; `scan_interval`: seconds
-    between two looks for what has expired (IF-33), 0: none."""
+    """The parsed parameters of an `embedded:` URL.
+
+    Attributes:
+        store: The absolute path of the store file, or None for an in-memory broker.
+        private: Whether an in-memory broker ends with its last connection, which is useful in tests.
+        attach: Whether to connect to the process that holds the store, if another process does.
+        defaults: The settings of destinations that are created on first use.
+        startup: The broker-wide pauses at startup. None leaves the decision to each destination.
+        scan_interval: The seconds between scans for expired messages (IF-33), or 0 to disable the scans.
+    """
 
     store: Path | None = None
     private: bool = False
@@ -43,7 +49,7 @@ class BrokerParameters:
 
 
 def parse_parameters(parameters: Mapping[str, str]) -> BrokerParameters:
-    """From the part behind `?`. Raises ConfigurationError that names the parameter and what is allowed."""
+    """Parse a URL's query parameters. Raises a ConfigurationError that names the invalid parameter and its allowed values."""
     for name in parameters:
         if name not in ALLOWED:
             raise ConfigurationError(f"unknown parameter {name!r} of an embedded: URL; allowed: {', '.join(ALLOWED)}")
@@ -63,11 +69,11 @@ def parse_parameters(parameters: Mapping[str, str]) -> BrokerParameters:
 
 def _parse_template(parameters: Mapping[str, str]) -> QueueSettings:
     values = {name: _parse_setting(parameters, name) for name in _TEMPLATE_FIELDS if name in parameters}
-    return QueueSettings(**values) if values else _DEFAULT_SETTINGS  # type: ignore[arg-type]  # checked by QueueSettings itself
+    return QueueSettings(**values) if values else _DEFAULT_SETTINGS  # type: ignore[arg-type]  # QueueSettings validates the values
 
 
 def _parse_setting(parameters: Mapping[str, str], name: str) -> object:
-    """Convert a template parameter to the type of its `QueueSettings` field."""
+    """Convert a URL parameter to the type of its `QueueSettings` field."""
     typed = UrlParameters(parameters)
     match str(_TEMPLATE_FIELDS[name].type).removesuffix(" | None"):
         case "int":
@@ -87,13 +93,13 @@ def _parse_setting(parameters: Mapping[str, str], name: str) -> object:
 
 
 def _resolve_store_path(text: str) -> Path:
-    """One path a file, whatever links lead to it: its lock and its socket lie beside it."""
+    """Return the canonical path of a store, so that all symbolic links to it share one lock file and one socket."""
     if not text.strip():
         raise ConfigurationError("store='': expected the path of a file, such as embedded:?store=shop.db")
     try:
         path = Path(text).resolve()
-        if path.is_symlink():  # Python 3.13 and later follow a ring of links without complaint
+        if path.is_symlink():  # since Python 3.13, `resolve` does not raise on a symlink loop
             raise OSError(errno.ELOOP, os.strerror(errno.ELOOP))
         return path
-    except (OSError, RuntimeError, ValueError) as error:  # a ring of links, a character that no path has
+    except (OSError, RuntimeError, ValueError) as error:  # a symlink loop or an illegal character
         raise ConfigurationError(f"store={text!r}: expected the path of a file ({error})") from error

@@ -1,8 +1,8 @@
-"""Owns the three pauses: what each does to every event, as data; their flags; how they are decided at start.
+"""The production, insertion and consumption pauses: their flags, their effects and their values at startup.
 
-Pure. Must not know of queues. Source: rules.md, "In-flight work: the three pauses". The flags are independent: production is
-effectively paused where production or insertion is; the server's flag and the destination's are OR-ed; resuming one never
-clears another; starting and stopping a connection changes none.
+The flags are independent, so resuming one never clears another. Sends are refused if production or insertion is paused. A pause
+applies if it is set on the destination or on the broker. Starting or stopping a connection changes no flag. See "Pauses" in
+docs/reference/in-flight.md.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from jmsclient.deprecated import forward_deprecated_names
 
 
 class PauseKind(Enum):
-    """What can be paused; the value is its name in settings and on the command line."""
+    """An operation that can be paused. The value is its name in settings and on the command line."""
 
     PRODUCTION = "production"
     INSERTION = "insertion"
@@ -24,7 +24,7 @@ class PauseKind(Enum):
 
 
 class Flags:
-    """Which pauses are set: of a destination, or of the whole broker. Not thread-safe."""
+    """The pause flags of one destination or of the whole broker. Not thread-safe."""
 
     __slots__ = ("consumption", "insertion", "production")
 
@@ -34,7 +34,7 @@ class Flags:
         self.consumption = consumption
 
     def set(self, pause: PauseKind, paused: bool) -> bool:
-        """Set or clear one; False where it was so already."""
+        """Set or clear one flag. Returns False if it already had that value."""
         name = pause.value
         if getattr(self, name) is paused:
             return False
@@ -43,8 +43,10 @@ class Flags:
 
 
 def describe_send_pauses(flags: Iterable[Flags]) -> str:
-    """What keeps senders out, as the beginning of a sentence: `production is paused`, `insertion is paused`, or both; empty where
-    nothing does. `flags` are those of the destination and of the whole broker."""
+    """Return a phrase such as "production is paused" that explains why sends are refused, or "" if they are allowed.
+
+    `flags` are the pause flags of the destination and of the whole broker.
+    """
     flags = tuple(flags)
     paused = [name for name in ("production", "insertion") if any(getattr(pauses, name) for pauses in flags)]
     return f"{' and '.join(paused)} {'is' if len(paused) == 1 else 'are'} paused" if paused else ""
@@ -52,7 +54,7 @@ def describe_send_pauses(flags: Iterable[Flags]) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Effect:
-    """One row of the pause table: what an event does while each of the three is paused."""
+    """One row of the pause table: the result of an event under each kind of pause."""
 
     event: str
     production: str
@@ -76,12 +78,14 @@ PAUSE_TABLE: Final = (
     Effect("move into it", "refused", "refused", "works"),
     Effect("redirect from another destination", "visible", "paused", "visible"),
 )
-"""Read beside the table in rules.md; every cell has a test."""
+"""The table "Pauses" in docs/reference/in-flight.md, as data. Every cell has a test."""
 
 
 def paused_at_startup(server: bool | None, destination: bool | None, template: bool | None) -> bool:
-    """One flag of a destination at start: the server's True or False wins; None ("default") asks the destination, then the
-    template; else it is not paused."""
+    """Return whether a pause is set at startup.
+
+    The first value that is not None decides, in the order of the arguments. If all are None, the pause is not set.
+    """
     for value in (server, destination, template):
         if value is not None:
             return value

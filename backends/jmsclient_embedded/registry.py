@@ -1,9 +1,10 @@
-"""Owns the brokers of this process by name: made on first use, shared, ended when their store is not needed any more.
+"""Creates, shares and closes the brokers of this process.
 
-Must not know what a broker does, nor what those say who attach to it (attach/). `embedded:` is one
-broker a process, `embedded:NAME` one a name, living until exit; one with a store ends with its last connection, attached processes
-not counted. A broker belongs to one clock, so that a test with a clock of its own never meets another's. Lock order: the
-registry's lock is taken before none other.
+`embedded:` names one broker per process, and `embedded:NAME` one broker per name. An in-memory broker lives until the process
+exits. A broker with a store ends with its last local connection, even if other processes are attached. Brokers are also keyed by
+clock, so a test with its own clock never shares a broker with another test.
+
+Lock order: the registry's lock is never held while another lock is taken.
 """
 
 from __future__ import annotations
@@ -25,9 +26,9 @@ if TYPE_CHECKING:
 
 _Key = tuple[str, Clock]
 EXIT_TIMEOUT = 5.0
-"""Seconds that the end of the process waits for a store to be closed."""
+"""The seconds to wait for each store to close when the process exits."""
 
-_lock = threading.Lock()  # guards the five below
+_lock = threading.Lock()  # guards the five dicts below
 _brokers: dict[_Key, Broker] = {}
 _parameters: dict[Broker, BrokerParameters] = {}
 _user_counts: dict[Broker, int] = {}
@@ -36,9 +37,13 @@ _servers: dict[Broker, AttachServer] = {}
 
 
 def open_broker(name: str, parameters: Mapping[str, str] | None = None, clock: Clock = SYSTEM_CLOCK) -> Broker:
-    """The broker of a name, made if there is none; each call needs its `release_broker` where there is a store.
+    """Return the broker with this name, creating it if necessary. For a broker with a store, pair this with `release_broker`.
 
-    `parameters` as in the URL; those of a broker that is there must be the same, or none. Raises ConfigurationError, StoreError.
+    `parameters` are the URL's parameters. For an existing broker they must be empty or equal to the original parameters.
+
+    Raises:
+        ConfigurationError: The parameters are invalid or differ from those of the existing broker.
+        StoreError: The store cannot be opened.
     """
     requested = parse_parameters(parameters or {})
     key = (name or (str(requested.store) if requested.store is not None else ""), clock)
@@ -85,8 +90,7 @@ def _get_or_create(
 
 
 def release_broker(broker: Broker, deadline: float | None = None) -> None:
-    """A user of the broker has gone. After the last one a private broker ends, and so does one with a store, which lets go of its
-    file."""
+    """Release one reference to a broker. The last release closes a broker that is private or has a store."""
     with _lock:
         if broker not in _user_counts:
             return
@@ -109,7 +113,10 @@ def _forget(broker: Broker) -> _Key:
 
 
 def _end(broker: Broker, deadline: float | None) -> None:
-    """Who is attached goes first, so that the store hears of all that they gave back. Not under the lock."""
+    """Close a broker. Do not call this under the registry's lock.
+
+    Attached clients are disconnected first, so that the store records their requeued messages.
+    """
     server = _servers.get(broker)
     if server is not None:
         server.close(broker.clock.remaining(deadline))
@@ -126,7 +133,7 @@ def _close_stores() -> None:
 
 
 def _forget_after_fork() -> None:
-    """In the child: the brokers, their threads and files are the parent's."""
+    """Disown all brokers in a forked child, because their threads and files belong to the parent."""
     global _lock
     _lock = threading.Lock()
     for broker in [*_brokers.values(), *_ending.values()]:

@@ -1,7 +1,6 @@
-"""Owns what can be set on a destination, checked, and what follows from it for one message: its delay and its headers.
+"""The settings of a destination, with their validation and the calculation of redelivery delays.
 
-Pure. Must not know of queues' states. Source: rules RA-1, IF-13, IF-14, IF-31 to IF-34; transport/administration.py says what
-each setting means.
+`jmsclient/transport/administration.py` documents each setting. See also rules RA-1, IF-13, IF-14 and IF-31 to IF-34.
 """
 
 from __future__ import annotations
@@ -18,16 +17,17 @@ from jmsclient.transport.administration import ExpirationPolicy
 PRIORITIES = 10
 ERROR_DESTINATION = "DLQ"
 REDELIVERY_LIMIT = 10
-"""Redeliveries of a message on a queue that was given no limit, unless its store was made before there was one."""
+"""The default redelivery limit. Stores that were created before this default existed have no default limit."""
 MAX_DELAY = 9_223_372_036.0
-"""Seconds: what a growing redelivery delay ends at where nothing else bounds it."""
+"""The upper limit in seconds for time settings and for a growing redelivery delay."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class QueueSettings:
-    """The keywords of `Administration.create_queue`. Raises ConfigurationError for values that cannot work.
+    """The keyword arguments of `Administration.create_queue`. Invalid values raise ConfigurationError.
 
-    `redelivery_limit` None: nobody gave one; `Dispatcher.redelivery_limit` says what that means."""
+    If `redelivery_limit` is None, `Dispatcher.redelivery_limit` chooses the default.
+    """
 
     redelivery_limit: int | None = None
     redelivery_delay: float = -1.0
@@ -76,7 +76,8 @@ class QueueSettings:
                 f"delivery_mode_override={self.delivery_mode_override!r}: expected 'persistent', 'non_persistent' or None"
             )
         for name in _FLAGS:
-            if not any(getattr(self, name) is allowed for allowed in (True, False, None)):  # 1 is equal to True, and another thing
+            # Compare by identity, because 1 == True.
+            if not any(getattr(self, name) is allowed for allowed in (True, False, None)):
                 raise ConfigurationError(f"{name}={getattr(self, name)!r}: expected True, False or None")
         if not isinstance(self.default_read_ahead, DefaultReadAhead):
             raise ConfigurationError(f"default_read_ahead={self.default_read_ahead!r}: expected a DefaultReadAhead")
@@ -93,7 +94,7 @@ class QueueSettings:
 
     @property
     def overrides(self) -> bool:
-        """Whether anything of what a producer says is changed."""
+        """Whether the destination overrides any header that a producer sets."""
         return (
             self.time_to_deliver_override >= 0
             or self.time_to_live_override >= 0
@@ -103,12 +104,14 @@ class QueueSettings:
 
     @property
     def thresholds(self) -> bool:
-        """Whether crossing a number of messages or bytes is to be told."""
+        """Whether a threshold on messages or bytes is configured."""
         return self.bytes_threshold_high >= 0 or self.messages_threshold_high >= 0
 
     def redelivery_delay_after(self, deliveries: int, session_delay: float) -> float:
-        """Seconds that a message waits that was given back after so many `deliveries`: a function of these settings, its own
-        count and, where the destination overrides nothing, what the session `session_delay` (IF-14)."""
+        """Return the redelivery delay in seconds for a message that has been delivered `deliveries` times (IF-14).
+
+        `session_delay` is the base delay unless the destination sets its own.
+        """
         base = self.redelivery_delay if self.redelivery_delay >= 0 else session_delay
         if base <= 0:
             return 0.0

@@ -1,8 +1,9 @@
-"""Owns the states of a message on a queue, the transitions between them and the settlement table, as data.
+"""The states of a message on a queue, the transitions between them and the settlement rules, as data.
 
-Must not know of threads, time or storage. Source: rules.md, "States of a message in the embedded broker" (T1 to T17) and
-"Settlement: verbs and outcomes". The theory: a message is in one state of one queue; every state counts as current or as
-pending, never both; only `VISIBLE` can be taken; only `RECEIVE` has an owner. A send that waits for room is no message yet.
+A message is in one state on one queue. A state counts as current or as pending, never both. Only a `VISIBLE` message can be
+dispatched, and only a `RECEIVE` message has an owner. A send that waits for quota is not yet a message.
+
+See docs/reference/in-flight.md for transitions T1 to T17, and "Outcomes" in docs/rules/settlement.md.
 """
 
 from __future__ import annotations
@@ -16,45 +17,45 @@ from jmsclient.transport.contract import Verb
 
 
 class MessageState(Enum):
-    """Where a message is; the value is the name shown."""
+    """The state of a message on a queue. The value is the name that administration displays."""
 
     SEND = "send"
-    """Sent in a transaction that has not ended, or not yet as safe as it was asked to be."""
+    """The message was sent in a transaction that is still open, or is still being stored."""
     DELAYED = "delayed"
-    """Un-born, or in its redelivery delay."""
+    """The message is waiting for its delivery time or for the end of its redelivery delay."""
     PAUSED = "paused"
-    """Would be visible, were insertion not paused."""
+    """The message would be visible, but insertion is paused."""
     VISIBLE = "visible"
     ORDERED = "ordered"
-    """Would be visible, stood it not behind the head of its unit of order."""
+    """The message would be visible, but waits behind the head of its unit of order."""
     RECEIVE = "receive"
-    """In a window, handed over, or awaiting its acknowledge; has an owner."""
+    """The message has an owner: it is prefetched, delivered or awaiting acknowledgement."""
     EXPIRED = "expired"
-    """On its way out; nobody sees it so."""
+    """The message has expired and is being removed. This state is transient and never displayed."""
     REDELIVERY_COUNT_EXCEEDED = "redelivery-count-exceeded"
-    """On its way to the error destination; nobody sees it so."""
+    """The message is being moved to the error destination. This state is transient and never displayed."""
     GONE = "gone"
-    """Left this queue: acknowledged, expired, moved, deleted or never stored."""
+    """The message has left the queue: it was acknowledged, expired, moved, deleted or never stored."""
 
 
 TRANSACTION: Final = "+transaction"
-"""What is added to the name of `SEND` and `RECEIVE` inside a transaction."""
+"""The suffix of the state names `send` and `receive` for a message in a transaction."""
 CURRENT: Final = frozenset({MessageState.VISIBLE, MessageState.ORDERED})
 PENDING: Final = frozenset({MessageState.SEND, MessageState.DELAYED, MessageState.PAUSED, MessageState.RECEIVE})
 MANAGEABLE: Final = frozenset({MessageState.VISIBLE, MessageState.DELAYED, MessageState.ORDERED, MessageState.PAUSED})
-"""What a move, a delete or a drain may touch (T17)."""
+"""The states in which an administrator may move, delete or drain a message (transition T17)."""
 STATE_NAMES: Final = tuple(
     state.value + suffix
     for state in (*sorted(PENDING | CURRENT, key=lambda state: state.value),)
     for suffix in ("", TRANSACTION)
     if not suffix or state in (MessageState.SEND, MessageState.RECEIVE)
 )
-"""Every name that a message's state can be shown as."""
+"""All state names that administration can display."""
 
 
 @dataclass(frozen=True, slots=True)
 class Transition:
-    """One row of the transition table; `source` None is "no message yet"."""
+    """One row of the transition table. `source` is None for a message that does not exist yet."""
 
     rule: str
     source: MessageState | None
@@ -69,7 +70,7 @@ def _rows(
 
 
 _QUEUED: Final = (MessageState.VISIBLE, MessageState.DELAYED, MessageState.PAUSED, MessageState.ORDERED)
-"""Where a message goes that nothing but its own time, a pause or its unit of order keeps from being visible."""
+"""The states that a message can enter when it is enqueued or requeued."""
 _READY: Final = (MessageState.VISIBLE, MessageState.PAUSED, MessageState.ORDERED)
 
 TRANSITIONS: Final = (
@@ -99,15 +100,21 @@ _ALLOWED: Final = frozenset((transition.source, transition.target) for transitio
 
 
 def allowed(source: MessageState | None, target: MessageState) -> bool:
-    """Whether the table has a transition from `source` to `target`."""
+    """Return whether the table has a transition from `source` to `target`."""
     return (source, target) in _ALLOWED
 
 
 @forward_deprecated_members
 @dataclass(frozen=True, kw_only=True, slots=True)
 class SettlementRule:
-    """What one verb does: `rule`; whether a delivery counts (None: if it was handed over); whether the receiver is barred from
-    it, if it stays; whether the message leaves the queue."""
+    """The effect of one settlement verb.
+
+    Attributes:
+        rule: The transition that the verb causes.
+        counted: Whether the delivery count rises. None means that it rises only if the application has seen the message.
+        excluded: Whether the consumer must not receive the message again, if the message stays on the queue.
+        leaves: Whether the message leaves the queue.
+    """
 
     rule: str
     counted: bool | None

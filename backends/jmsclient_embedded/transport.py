@@ -12,7 +12,10 @@ __all__ = ["EmbeddedBackend", "EmbeddedTransport", "simulate_connection_loss"]
 
 
 class EmbeddedBackend(Backend):
-    """`embedded:`, `embedded:NAME`, `embedded:NAME?store=FILE`; with `attach=yes` also where another process holds FILE."""
+    """The backend for `embedded:`, `embedded:NAME` and `embedded:NAME?store=FILE`.
+
+    With `attach=yes`, it connects to the process that holds FILE if another process does.
+    """
 
     schemes = ("embedded",)
 

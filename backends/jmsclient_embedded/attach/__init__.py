@@ -1,5 +1,5 @@
-"""Shares one store between processes: the process that holds it listens on FILE.sock, and the others attach there.
+"""Shares one store between processes. The process that holds the store listens on FILE.sock, and other processes attach to it.
 
-Start with `server.py` for the holder's side and `connector.py` for the client's. `frames.py`, `values.py` and `wire.py` define
-the protocol.
+Start with `server.py` for the server side and `connector.py` for the client side. `frames.py`, `values.py` and `wire.py` define the
+protocol.
 """

@@ -1,7 +1,8 @@
-"""An attached client's connection to the store's holder: matches responses to requests and keeps deliveries in order.
+"""An attached client's connection to the server, which is the process that holds the store.
 
-Separate threads write, read and call the sinks, so a sink may make a blocking request. Responses that must follow all earlier
-deliveries (the end of a drain or of a receiver) are completed by the thread that calls the sinks.
+It matches responses to requests and keeps deliveries in order. Separate threads write, read and call the sinks, so a sink may make
+a blocking request. The push thread, which calls the sinks, also completes the responses that must follow all earlier deliveries,
+such as the response to a drain or a close.
 """
 
 from __future__ import annotations
@@ -28,7 +29,10 @@ PushHandler = Callable[[Frame], None]
 
 
 class ClientConnection:
-    """Thread-safe. `lost` is called once, on the reading thread, where the link ends without `close`."""
+    """The client end of a store's socket. Thread-safe.
+
+    `on_lost` is called once, on the reader thread, if the connection ends without a call to `close`.
+    """
 
     def __init__(self, peer_name: str, clock: Clock, on_lost: Callable[[ConnectionLostError], None]) -> None:
         self.clock = clock
@@ -36,7 +40,7 @@ class ClientConnection:
         self.closed = False
         self.wire: Wire
         self.push_handlers: dict[int, PushHandler] = {}
-        """What is called with the frames that are pushed to a receiver, by its number; on the pushing thread."""
+        """The handlers of pushed frames, by receiver number. They run on the push thread."""
         self._peer_name = peer_name
         self._on_lost = on_lost
         self._pid = os.getpid()
@@ -49,13 +53,13 @@ class ClientConnection:
         self._push_thread = threading.Thread(target=self._run_pushes, name="jmsclient-embedded-attached-push", daemon=True)
 
     def start(self, wire: Wire) -> None:
-        """Speak on this wire."""
+        """Start sending and receiving frames on `wire`."""
         self.wire = wire
         self._push_thread.start()
         wire.start()
 
     def check_open(self) -> None:
-        """Raises ConnectionLostError where the link is gone, IllegalStateError where it was closed."""
+        """Raise ConnectionLostError if the connection was lost, or IllegalStateError if it was closed."""
         if self.error is not None:
             raise self.error
         if os.getpid() != self._pid:
@@ -67,28 +71,35 @@ class ClientConnection:
 
     @property
     def is_dead(self) -> bool:
-        """Whether the link is over, so that what is handed over goes nowhere."""
+        """Whether the connection is lost, closed or inherited through a fork, so that nothing can be sent."""
         return self.error is not None or self.closed or os.getpid() != self._pid
 
-    # -- down ------------------------------------------------------------------------------------------------------------
+    # -- sending ---------------------------------------------------------------------------------------------------------
 
     def post(self, command: str, **arguments: Any) -> None:
-        """Hand over; returns at once, does nothing on a dead link."""
+        """Send a one-way command without waiting. The command is dropped if the connection is dead."""
         self.wire.put(encode({"tell": command, "with": arguments}))
 
     @waits
     def call(
         self, request_name: str, deadline: float | None, *, pieces: Sequence[bytes] = (), in_order: bool = False, **arguments: Any
     ) -> WaitSteps[Any]:
-        """Ask and wait. Raises what the holder raises, RequestTimeoutError past `deadline`, ConnectionLostError when the link ends.
+        """Send a request and return the server's result, or raise the server's error.
 
-        `in_order`: return after everything that arrived before the answer has been pushed; not so on the pushing thread itself."""
+        With `in_order`, return only after all deliveries that arrived before the response have reached their sinks. The push thread
+        ignores `in_order`, because it would wait for itself.
+
+        Raises:
+            RequestTimeoutError: No response arrived before `deadline`.
+            ConnectionLostError: The connection ended.
+        """
         self.check_open()
         future: StepFuture[Any] = StepFuture(self.clock)
         request_id = next(self._request_ids)
         self._pending[request_id] = future, in_order and threading.current_thread() is not self._push_thread
         try:
-            self.check_open()  # it may have ended just now, and looked before this one waited
+            # Check again: the reader thread may have failed all pending requests just before this request was registered.
+            self.check_open()
             header = {
                 "ask": request_name,
                 "id": request_id,
@@ -100,10 +111,10 @@ class ClientConnection:
         finally:
             self._pending.pop(request_id, None)
 
-    # -- the end ---------------------------------------------------------------------------------------------------------
+    # -- closing ---------------------------------------------------------------------------------------------------------
 
     def close(self, deadline: float | None) -> None:
-        """Say what was handed over, then close. Joins its threads. Idempotent."""
+        """Flush the outgoing frames, close the socket and join the threads. Idempotent."""
         if self.closed or self.error is not None:
             self.closed = True
             return
@@ -118,7 +129,7 @@ class ClientConnection:
         self._wakeup.wake()
 
     def on_end(self, error: Exception | None) -> None:
-        """The wire has ended; on the reading thread."""
+        """Fail the pending requests and report an unexpected disconnect. The reader thread calls this when the socket closes."""
         reason = self._close_reason if error is None else f"{type(error).__name__}: {error}"
         lost = ConnectionLostError(f"the connection to {self._peer_name} was lost: {reason}")
         expected = self.closed
@@ -130,10 +141,10 @@ class ClientConnection:
         if not expected:
             self._on_lost(lost)
 
-    # -- up --------------------------------------------------------------------------------------------------------------
+    # -- receiving -------------------------------------------------------------------------------------------------------
 
     def on_frame(self, frame: Frame) -> None:
-        """What the holder says; on the reading thread. Raises ProtocolError."""
+        """Handle a response or pushed frame from the server, on the reader thread. Raises ProtocolError if it is invalid."""
         header = frame.header
         try:
             if "answer" in header:
@@ -149,7 +160,7 @@ class ClientConnection:
 
     def _handle_response(self, header: dict[str, Any]) -> None:
         pending = self._pending.get(header["answer"])
-        if pending is None:  # whoever asked has given up
+        if pending is None:  # the caller timed out or was interrupted
             return
         future, in_order = pending
         if "error" in header:
@@ -171,7 +182,7 @@ class ClientConnection:
                 action = self._push_queue.popleft()
                 try:
                     action()
-                except Exception:  # a sink never raises; if it does, the others must go on
+                except Exception:  # a sink must not raise, but a faulty sink must not stop deliveries to the other sinks
                     _logger.exception("a receiver failed to accept a delivery")
             if self._stopping:
                 return

@@ -1,6 +1,6 @@
 """Implements `attach=yes`: opens a store, or attaches to the process that already holds it.
 
-The holder may start or exit between the two attempts, so both are retried for a few seconds.
+That process may start or exit between the two attempts, so both are retried for a few seconds.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from jmsclient_embedded.attach.wire import Wire
 from jmsclient_embedded.parameters import parse_parameters
 
 RETRY_TIMEOUT = 5.0
-"""Seconds that a holder that is starting or ending is waited for."""
+"""The seconds to keep retrying while the process that holds the store is starting or exiting."""
 HELLO_TIMEOUT = 10.0
 _RETRY_INTERVAL = 0.05
 _READ_BYTES = 64 * 1024
@@ -36,7 +36,7 @@ _READ_BYTES = 64 * 1024
 def open_or_attach(
     endpoint: Endpoint, listener: TransportListener, open_local: Callable[[], Transport], deadline: float | None
 ) -> Transport:
-    """The store, opened in this process or reached through the one that holds it. Raises StoreInUseError where neither can be."""
+    """Open the store in this process, or attach to the process that holds it. Raises StoreInUseError if both fail."""
     parameters = parse_parameters(endpoint.parameters)
     if not parameters.attach or parameters.store is None:
         return open_local()
@@ -49,7 +49,8 @@ def open_or_attach(
             in_use = error
         try:
             return attach(parameters.store, endpoint, listener)
-        except (FileNotFoundError, ConnectionError, BlockingIOError) as error:  # it starts, it ends, too many come at once
+        # The server is starting or exiting, or its backlog of connections is full.
+        except (FileNotFoundError, ConnectionError, BlockingIOError) as error:
             if time.monotonic() >= retry_until:
                 raise _attach_error(in_use, parameters.store, error) from error
         except OSError as error:
@@ -58,11 +59,16 @@ def open_or_attach(
 
 
 def attach(store: Path, endpoint: Endpoint, listener: TransportListener) -> RemoteTransport:
-    """Attach to the process that holds `store`, as `endpoint` says. Raises OSError where nobody listens there, StoreInUseError,
-    ConfigurationError or IllegalStateError where the holder refuses, ConnectionLostError where it does not answer as one."""
+    """Connect to the process that holds `store`, perform the handshake and return the transport.
+
+    Raises:
+        OSError: No process listens on the store's socket.
+        StoreInUseError, ConfigurationError, IllegalStateError: The server refused this client.
+        ConnectionLostError: The server's handshake was invalid or timed out.
+    """
     sock = connect_privately(socket_path(store), HELLO_TIMEOUT)
     try:
-        with contextlib.suppress(ConnectionError):  # it has turned us away already, and said why
+        with contextlib.suppress(ConnectionError):  # the server may have refused already; its reason is read below
             sock.sendall(encode(greeting(endpoint.parameters, endpoint.client_id, os.getpid())))
         reader = FrameReader()
         try:

@@ -1,8 +1,8 @@
-"""Owns how a header and a few pieces of bytes become one frame, and frames a stream of bytes. Pure: no sockets, no threads.
+"""Encodes and decodes the frames of the attach protocol. Does no I/O.
 
-A frame: length of the rest (4 bytes, big endian), length of the header (4 bytes), the header (a JSON object, UTF-8), then the
-pieces (message envelopes) one after the other; the header's `pieces` has their lengths. What is not that raises ProtocolError,
-whatever bytes it is, and nothing is allocated for a length that is only claimed.
+A frame consists of the length of the rest (4 bytes, big endian), the length of the header (4 bytes), the header (a JSON object in
+UTF-8) and the pieces. Each piece is a message envelope, and the header's `pieces` key lists their lengths. Any other input raises
+ProtocolError. Memory is allocated only for bytes that have arrived, never for a declared length.
 """
 
 from __future__ import annotations
@@ -16,28 +16,28 @@ from typing import Any
 from jmsclient.errors import MessageFormatError
 
 FRAME_LIMIT = 256 * 1024 * 1024
-"""Bytes of a frame at most, once both sides have said who they are."""
+"""The maximum size of a frame in bytes after the handshake."""
 HELLO_LIMIT = 64 * 1024
-"""Bytes of a frame at most before that."""
+"""The maximum size of a frame in bytes during the handshake."""
 _LENGTHS = struct.Struct(">II")
 _HEADER_LENGTH = 4
 _dump_json = json.JSONEncoder(separators=(",", ":")).encode
 
 
 class ProtocolError(Exception):
-    """What the other side sent is no frame of this protocol. It ends the connection."""
+    """Raised when the peer sends data that violates the protocol. The connection is then closed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Frame:
-    """A header and its pieces."""
+    """A decoded frame: a JSON header and the message envelopes that follow it."""
 
     header: dict[str, Any]
     pieces: list[bytes] = field(default_factory=list)
 
 
 def encode(header: dict[str, Any], pieces: Sequence[bytes] = ()) -> bytes:
-    """One frame as bytes. Raises MessageFormatError where it would be longer than FRAME_LIMIT."""
+    """Encode a frame. Raises MessageFormatError if it would exceed FRAME_LIMIT."""
     if pieces:
         header = {**header, "pieces": [len(piece) for piece in pieces]}
     encoded_header = _dump_json(header).encode("ascii")
@@ -48,7 +48,7 @@ def encode(header: dict[str, Any], pieces: Sequence[bytes] = ()) -> bytes:
 
 
 class FrameReader:
-    """Bytes in, frames out. `limit` is the longest frame that is taken."""
+    """Splits a byte stream into frames. `limit` is the maximum frame size in bytes."""
 
     def __init__(self, limit: int = FRAME_LIMIT) -> None:
         self.limit = limit
@@ -56,11 +56,11 @@ class FrameReader:
 
     @property
     def incomplete(self) -> bool:
-        """A frame has begun and not ended."""
+        """Whether the buffer holds part of a frame."""
         return bool(self._data)
 
     def feed(self, data: bytes) -> Iterator[Frame]:
-        """The frames that `data` completes. Raises ProtocolError; then nothing more can be read."""
+        """Buffer `data` and yield each complete frame. Invalid input raises ProtocolError and makes the reader unusable."""
         self._data += data
         while len(self._data) >= _LENGTHS.size:
             length, header_size = _LENGTHS.unpack_from(self._data)

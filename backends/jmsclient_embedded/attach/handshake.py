@@ -22,7 +22,11 @@ _LOCAL_PARAMETERS = ("store", "attach", "private")
 
 
 def greeting(parameters: Mapping[str, str], client_id: str | None, process: int | None = None) -> dict[str, Any]:
-    """What a client says; `parameters` are its URL's, `process` its id, for whoever looks for who holds a message."""
+    """Build the client's greeting.
+
+    `parameters` come from the client's URL. `process` is the client's process id, which administration shows with the messages that
+    the client holds.
+    """
     broker_parameters = {name: value for name, value in parameters.items() if name not in _LOCAL_PARAMETERS}
     return {
         "hello": {"product": PRODUCT, "protocol": PROTOCOL},
@@ -33,7 +37,12 @@ def greeting(parameters: Mapping[str, str], client_id: str | None, process: int 
 
 
 def check_greeting(header: Mapping[str, Any], server_parameters: BrokerParameters) -> None:
-    """Refuse who speaks another protocol, or asks for another broker than there is. Raises StoreInUseError, ConfigurationError."""
+    """Validate a client's greeting.
+
+    Raises:
+        StoreInUseError: The client uses another protocol version.
+        ConfigurationError: The client's broker parameters differ from the server's.
+    """
     check_protocol(header["hello"], "attaching process")
     client_parameters = header["parameters"]
     if not client_parameters:
@@ -46,12 +55,15 @@ def check_greeting(header: Mapping[str, Any], server_parameters: BrokerParameter
 
 
 def build_response(peer: Peer, capabilities: Capabilities) -> dict[str, Any]:
-    """What the holder says."""
+    """Build the server's response to a greeting."""
     return {"product": PRODUCT, "protocol": PROTOCOL, "version": peer.version, "capabilities": to_json(capabilities)}
 
 
 def parse_response(hello: Mapping[str, Any]) -> tuple[Peer, Capabilities]:
-    """Who the holder is and what it can do. Raises StoreInUseError for another protocol, ProtocolError for what is no answer."""
+    """Return the server's identity and capabilities from its response to the greeting.
+
+    Raises StoreInUseError if the server uses another protocol version, and ProtocolError if the response is invalid.
+    """
     check_protocol(hello, "process that holds the store")
     capabilities = from_json(hello.get("capabilities"))
     if not isinstance(capabilities, Capabilities):
@@ -60,7 +72,7 @@ def parse_response(hello: Mapping[str, Any]) -> tuple[Peer, Capabilities]:
 
 
 def check_protocol(hello: Mapping[str, Any], peer_name: str) -> None:
-    """Raises StoreInUseError."""
+    """Raise StoreInUseError unless the peer uses the same product and protocol version."""
     product, protocol = hello.get("product"), hello.get("protocol")
     if product != PRODUCT or protocol != PROTOCOL:
         raise StoreInUseError(

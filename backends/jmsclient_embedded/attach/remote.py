@@ -1,7 +1,7 @@
-"""Owns the transport of an attached process: sessions and senders whose broker lives in the process that holds the store.
+"""The transport, sessions and senders of a client whose broker runs in the process that holds the store.
 
-Must not know of frames and sockets (client_connection.py). A call here is a question there, with its remaining time; what it
-raises there it raises here. Source: transport/contract.py; rules IF-9, IF-10, IF-28.
+Each call becomes a request that carries the remaining timeout. An error in the server is raised again in the client. See
+`jmsclient/transport/contract.py` and rules IF-9, IF-10 and IF-28.
 """
 
 from __future__ import annotations
@@ -39,9 +39,9 @@ from jmsclient_embedded.attach.remote_receiver import RemoteReceiver
 from jmsclient_embedded.local.sender import ensure_message_id
 
 SEND_BYTES = 8 * 1024 * 1024
-"""Bytes of messages that are sent at a time, unless one message alone is longer."""
+"""The maximum size of the messages in one send request. A larger message is sent alone."""
 SEND_GRACE = 5.0
-"""Seconds beyond a send's own time limits after which the holder is taken not to answer any more."""
+"""The seconds to wait beyond a send's own timeouts before treating the server as unresponsive."""
 
 
 class RemoteTransport(Transport):
@@ -66,23 +66,23 @@ class RemoteTransport(Transport):
         return self._administration
 
     def next_number(self) -> int:
-        """The number of a new session, receiver or sender."""
+        """Return an unused number for a new session, receiver or sender."""
         return next(self._numbers)
 
     def forget(self, session: RemoteSession) -> None:
-        """A session has closed, and need not be told when the link is lost."""
+        """Stop tracking a session that has closed."""
         self._sessions.pop(session, None)
 
     def close(self, deadline: float | None) -> None:
         try:
             for session in () if self.connection.is_dead else self._sessions.copy():
                 session.close(deadline)
-        finally:  # a holder that does not answer takes everything back when the link is gone
+        finally:  # if the server does not respond, it still requeues this client's messages when the socket closes
             self.connection.close(deadline)
 
 
 class RemoteSession(TransportSession):
-    """A session of the holder's broker. Thread-safe."""
+    """A proxy for a session in the process that holds the store. Thread-safe."""
 
     def __init__(self, transport: RemoteTransport, number: int) -> None:
         self._transport = transport
@@ -155,7 +155,7 @@ class RemoteSession(TransportSession):
 
 
 class RemoteSender(Sender):
-    """A sender of the holder's broker. Thread-safe."""
+    """A proxy for a sender in the process that holds the store. Thread-safe."""
 
     def __init__(self, connection: ClientConnection, number: int, destination: Destination) -> None:
         self._connection = connection
@@ -201,7 +201,7 @@ class RemoteSender(Sender):
 
 
 def _partial_send_error(error: JmsClientError, ids: list[str], first: int, count: int) -> SendError:
-    """The error of a send in portions: what the failure of one means for all messages."""
+    """Build the error for a send that failed partway. The failed chunk has `count` messages, starting at index `first`."""
     failed_ids = ids[first : first + count]
     if isinstance(error, SendError):
         confirmed, in_doubt, unsent = error.confirmed, error.in_doubt, error.unsent

@@ -1,6 +1,6 @@
-"""Owns administration of the broker that another process holds: every call of the contract is one question to that process.
+"""Forwards each administration call as a request to the process that holds the store.
 
-Must not know what the calls do: they are made from the contract itself, so that a call that is added there is here too.
+The methods are generated from `Administration`, so a method that is added to that class is forwarded automatically.
 """
 
 from __future__ import annotations
@@ -14,16 +14,16 @@ from jmsclient.transport.administration import CALLS, Administration
 from jmsclient_embedded.attach.client_connection import ClientConnection
 
 TIMEOUT = 120.0
-"""Seconds that a call may take: a move of very many messages takes its time."""
+"""The timeout of an administration call in seconds. It is long because moving many messages is slow."""
 
 
 def _proxy_method(name: str) -> Callable[..., Any]:
     method = getattr(Administration, name)
     signature = inspect.signature(method)
 
-    @functools.wraps(method, updated=())  # without the mark of an abstract method
+    @functools.wraps(method, updated=())  # do not copy `__isabstractmethod__`
     def call(self: _AdministrationProxy, *positional: Any, **named: Any) -> Any:
-        signature.bind(self, *positional, **named)  # a wrong call is a TypeError here, not there
+        signature.bind(self, *positional, **named)  # raise TypeError for wrong arguments in the client, not in the server
         deadline = self.connection.clock.deadline(TIMEOUT)
         return self.connection.call("administration", deadline, method=name, positional=list(positional), named=named)
 
@@ -40,6 +40,6 @@ _RemoteAdministration = type("RemoteAdministration", (_AdministrationProxy, Admi
 
 
 def remote_administration(connection: ClientConnection) -> Administration:
-    """The administration of the broker at the other end of `connection`. Thread-safe."""
+    """Return a thread-safe proxy that administers the broker at the other end of `connection`."""
     administration: Administration = _RemoteAdministration(connection)
     return administration

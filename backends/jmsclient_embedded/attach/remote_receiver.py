@@ -1,8 +1,8 @@
-"""Owns a receiver of an attached process: what arrives is pushed to its sink, what is settled is told to the holder.
+"""The receiver of an attached client: passes deliveries to its sink and sends settlements to the server.
 
-Must not know of sessions. The holder has to know what the application has seen, for it may be killed with its own journal as the
-only trace (IF-11): a persistent message is announced and the holder's answer awaited before it is handed over; of a non-persistent
-one, which outlives no holder, it is told.
+The server must record which messages the application has seen, because only its journal survives if the server is killed (IF-11).
+The client therefore announces a persistent message and waits for the response before it delivers that message to the application. A
+non-persistent message does not outlive the server, so the client reports it without waiting.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from jmsclient_embedded.attach.frames import Frame
 from jmsclient_embedded.attach.values import error_from_json, to_json
 
 HAND_OVER_TIMEOUT = 30.0
-"""Seconds after which a holder that does not answer a hand-over, or a refusal, is taken not to answer any more."""
+"""The seconds to wait for the response to a `handing_over` or `refuse` request before treating the server as unresponsive."""
 
 
 class RemoteArrival(Arrival):
-    """A delivery of which the holder hears what becomes of it."""
+    """A delivery that reports changes of its `handed_over` flag to the server."""
 
     __slots__ = ("_handed_over",)
 
@@ -44,7 +44,7 @@ class RemoteArrival(Arrival):
 
 
 class RemoteReceiver(Receiver):
-    """A receiver of the holder's broker. Thread-safe."""
+    """A proxy for a receiver in the process that holds the store. Thread-safe."""
 
     hand_over_waits = True
 
@@ -54,12 +54,13 @@ class RemoteReceiver(Receiver):
         self._sink = sink
         self._stopped = False
         self._may_refuse = True
-        self._last_tag = 0  # these two belong to the pushing thread: the last tag that came, and up to which
-        self._last_refused_tag = 0  # nothing is for us any more
+        self._last_tag = 0  # used only by the push thread, like the next field
+        self._last_refused_tag = 0  # deliveries up to this tag were refused and are ignored
 
     def open(self, session: int, spec: ReceiverSpec, deadline: float | None) -> None:
-        """Attach. Raises what the holder raises."""
-        self._may_refuse = not spec.pre_settled and spec.kind != "browse"  # those are nowhere else
+        """Open the receiver on the server. Raises the server's error if that fails."""
+        # The broker cannot take back a pre-settled or browsed message.
+        self._may_refuse = not spec.pre_settled and spec.kind != "browse"
         self._connection.push_handlers[self.number] = self._on_push
         try:
             opened = self._connection.call("open_receiver", deadline, session=session, receiver=self.number, spec=spec)
@@ -82,7 +83,8 @@ class RemoteReceiver(Receiver):
             text = f"{len(unsettled)} settlements had no effect because the connection to the process that holds the store was lost"
             emit("embedded", "stale_settlement", text, level=logging.INFO, count=len(unsettled))
         else:
-            # Handed over before they are marked: an exception in between leads to a second settlement, which does nothing.
+            # Send the settlement before marking the arrivals. An exception in between only causes a second settlement, which is
+            # harmless.
             self._connection.post(
                 "settle", receiver=self.number, tags=[arrival.tag for arrival in unsettled], outcome=to_json(outcome)
             )
@@ -96,12 +98,12 @@ class RemoteReceiver(Receiver):
             deadline = self._connection.clock.deadline(HAND_OVER_TIMEOUT)
             try:
                 yield from as_steps(self._connection.call, "handing_over", deadline, receiver=self.number, tags=tags)
-            except BaseException:  # struck or refused: the application does not see them after all
+            except BaseException:  # interrupted or refused, so the application will not see these messages
                 self._connection.post("seen", receiver=self.number, tags=tags, seen=False)
                 raise
 
     def report_seen(self, arrival: Arrival, seen: bool) -> None:
-        """The application has seen it, or is not to see it after all."""
+        """Report to the server whether the application has seen the message."""
         if not self._connection.is_dead:
             self._connection.post("seen", receiver=self.number, tags=[arrival.tag], seen=seen)
 
@@ -119,7 +121,7 @@ class RemoteReceiver(Receiver):
         deadline = self._connection.clock.deadline(HAND_OVER_TIMEOUT)
         try:
             withdrawn, last_tag = self._connection.call("refuse", deadline, receiver=self.number, first=first, number=len(arrivals))
-        except JmsClientError:  # the link is lost, or as good as that: everything goes back
+        except JmsClientError:  # the connection is lost or unresponsive, and the server will requeue all messages
             return None
         self._last_refused_tag = int(last_tag)
         for arrival in arrivals:
@@ -134,10 +136,10 @@ class RemoteReceiver(Receiver):
         self._connection.push_handlers.pop(self.number, None)
 
     def stop(self) -> None:
-        """Push no more: what comes now goes back unseen."""
+        """Stop delivering to the sink. Messages that still arrive are released."""
         self._stopped = True
 
-    # -- on the pushing thread -------------------------------------------------------------------------------------------
+    # -- on the push thread ----------------------------------------------------------------------------------------------
 
     def _on_push(self, frame: Frame) -> None:
         kind = frame.header["push"]

@@ -17,7 +17,11 @@ from jmsclient_embedded.attach.values import from_json, plain_content
 
 
 class RequestHandler:
-    """Thread-safe as the transport is: sessions, senders and receivers are dicts by the numbers that the client gave them."""
+    """Executes one client's requests on its transport. It is as thread-safe as that transport.
+
+    The client numbers its sessions, senders and receivers. The names of the request methods and of their keyword arguments are part
+    of the protocol.
+    """
 
     def __init__(
         self,
@@ -34,7 +38,7 @@ class RequestHandler:
         self._senders: dict[int, tuple[int, Sender]] = {}
 
     def handle(self, frame: Frame) -> Any:
-        """Make the call on the transport; returns or raises what that does."""
+        """Execute the request in `frame` and return its result. Errors propagate to the caller."""
         header = frame.header
         remaining = header.get("left")
         deadline = self._clock.deadline(None if remaining is None else float(remaining))
@@ -146,7 +150,7 @@ class RequestHandler:
             raise UnsupportedFeatureError(f"{method!r}: the process that holds the store does not support this call")
         return getattr(self._transport.administration(), method)(*positional, **named)
 
-    # -- by number -------------------------------------------------------------------------------------------------------
+    # -- lookup by number ------------------------------------------------------------------------------------------------
 
     def _session(self, number: int) -> TransportSession:
         session = self._sessions.get(number)

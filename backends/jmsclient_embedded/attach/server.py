@@ -1,8 +1,8 @@
 """Listens on FILE.sock in the process that holds a store, and gives each attaching process its own transport.
 
-The socket file exists while the store is open and has mode 0600 from its creation. A stale one is replaced, because the holder
-of FILE.lock also owns the socket. If no socket can be created (the path is too long, or the file system has no sockets), one
-warning is logged and everything else works.
+The socket file exists while the store is open and has mode 0600 from its creation. A stale socket file is replaced, because the
+process that holds FILE.lock also owns the socket. If no socket can be created (the path is too long, or the file system has no
+sockets), one warning is logged and everything else works.
 """
 
 from __future__ import annotations
@@ -28,27 +28,27 @@ from jmsclient_embedded.local.transport import EmbeddedTransport
 from jmsclient_embedded.parameters import BrokerParameters
 
 MAX_CLIENTS = 64
-"""Processes that may be attached at the same time."""
+"""The maximum number of processes that can be attached at the same time."""
 HELLO_TIMEOUT = 10.0
-"""Seconds after which a client that has not said hello is cut off."""
+"""The seconds that a client has to send its greeting before it is disconnected."""
 DISMISS_TIMEOUT = 2.0
 _BACKLOG = 64
 
 
 def socket_path(store: Path) -> Path:
-    """FILE.sock."""
+    """Return the path of a store's socket, FILE.sock."""
     return store.with_name(store.name + ".sock")
 
 
 def create_attach_server(broker: Broker, parameters: BrokerParameters) -> AttachServer | None:
-    """The socket of a broker, to be started; None where there is no store."""
+    """Create the attach server for a broker, without starting it. Returns None if the broker has no store."""
     if parameters.store is None:
         return None
 
     def on_greeting(header: dict[str, Any]) -> tuple[Transport, LoseTransport, dict[str, Any]]:
         check_greeting(header, parameters)
         process = header.get("process")
-        process = process if type(process) is int else None  # nobody relies on it, so nobody is refused for it
+        process = process if type(process) is int else None  # the id is informational, so an invalid value is ignored
         transport = EmbeddedTransport(
             broker, _AttachedListener(), _keep_broker_open, client_id=header.get("client_id"), process=process
         )
@@ -58,7 +58,7 @@ def create_attach_server(broker: Broker, parameters: BrokerParameters) -> Attach
 
 
 class AttachServer:
-    """An open store's socket. `on_greeting` says who may attach. Thread-safe."""
+    """Accepts clients on the socket of an open store. `on_greeting` admits or refuses each client. Thread-safe."""
 
     def __init__(self, store: Path, name: str, clock: Clock, on_greeting: GreetingHandler) -> None:
         self.path = socket_path(store)
@@ -74,7 +74,10 @@ class AttachServer:
         self._thread = threading.Thread(target=self._run, name=f"{self._name}-socket", daemon=True)
 
     def start(self) -> None:
-        """Listen. Never raises: without a socket the store works all the same, and an event says why there is none."""
+        """Start listening.
+
+        If the socket cannot be created, emit a warning instead of raising, because the store works without it.
+        """
         try:
             with self._lock:
                 if self._closing:
@@ -87,8 +90,10 @@ class AttachServer:
         self._thread.start()
 
     def close(self, timeout: float | None) -> None:
-        """Remove the file, dismiss who is attached: what they hold goes back before this returns. A client that reads nothing is
-        waited for `timeout` seconds at most, and never longer than DISMISS_TIMEOUT."""
+        """Remove the socket file and disconnect all clients. Their messages are requeued before this returns.
+
+        The wait for a client that does not read is limited by both `timeout` and DISMISS_TIMEOUT.
+        """
         with self._lock:
             was_closing, self._closing = self._closing, True
             if was_closing or self._listener is None:
@@ -105,10 +110,10 @@ class AttachServer:
             client.end(deadline)
 
     def disown(self) -> None:
-        """In the child of a fork: the socket and its file are the parent's."""
+        """Disable the server in a forked child, because the socket and its file belong to the parent."""
         self._closing = True
 
-    # -- the thread ----------------------------------------------------------------------------------------------------
+    # -- on the accepting thread -----------------------------------------------------------------------------------------
 
     def _run(self) -> None:
         assert self._listener is not None
@@ -143,7 +148,7 @@ class AttachServer:
             raise
 
     def _disconnect_overdue(self) -> float | None:
-        """Cut off who has not said hello in time; seconds until the next is due."""
+        """Disconnect the clients whose greeting is overdue. Returns the seconds until the next greeting is due, or None."""
         now = time.monotonic()
         waits = []
         with self._lock:
@@ -165,11 +170,10 @@ def _keep_broker_open(broker: Broker, deadline: float | None) -> None:
 
 
 class _AttachedListener:
-    """The listener of a transport whose client hears of its end by itself."""
+    """The listener of an attached client's transport. It ignores connection loss."""
 
     def lost(self, error: Exception) -> None:
-        """Nobody is to be told: the broker ends the link of an attached client only where the client has gone, or hears of it
-        itself."""
+        """Do nothing, because the client has either exited or will detect the closed socket itself."""
 
 
 def _refuse(sock: socket.socket, text: str) -> None:
@@ -177,7 +181,7 @@ def _refuse(sock: socket.socket, text: str) -> None:
     try:
         sock.settimeout(1.0)
         sock.sendall(encode(refusal))
-    except OSError:  # it left already
+    except OSError:  # the client has already disconnected
         pass
     finally:
         sock.close()

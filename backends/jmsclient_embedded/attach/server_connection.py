@@ -25,21 +25,26 @@ from jmsclient_embedded.attach.values import error_to_json, from_json, to_json
 from jmsclient_embedded.attach.wire import Wire
 
 MAX_WAITING = 10_000
-"""Questions of one client that may be unanswered."""
+"""The maximum number of unanswered requests per client."""
 CALLS_TIMEOUT = 5.0
-"""Seconds that the end of a client waits for what it called and has not ended."""
+"""The seconds to wait for a client's running requests after it disconnects."""
 LOSE_TIMEOUT = 5.0
 _logger = logger_of("embedded")
 
 
 LoseTransport = Callable[[], None]
 GreetingHandler = Callable[[dict[str, Any]], tuple[Transport, LoseTransport, dict[str, Any]]]
-"""From what a client says of itself to its transport, the call that takes all of that back, and the answer. Raises JmsClientError
-where it is refused."""
+"""A callback that admits a client, or raises JmsClientError to refuse it.
+
+It takes the greeting and returns the client's transport, a function that aborts that transport, and the response to send.
+"""
 
 
 class ServerConnection:
-    """One attached process. `gone` is called once, when everything of it has gone back. Thread-safe."""
+    """The server end of one attached client's connection. Thread-safe.
+
+    `on_closed` is called once, after all of the client's messages have been requeued.
+    """
 
     def __init__(
         self,
@@ -60,31 +65,34 @@ class ServerConnection:
         self._closed_signal = SystemWakeup()
         self._handler: RequestHandler
         self._call_pool = ThreadPool(f"{name}-call")
-        self._send_pool = ThreadPool(f"{name}-call-send")  # they may all wait for room that only another call can make
+        # Sends have their own pool, because all of them may be blocked on a quota that only another request can free.
+        self._send_pool = ThreadPool(f"{name}-call-send")
         self._tags = itertools.count(1)
         self._receivers: dict[int, ServerReceiver] = {}
         self._reader = FrameReader(HELLO_LIMIT)
         self.wire = Wire(sock, name, reader=self._reader, on_frame=self._on_frame, on_end=self._on_end)
 
     def dismiss(self, text: str) -> None:
-        """The holder closes the store: say so, and then no more. Does not wait."""
+        """Notify the client that the store is closing, and send nothing after that. Does not wait."""
         self.wire.put(encode({"push": "bye", "text": text}))
         self.wire.finish()
 
     def end(self, deadline: float) -> None:
-        """Until `deadline` for what the client has not read yet; returns when everything of it has gone
-        back, LOSE_TIMEOUT seconds later at most."""
+        """Close the connection after `dismiss`, and wait until the client's messages have been requeued.
+
+        Outgoing frames are flushed until `deadline` (monotonic). The wait for the requeue takes at most LOSE_TIMEOUT seconds more.
+        """
         self.wire.flush(deadline)
         self._closed_signal.wait(LOSE_TIMEOUT)
 
-    # -- the reading thread --------------------------------------------------------------------------------------------
+    # -- on the reader thread --------------------------------------------------------------------------------------------
 
     def _on_frame(self, frame: Frame) -> None:
         try:
             self._dispatch(frame)
         except ProtocolError:
             raise
-        except Exception as error:  # whatever it says, it ends this link and nothing else
+        except Exception as error:  # bad input must end only this connection
             raise ProtocolError(f"{type(error).__name__}: {error}"[:300]) from error
 
     def _dispatch(self, frame: Frame) -> None:
@@ -130,34 +138,34 @@ class ServerConnection:
             self._call_pool.shutdown(CALLS_TIMEOUT)
             self._send_pool.shutdown(CALLS_TIMEOUT)
 
-    # -- what a client tells: at once, in order --------------------------------------------------------------------------
+    # -- one-way commands, which run in order on the reader thread -------------------------------------------------------
 
     def _on_request(self, *, receiver: int, count: int) -> None:
         server_receiver = self._receivers.get(receiver)
-        if server_receiver is not None:  # else it was closed meanwhile
+        if server_receiver is not None:  # the receiver may have been closed
             server_receiver.receiver.request(int(count))
 
     def _on_settle(self, *, receiver: int, tags: list[int], outcome: Any) -> None:
         server_receiver = self._receivers.get(receiver)
         if server_receiver is None:
-            return  # its session has ended, and took everything back
+            return  # its session has ended and requeued the messages
         server_receiver.receiver.settle(server_receiver.take(tags), from_json(outcome))
         if server_receiver.closed_by_client and not server_receiver.unsettled:
-            self._receivers.pop(receiver, None)  # or close_receiver has just done so
+            self._receivers.pop(receiver, None)  # `close_receiver` may have just removed it
 
     def _on_seen(self, *, receiver: int, tags: list[int], seen: bool) -> None:
         server_receiver = self._receivers.get(receiver)
         for arrival in () if server_receiver is None else server_receiver.find(tags):
             arrival.handed_over = bool(seen)
 
-    # -- what it asks ----------------------------------------------------------------------------------------------------
+    # -- requests --------------------------------------------------------------------------------------------------------
 
     def _respond(self, frame: Frame) -> None:
         request_id = frame.header.get("id")
         try:
             value = self._handler.handle(frame)
             response = encode({"answer": request_id, "value": to_json(value)})
-        except Exception as error:  # noqa: BLE001  raised again at the client, whatever it is
+        except Exception as error:  # noqa: BLE001  # every error is sent to the client, which raises it
             if not isinstance(error, JmsClientError):
                 _logger.warning("a call of an attached process failed: %r", error)
             response = encode({"answer": request_id, "error": error_to_json(error)})
@@ -171,5 +179,8 @@ class ServerConnection:
 
 
 _INLINE_REQUESTS = ("handing_over", "refuse")
-"""An application waits with a message in its hand; and no request may come in between."""
+"""The requests that run on the reader thread instead of in a pool.
+
+`handing_over` delays a delivery to the application, and `refuse` must not be interleaved with a command for more messages.
+"""
 _COMMANDS = {"request": "_on_request", "settle": "_on_settle", "seen": "_on_seen"}

@@ -1,8 +1,8 @@
 """The server side of an attached client's receiver: forwards deliveries and tracks the unsettled ones.
 
-The writer thread encodes the frames, so the broker waits for neither encoding nor the socket. A message that cannot be sent
-closes the receiver instead of being redelivered forever. If the client has no room for a message, that message and all later
-ones are released on the reader thread, so no request can come in between.
+The writer thread encodes the frames, so the broker waits for neither encoding nor the socket. A message that cannot be sent closes
+the receiver instead of being redelivered forever. If the client's buffer is too full for a message, that message and all later ones
+are released on the reader thread, so no request can come in between.
 """
 
 from __future__ import annotations
@@ -18,12 +18,15 @@ from jmsclient_embedded.attach.values import error_to_json
 from jmsclient_embedded.attach.wire import Outgoing
 
 BATCH_BYTES = 1024 * 1024
-"""Bytes of messages in one frame, unless one message alone is longer."""
-_TaggedDelivery = tuple[int, Arrival, bool]  # the tag, the delivery, whether it was sent settled
+"""The maximum size of the messages in one frame. A larger message is sent alone."""
+_TaggedDelivery = tuple[int, Arrival, bool]  # (tag, delivery, whether it was sent settled)
 
 
 class ServerReceiver:
-    """A sink (see the contract). `next_tag` numbers the client's deliveries; `fail` is called where a message cannot be sent."""
+    """A `Sink` that forwards deliveries to an attached client.
+
+    `next_tag` numbers the client's deliveries. `fail` is called if a message cannot be sent.
+    """
 
     def __init__(
         self,
@@ -37,15 +40,18 @@ class ServerReceiver:
         self.receiver: Receiver
         self.closed_by_client = False
         self.unsettled: dict[int, Arrival] = {}
-        """The unsettled deliveries by tag; filled by whoever pushes, emptied on the client's reading thread: each step is one
-        operation of the dict."""
+        """The unsettled deliveries by tag.
+
+        The delivering thread adds entries and the reader thread removes them. No lock is needed, because each access is a single
+        dict operation.
+        """
         self._last_tag = 0
         self._put = put
         self._next_tag = next_tag
         self._fail = fail
         self._failed = False
 
-    # -- the sink ------------------------------------------------------------------------------------------------------
+    # -- Sink methods ----------------------------------------------------------------------------------------------------
 
     def delivered(self, batch: list[Arrival]) -> None:
         tagged = [(self._next_tag(), arrival, arrival.settled) for arrival in batch]
@@ -60,14 +66,20 @@ class ServerReceiver:
     def recall(self) -> None:
         self._put(encode(self._push_header("recall")))
 
-    # -- what the client says of it ------------------------------------------------------------------------------------
+    # -- calls from the client -------------------------------------------------------------------------------------------
 
     def refuse(self, first: int, received_count: int, deadline: float | None) -> tuple[int, int]:
-        """For what was tagged `first` or later, of which the client has `received_count`. How much demand ended, and
-        the last tag of what it is to ignore, for that is on its way and has gone back."""
+        """Release the deliveries tagged `first` or later and withdraw the remaining demand, like `Receiver.refuse`.
+
+        `received_count` is the number of those deliveries that the client has received.
+
+        Returns:
+            The amount of demand that was withdrawn, and the last tag that was released. The client must ignore deliveries up to
+                that tag, which may still be in transit.
+        """
         refused = self._take_from(first)
         withdrawn = self.receiver.refuse(refused) or 0
-        self.receiver.drain(deadline)  # returns when nobody is inside `delivered`
+        self.receiver.drain(deadline)  # wait until no thread is inside `delivered`
         late = self._take_from(first)
         self.receiver.settle(late, RELEASE)
         return withdrawn + len(refused) + len(late) - received_count, self._last_tag
@@ -76,35 +88,36 @@ class ServerReceiver:
         return self.take([tag for tag in tuple(self.unsettled) if tag >= first])
 
     def find(self, tags: Sequence[int]) -> list[Arrival]:
-        """The unsettled deliveries among those with these tags."""
+        """Return the unsettled deliveries that have these tags."""
         return [arrival for tag in tags if (arrival := self.unsettled.get(tag)) is not None]
 
     def take(self, tags: Sequence[int]) -> list[Arrival]:
-        """Take out the unsettled deliveries with these tags, which are about to be settled."""
+        """Remove and return the unsettled deliveries that have these tags, so that the caller can settle them."""
         return [arrival for tag in tags if (arrival := self.unsettled.pop(tag, None)) is not None]
 
-    # -- on the writing thread -----------------------------------------------------------------------------------------
+    # -- on the writer thread --------------------------------------------------------------------------------------------
 
     def _push_header(self, kind: str, **fields: object) -> dict[str, object]:
         return {"push": kind, "receiver": self.number, **fields}
 
     def _encode_frames(self, tagged: list[_TaggedDelivery]) -> bytes:
         unsettled = self.unsettled
-        tagged = [delivery for delivery in tagged if delivery[2] or delivery[0] in unsettled]  # else it was refused meanwhile
+        # Skip the deliveries that the client has refused in the meantime.
+        tagged = [delivery for delivery in tagged if delivery[2] or delivery[0] in unsettled]
         if self._failed or not tagged:
             return b""
         try:
             return b"".join(
                 encode(self._push_header("delivered", messages=headers), pieces) for headers, pieces in _encode_batches(tagged)
             )
-        except MessageFormatError as error:  # all of them stay unsettled, and go back when the session ends
+        except MessageFormatError as error:  # the messages stay unsettled and are requeued when the session ends
             self._failed = True
             self._fail(self)
             return encode(self._push_header("closed", error=error_to_json(error)))
 
 
 def _split_batch(tagged: list[_TaggedDelivery]) -> list[list[_TaggedDelivery]]:
-    """Cut a batch into pieces that are encoded one after the other, so that what is refused meanwhile is not encoded."""
+    """Split a large batch into single messages, so that the writer can skip those that are refused before it encodes them."""
     if sum(arrival.size for _, arrival, _ in tagged) <= BATCH_BYTES:
         return [tagged]
     return [[delivery] for delivery in tagged]

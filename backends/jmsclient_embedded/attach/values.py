@@ -1,7 +1,7 @@
-"""Owns how the values of the contract cross the socket: destinations, specs, outcomes, statistics, errors as JSON and back. Pure.
+"""Converts destinations, receiver specs, outcomes, statistics and errors to and from JSON for the attach protocol. Does no I/O.
 
-Only what is listed here is ever made from what comes in: no name in a frame reaches any other class. Everything else raises
-ProtocolError. Numbers, texts, booleans and None are themselves; a list is a list; an object has one key that says what it is.
+The decoder instantiates only the classes listed in this module, and raises ProtocolError for any other name. Numbers, strings,
+booleans, None and lists map directly to JSON. Every other value becomes an object with one key, which names its kind.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ _ERRORS = {name: cls for name, cls in vars(errors).items() if isinstance(cls, ty
     cls.__name__: cls for cls in (TypeError, ValueError)
 }
 _MAX_TIMESTAMP = 1e12
-"""Seconds since 1970, in 30,000 years."""
+"""The upper limit for a timestamp in seconds since 1970, about 30,000 years from now."""
 
 
 def _is_text(value: Any) -> bool:
@@ -68,11 +68,11 @@ _HEADER_CHECKS: dict[str, Callable[[Any], bool]] = {
     **dict.fromkeys(("timestamp", "expiration", "delivery_time"), _is_time),
     "priority": _is_priority,
 }
-"""What a message's headers can be: the broker reckons with them for everybody."""
+"""A validator for each message header. An invalid value could break the broker for all of its clients."""
 
 
 def to_json(value: Any) -> Any:
-    """A value as JSON has it. Raises ConfigurationError for one that has no form here."""
+    """Convert a value to its JSON form. Raises ConfigurationError for an unsupported type."""
     if value is None or isinstance(value, bool | str) or type(value) in (int, float):
         return value
     if isinstance(value, Destination):
@@ -91,7 +91,7 @@ def to_json(value: Any) -> Any:
 
 
 def from_json(data: Any) -> Any:
-    """The value again. Raises ProtocolError for what is none."""
+    """Convert the output of `to_json` back to a value. Raises ProtocolError if `data` is invalid."""
     if isinstance(data, list):
         return [from_json(item) for item in data]
     if not isinstance(data, dict):
@@ -106,7 +106,7 @@ def from_json(data: Any) -> Any:
 
 
 def _decode_record(payload: Any) -> Any:
-    """A record; what a newer peer has more of is left out, what an older one lacks has its default."""
+    """Decode a dataclass. Unknown fields from a newer peer are ignored, and fields that an older peer omits get their defaults."""
     name, values = payload
     kind = _RECORDS[name]
     known = {field.name for field in fields(kind)}
@@ -123,7 +123,7 @@ _DECODERS: dict[str, Callable[[Any], Any]] = {
 
 
 def error_to_json(error: Exception) -> list[Any]:
-    """An error as its class and its arguments; one that is not of this library's keeps its text."""
+    """Encode an error as its class name and arguments. An error of an unlisted class becomes a JmsClientError with its text."""
     name = type(error).__name__
     if _ERRORS.get(name) is not type(error):
         return ["JmsClientError", [f"{name}: {error}"]]
@@ -134,7 +134,7 @@ def error_to_json(error: Exception) -> list[Any]:
 
 
 def error_from_json(data: Any) -> Exception:
-    """The error again, of the same class with the same arguments. Raises ProtocolError for what is none."""
+    """Rebuild an error from the output of `error_to_json`. Raises ProtocolError if `data` is invalid."""
     try:
         name, arguments = data
         error: Exception = _ERRORS[name](*[from_json(argument) for argument in arguments])
@@ -144,7 +144,7 @@ def error_from_json(data: Any) -> Exception:
 
 
 def plain_content(content: Content) -> PlainContent:
-    """A message as a sender takes it, from one read off an envelope. Raises MessageFormatError for what no sender would give."""
+    """Convert a decoded envelope to the content type that senders accept. Raises MessageFormatError for invalid values."""
     headers = {name: value for name in _HEADER_CHECKS if (value := content.header(name)) is not None}
     for name, value in headers.items():
         if not _HEADER_CHECKS[name](value):

@@ -1,8 +1,8 @@
-"""Owns one connected socket: a thread that writes what anyone hands over, a thread that reads frames, and their end.
+"""Sends and receives frames on a connected socket, using a writer thread and a reader thread.
 
-Must not know what a frame says. Handing over is one append to a deque and one ring, so that an exception from a signal handler,
-which may strike the main thread between any two bytecodes, can never leave half a frame on the socket (IF-40). What was read is
-acted on even if the other side is dead by then: a client that is killed has said what it said (IF-10, IF-11).
+A caller only appends to a deque and wakes the writer. A signal handler can raise between any two bytecodes of the main thread, but
+it can therefore never leave half a frame on the socket (IF-40). Frames that were received are processed even if the peer has died
+since, so the last settlements of a killed client still apply (IF-10, IF-11).
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from jmsclient_embedded.attach.frames import Frame, FrameReader, ProtocolError
 
 READ_BYTES = 256 * 1024
 WRITE_BYTES = 1024 * 1024
-"""What is written in one call, where that much waits."""
+"""The size at which the writer stops combining queued frames into one write."""
 FLUSH_TIMEOUT = 10.0
-"""Seconds that the end of a link waits for a peer that does not read."""
+"""The seconds that `Wire.end` waits for a peer that does not read."""
 JOIN_TIMEOUT = 5.0
-"""Seconds that it then waits for the reading thread, which acts on the last that came."""
+"""The seconds that `Wire.end` waits for the reader thread to process the last frames."""
 _THREAD_COUNT = 2
 _logger = logger_of("embedded")
 
@@ -32,8 +32,13 @@ Outgoing = bytes | Callable[[], bytes]
 
 
 class Wire:
-    """Thread-safe. `name` is the threads'; `on_frame` is called on the reading thread with each frame and may raise ProtocolError;
-    `on_end` once, there, with what ended it (None: the other side closed it)."""
+    """A socket with its reader and writer threads. Thread-safe.
+
+    Args:
+        name: The prefix of the threads' names.
+        on_frame: Called on the reader thread for each frame. It may raise ProtocolError.
+        on_end: Called once on the reader thread, with the error that ended the connection or None if the peer closed it.
+    """
 
     def __init__(
         self,
@@ -58,46 +63,50 @@ class Wire:
         disown_after_fork(self)
 
     def start(self) -> None:
-        """Read and write from now on."""
+        """Start the reader and writer threads."""
         self._write_thread.start()
         self._read_thread.start()
 
     def put(self, item: Outgoing) -> None:
-        """Have it written after what was put before; a call is made by the writing thread and gives the bytes. Never blocks, never
-        raises; on a wire that has ended it does nothing."""
+        """Queue an item for writing, in order. A callable is run by the writer thread to produce the bytes.
+
+        This never blocks or raises. After the connection has ended, the item is not sent.
+        """
         self._outgoing.append(item)
         self._wakeup.wake()
 
     def finish(self) -> None:
-        """Write what was put and then no more; what the other side says is still read. Any thread; does not wait."""
+        """Stop writing once the queued items are sent, but keep reading. Can be called from any thread and does not wait."""
         self._finishing = True
         self._wakeup.wake()
 
     def end(self, timeout: float | None) -> None:
-        """Write what was put, then close; what cannot be written within `timeout` seconds (None: FLUSH_TIMEOUT) is not. Joins the
-        threads, but for the one that calls."""
+        """Flush the queued items, close the socket and join the threads, except the calling thread.
+
+        Data that cannot be written within `timeout` seconds is dropped. None means FLUSH_TIMEOUT.
+        """
         self.flush(time.monotonic() + (FLUSH_TIMEOUT if timeout is None else timeout))
         self._join(self._read_thread, time.monotonic() + JOIN_TIMEOUT)
 
     def flush(self, deadline: float) -> None:
-        """Write what was put, until `deadline` (monotonic) at most, then cut."""
+        """Wait until the queued items are written or `deadline` (monotonic) passes, then shut the socket down."""
         self.finish()
         self._join(self._write_thread, deadline)
         self.abort()
 
     def abort(self) -> None:
-        """Close it now, as a cable that is pulled; the threads end by themselves. Any thread."""
+        """Shut the socket down immediately, which makes both threads exit. Can be called from any thread."""
         self.finish()
         try:
             self._socket.shutdown(socket.SHUT_RDWR)
-        except OSError:  # it is not connected any more
+        except OSError:  # already disconnected
             pass
 
     def disown(self) -> None:
-        """In the child of a fork: close this process's copy of the socket, and say nothing on it."""
+        """Close a forked child's copy of the socket without sending anything."""
         self._socket.close()
 
-    # -- the threads ---------------------------------------------------------------------------------------------------
+    # -- the writer and reader threads -----------------------------------------------------------------------------------
 
     def _write_all(self) -> None:
         try:
@@ -109,9 +118,9 @@ class Wire:
                     break
                 else:
                     self._wakeup.wait()
-        except OSError:  # the other side takes no more; what it has said is still read to its end
+        except OSError:  # the peer has stopped reading, but the reader still processes its remaining frames
             self._finishing = True
-        except Exception:  # a fault of ours: the other side sees that nothing more comes, and ends it
+        except Exception:  # a bug in this library; the peer sees the end of the stream and disconnects
             self._finishing = True
             _logger.exception("outgoing data could not be encoded as a frame")
         finally:

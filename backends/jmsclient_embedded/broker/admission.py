@@ -32,7 +32,7 @@ from jmsclient_embedded.store.rows import Columns, TextColumns
 
 
 class Route(Protocol):
-    """Where messages are sent: a queue, or a topic with its subscriptions."""
+    """The target of a send: a queue, or a topic with its subscriptions."""
 
     @property
     def destination(self) -> Destination: ...
@@ -51,9 +51,12 @@ class Route(Protocol):
 
 
 class OngoingSend:
-    """One send under way: `entered` messages are on their destination, `answer` is given when all are, and stored.
+    """A send in progress.
 
-    `columns` are what is written to the store, None for a message that is not; None where nothing is."""
+    `entered` counts the messages that are on the destination so far. `future` completes when all messages are enqueued and stored,
+    or when the send has stopped early. `columns` has the store row of each message, or None for a message that is not stored. It is
+    None itself if no message is stored.
+    """
 
     def __init__(
         self,
@@ -66,14 +69,14 @@ class OngoingSend:
     ) -> None:
         self.entered = 0
         self.error: JmsClientError | None = None
-        """Why the send ended before all its messages were there and stored."""
+        """The error that ended the send before all of its messages were enqueued and stored."""
         self.stored = len(contents)
-        """How many of those that entered are stored, or need not be."""
+        """The number of leading messages that no store failure has affected."""
         self.broker_session = broker_session
         self.route = route
         self.future = future
         self.admitted: StepFuture[None] | None = None
-        """Where the send waits for room: given when it waits no more."""
+        """A future that completes when the send stops waiting for quota. None if the send never had to wait."""
         self._admission = admission
         self.contents = contents
         self._columns = columns
@@ -81,8 +84,8 @@ class OngoingSend:
         self._cancelled = False
 
     def try_to_enter(self) -> bool:
-        """Enter as many messages as there is room for, in order. True where the send need not wait any more."""
-        if self._cancelled:  # struck while it was being handed over to the broker
+        """Enqueue as many messages as the quota allows, in order. Returns True if the send no longer needs to wait."""
+        if self._cancelled:  # a signal handler interrupted the sender while it submitted the send
             return True
         if self.route.insertion_paused:
             return False
@@ -94,7 +97,7 @@ class OngoingSend:
         return False
 
     def cancel(self) -> None:
-        """Wait for room no longer (T3). What entered stays, and `answer` is given when it is stored."""
+        """Stop waiting for quota (transition T3). Messages already enqueued stay, and `future` completes when they are stored."""
         self._cancelled = True
         quota = self.route.quota
         if quota is not None and self in quota.waiting:
@@ -103,18 +106,18 @@ class OngoingSend:
         self._stop_waiting()
 
     def fail(self, error: JmsClientError) -> None:
-        """The send ends with `error`: its session is gone, or the room that it waited for."""
+        """End the send with `error`, for example because its session closed or its quota was replaced."""
         if self.error is None:
             self.error = error
         self.cancel()
 
     @property
     def is_paused(self) -> bool:
-        """Whether the send waits for the end of a pause, and not for room."""
+        """Whether the send is waiting for insertion to resume rather than for quota."""
         return self.route.insertion_paused
 
     def begin_write(self) -> Callable[[JmsClientError | None], None]:
-        """A part of the send goes to the store. Returns what is to be called when it is written, with the error where it is not."""
+        """Register a store write for part of this send. Returns the callback for its completion, which takes the error or None."""
         first = self.entered
         self._pending_writes += 1
         return lambda error: self._end_write(first, error)
@@ -123,7 +126,7 @@ class OngoingSend:
         self._pending_writes -= 1
         if error is not None:
             self.stored = min(self.stored, first)
-            self.fail(error)  # what waits for room is not sent: it would be there without what was to come before it
+            self.fail(error)  # drop the waiting messages too, or they would be enqueued without their predecessors
         self._finish()
 
     def _stop_waiting(self) -> None:
@@ -138,7 +141,7 @@ class OngoingSend:
 
 
 class Admission:
-    """See the module."""
+    """Enqueues sent messages, and tracks the sends that are blocked by a quota."""
 
     def __init__(self, dispatcher: Dispatcher, store_writer: StoreWriter, clock: Clock) -> None:
         self._dispatcher = dispatcher
@@ -146,13 +149,17 @@ class Admission:
         self._clock = clock
         self._waiting: dict[OngoingSend, None] = {}
         self.freed_quotas: dict[Quota, None] = {}
-        """Quotas in which there may be room again for a send that waits."""
+        """The quotas that may have capacity for a blocked send again."""
 
-    # -- a send -----------------------------------------------------------------------------------------------------
+    # -- sending ---------------------------------------------------------------------------------------------------------
 
     def begin(self, send: OngoingSend, *, may_wait: bool) -> None:
-        """Begin a send. Raises DestinationPausedError; ResourceAllocationError for a message that can never fit, or where there is
-        no room and it may not wait."""
+        """Start a send, and block it if the quota is full and `may_wait` is true.
+
+        Raises:
+            DestinationPausedError: Production or insertion is paused.
+            ResourceAllocationError: A message can never fit, or the quota is full and the send may not wait.
+        """
         route = send.route
         if send.broker_session.closing:
             raise IllegalStateError("the session is closed; nothing was sent")
@@ -185,7 +192,10 @@ class Admission:
                 )
 
     def enter(self, send: OngoingSend, contents: Sequence[Content], columns: Sequence[Columns | None] | None, first: int) -> int:
-        """T7 or T4 for `contents` from `first` on, as far as there is room; returns how many are there now."""
+        """Enqueue `contents` from index `first` on, as far as the quota allows (transition T4 or T7).
+
+        Returns the total number of the send's messages that are now enqueued.
+        """
         quota = send.route.quota
         transaction = send.broker_session.transaction
         if quota is None and transaction is None and isinstance(send.route, DispatchQueue):
@@ -227,7 +237,7 @@ class Admission:
         contents: Sequence[Content],
         columns: Sequence[Columns | None] | None,
     ) -> None:
-        """All of them into one queue that has room for any number: what nearly every stored message does."""
+        """Enqueue all messages on one queue that has no quota. This is the fast path for stored messages."""
         if dispatch_queue.stored and isinstance(columns, TextColumns) and columns.texts.untouched:
             self._store_writer.send_texts(dispatch_queue, columns, self._dispatcher.reserve, send.begin_write())
             return
@@ -246,31 +256,31 @@ class Admission:
             dispatch_queue.queue.add(entries, self._clock.wall())
             self._dispatcher.on_visible(dispatch_queue)
 
-    # -- those that wait --------------------------------------------------------------------------------------------
+    # -- blocked sends ---------------------------------------------------------------------------------------------------
 
     def on_quota_freed(self, quota: Quota) -> None:
-        """There may be room: whoever waits is served at the end of this step."""
+        """Schedule the blocked sends of `quota` to be retried before the broker's lock is released."""
         self.freed_quotas[quota] = None
 
     def serve(self) -> None:
-        """Admit sends that wait, where room was freed; at the end of each step."""
+        """Retry the blocked sends of each quota that has gained capacity. Called at the end of each broker step."""
         while self.freed_quotas:
             quota, _ = self.freed_quotas.popitem()
             quota.serve()
 
     def count_blocked(self, route: Route) -> int:
-        """How many sends wait at this destination."""
+        """Return the number of sends to this destination that are waiting for quota."""
         quota = route.quota
         return 0 if quota is None else sum(isinstance(waiter, OngoingSend) and waiter.route is route for waiter in quota.waiting)
 
     def fail_session_sends(self, broker_session: BrokerSession, *, lost: bool = False) -> None:
-        """A session closes, or its connection is lost: its sends that wait for room fail."""
+        """Fail the blocked sends of a session that is closing or has lost its connection."""
         for send in [waiter for waiter in self._waiting if waiter.broker_session is broker_session]:
             error_type, reason = (ConnectionLostError, "connection was lost") if lost else (IllegalStateError, "session was closed")
             send.fail(error_type(f"the {reason} while the send waited for room; nothing more was sent"))
 
     def fail_waiters(self, route: Route, quota: Quota) -> None:
-        """The destination turned to another quota: those that waited for room in this one fail (IF-31)."""
+        """Fail the sends to `route` that wait for `quota`, because the destination now has another quota (IF-31)."""
         for waiter in [waiter for waiter in quota.waiting if isinstance(waiter, OngoingSend) and waiter.route is route]:
             quota.waiting.remove(waiter)
             waiter.fail(
@@ -278,5 +288,5 @@ class Admission:
             )
 
     def remove_waiter(self, send: OngoingSend) -> None:
-        """A send has entered its destination, or given up, and waits for room no more."""
+        """Stop tracking a blocked send that has been admitted or cancelled."""
         self._waiting.pop(send, None)

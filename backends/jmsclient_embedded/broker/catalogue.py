@@ -1,6 +1,6 @@
 """Finds, creates, reconfigures and deletes destinations and quotas, and tracks the owners of temporary destinations.
 
-Runs under the broker's lock. Giving a destination another quota fails the sends that wait for the old one.
+Runs under the broker's lock. Replacing a destination's quota fails the sends that wait for the old quota.
 """
 
 from __future__ import annotations
@@ -33,11 +33,14 @@ from jmsclient_embedded.store.definitions import (
 )
 
 TEMPORARY_PREFIX = "jmsclient-temporary-"
-"""What names of temporary destinations begin with; nobody else's may."""
+"""The name prefix that is reserved for temporary destinations."""
 
 
 class Catalogue:
-    """See the module. `startup` are the broker's own three pauses at start, None: as each destination says."""
+    """The registry of a broker's destinations and quotas.
+
+    `startup` holds the broker-wide pauses at startup. A value of None leaves the decision to each destination's settings.
+    """
 
     def __init__(
         self,
@@ -51,7 +54,7 @@ class Catalogue:
     ) -> None:
         self.quotas: dict[str, Quota] = {}
         self.temporary: dict[str, object] = {}
-        """Whose each temporary destination is, by address."""
+        """The connection that created each temporary destination, by address."""
         self._dispatcher = dispatcher
         self._topics = topics
         self._admission = admission
@@ -67,10 +70,13 @@ class Catalogue:
         topics.on_durable_created = self._on_durable_created
         topics.on_durable_deleted = self._on_durable_deleted
 
-    # -- finding ----------------------------------------------------------------------------------------------------
+    # -- lookup ----------------------------------------------------------------------------------------------------------
 
     def route(self, destination: Destination) -> DispatchQueue | TopicRoute:
-        """Where a send to it goes; made on first use. Raises InvalidDestinationError for a temporary one that is gone."""
+        """Return the route to a destination, creating it on first use.
+
+        Raises InvalidDestinationError for a temporary destination that does not exist.
+        """
         if destination.name.startswith(TEMPORARY_PREFIX) and destination.address not in self.temporary:
             raise InvalidDestinationError(f"{destination.address}: this temporary destination was deleted or never existed")
         if isinstance(destination, Topic):
@@ -78,7 +84,7 @@ class Catalogue:
         return self._dispatcher.get_queue(destination.name)
 
     def existing(self, destination: Destination) -> DispatchQueue | TopicRoute:
-        """The route of a destination that exists. Raises InvalidDestinationError where it does not."""
+        """Return the route to a destination without creating it. Raises InvalidDestinationError if it does not exist."""
         route = (
             self._topics.topics.get(destination.name)
             if isinstance(destination, Topic)
@@ -89,23 +95,23 @@ class Catalogue:
         return route
 
     def queues_of(self, destination: Destination | None) -> list[DispatchQueue]:
-        """The lines of a destination that is there; None: of all."""
+        """Return the dispatch queues of an existing destination, or of all destinations if `destination` is None."""
         if destination is None:
             return list(self._dispatcher.queues.values())
         route = self.existing(destination)
         return [route] if isinstance(route, DispatchQueue) else route.queues
 
     def quotas_of(self, destination: Destination | None) -> list[Quota]:
-        """What bounds a topic that is there; None: all topics."""
+        """Return the quota of an existing topic as a list, or the quotas of all topics if `destination` is None."""
         route = None if destination is None else self.existing(destination)
         return [topic.quota for topic in self._topics.topics.values() if topic.quota is not None and route in (None, topic)]
 
     def flags(self, destination: Destination | None) -> Flags:
-        """The pauses of a destination that is there; None: of the whole broker."""
+        """Return the pause flags of an existing destination, or the broker-wide flags if `destination` is None."""
         return self._dispatcher.broker_pauses if destination is None else self.existing(destination).flags
 
     def destinations(self) -> list[Destination]:
-        """All of them, sorted by URI."""
+        """Return all queues and topics, sorted by URI."""
         queues = [
             dispatch_queue.destination
             for name, dispatch_queue in self._dispatcher.queues.items()
@@ -114,10 +120,10 @@ class Catalogue:
         topics = [topic.destination for topic in self._topics.topics.values()]
         return sorted((*queues, *topics), key=lambda destination: destination.address)
 
-    # -- making and changing ----------------------------------------------------------------------------------------
+    # -- creating and reconfiguring --------------------------------------------------------------------------------------
 
     def define_queue(self, name: str, settings: QueueSettings) -> None:
-        """Make a queue with these settings, or give them to the one there is. Raises ConfigurationError."""
+        """Create a queue with these settings, or reconfigure it if it exists. Raises ConfigurationError."""
         quota = self._quota_for(settings, self._dispatcher.queues.get(name))
         dispatch_queue = self._dispatcher.queues.get(name)
         if dispatch_queue is None:
@@ -132,7 +138,7 @@ class Catalogue:
         self._update_error_destinations()
 
     def define_topic(self, name: str, settings: QueueSettings) -> None:
-        """Make a topic with these settings, or give them to the one there is and its subscriptions."""
+        """Create a topic with these settings, or reconfigure it and its subscriptions if it exists."""
         quota = self._quota_for(settings, self._topics.topics.get(name))
         topic = self._topics.topic(name)
         self._apply_settings(topic, [dispatch_queue.queue for dispatch_queue in topic.queues], settings, quota)
@@ -153,7 +159,7 @@ class Catalogue:
             self._dispatcher.error_destinations = frozenset(setting.error_destination for setting in settings)
 
     def define_quota(self, name: str, quota_definition: QuotaDefinition) -> None:
-        """Make a quota, or change the one there is; whoever waits and fits now is admitted."""
+        """Create or change a quota, and admit the blocked sends that now fit."""
         quota = self.quotas.get(name)
         if quota is None:
             quota = self.quotas[name] = Quota(name, bytes_maximum=-1, messages_maximum=-1, on_room=self._admission.on_quota_freed)
@@ -195,7 +201,7 @@ class Catalogue:
             quota.freed()
 
     def _on_queue_created(self, dispatch_queue: DispatchQueue) -> None:
-        """A queue made on first use, or a subscription."""
+        """Initialise a queue that was created on first use or for a subscription."""
         dispatch_queue.queue.on_crossing = self._on_threshold_crossed
         if dispatch_queue.destination.scheme == "queue":
             self._set_startup_pauses(dispatch_queue.flags, dispatch_queue.settings)
@@ -205,7 +211,7 @@ class Catalogue:
         dispatch_queue.refresh()
 
     def _on_topic_created(self, topic: TopicRoute) -> None:
-        """Set a new topic up as the template says, until it is given settings of its own."""
+        """Apply the default settings to a new topic."""
         self._set_startup_pauses(topic.flags, topic.settings)
         topic.quota = self._quota_for(topic.settings, None)
 
@@ -225,7 +231,7 @@ class Catalogue:
     # -- loading ----------------------------------------------------------------------------------------------------
 
     def load(self, definitions: Definitions) -> None:
-        """What the store defines; before its messages."""
+        """Create the quotas, destinations and subscriptions that the store defines. Call this before loading the messages."""
         self._loading = True
         for name, quota in definitions.quotas.items():
             self.define_quota(name, quota)
@@ -248,10 +254,10 @@ class Catalogue:
     def _on_durable_deleted(self, subscription: Subscription) -> None:
         self._define(subscription_key(subscription.dispatch_queue.queue.name), None)
 
-    # -- deleting, and temporary ones ---------------------------------------------------------------------------------
+    # -- deletion and temporary destinations -----------------------------------------------------------------------------
 
     def delete(self, destination: Destination, discard: Callable[[DispatchQueue], None]) -> None:
-        """Remove a destination with all its messages. Raises IllegalStateError while somebody uses it."""
+        """Delete a destination and all of its messages. Raises IllegalStateError if it is in use."""
         self._check_unused(destination)
         if any(dispatch_queue.queue.uncommitted for dispatch_queue in self.queues_of(destination)):
             raise IllegalStateError(f"{destination.address} has messages in open transactions; commit or roll back first")
@@ -261,8 +267,10 @@ class Catalogue:
     def delete_temporary(
         self, destination: Destination, discard: Callable[[DispatchQueue], None], *, connection_closing: bool = False
     ) -> None:
-        """Delete a temporary destination. What others have sent to it in transactions that are open is gone when they commit.
-        `connection_closing` of its connection nobody else can use it."""
+        """Delete a temporary destination. Messages sent to it in open transactions are discarded when those transactions commit.
+
+        `connection_closing` skips the check for consumers, because only the closing connection could have had any.
+        """
         if destination.address not in self.temporary:
             return
         if not connection_closing:
@@ -283,7 +291,7 @@ class Catalogue:
             self._define(topic_key(destination.name), None)
         else:
             discard(route)
-            route.is_plain = False  # a send that found it just now sees that it is to look again
+            route.is_plain = False  # make a concurrent fast-path send look the queue up again
             route.deleted = True
             del self._dispatcher.queues[destination.name]
             self._dispatcher.timed.discard(route)
@@ -291,7 +299,7 @@ class Catalogue:
         self.temporary.pop(destination.address, None)
 
     def create_temporary(self, kind: Literal["queue", "topic"], origin: object) -> Destination:
-        """A destination that only receivers of `origin` may use."""
+        """Create a temporary destination from which only the connection `origin` may receive."""
         name = f"{TEMPORARY_PREFIX}{uuid.uuid4().hex}"
         destination: Destination = Topic(name) if kind == "topic" else Queue(name)
         self.temporary[destination.address] = origin
@@ -301,11 +309,11 @@ class Catalogue:
         return destination
 
     def temporary_of(self, origin: object) -> list[str]:
-        """The addresses of those that a connection made."""
+        """Return the addresses of the temporary destinations that the connection `origin` created."""
         return [address for address, creator in self.temporary.items() if creator == origin]
 
     def check_receiver(self, destination: Destination, origin: object) -> None:
-        """Raises InvalidDestinationError for another connection's temporary destination, or one that is gone."""
+        """Raise InvalidDestinationError if the destination is temporary and was deleted or belongs to another connection."""
         if destination.name.startswith(TEMPORARY_PREFIX) and self.temporary.get(destination.address, _NO_CREATOR) != origin:
             raise InvalidDestinationError(
                 f"{destination.address} was deleted or belongs to another connection; "

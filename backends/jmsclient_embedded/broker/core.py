@@ -1,7 +1,10 @@
 """Assembles a broker from the components of this package and provides the calls that the transport makes.
 
-Every change runs as a step under one lock (see `executor.py`). Lock order: the broker's lock, then the delivery journal's.
-Never take another lock, or call a sink or listener, while holding it.
+Every change runs as a step: a non-blocking call under the broker's lock (see `executor.py`). Transitions T1 to T17 are specified in
+docs/reference/in-flight.md.
+
+Lock order: the broker's lock, then the delivery journal's. Never take another lock, or call a sink or listener, while holding the
+broker's lock.
 """
 
 from __future__ import annotations
@@ -41,20 +44,25 @@ from jmsclient_embedded.store.definitions import SEPARATOR, read
 from jmsclient_embedded.store.rows import Columns
 
 SCAN_INTERVAL = 30.0
-"""Seconds between two looks for expired messages that nobody asks for (IF-33), and for blocked units of order (IF-34), unless
-`scan_interval` says otherwise; 0: none."""
+"""The default seconds between scans for expired messages (IF-33) and blocked units of order (IF-34)."""
 _FLUSH_DESCRIPTION = "a confirmation that settlements are stored"
 MAX_PENDING_PUTS = 1_000
-"""Sends of the main thread that may be on their way to the broker's thread before one waits for it."""
+"""The number of fast-path sends that may be queued for the broker before a sender has to wait."""
 WALL_CLOCK_POLL_INTERVAL = 0.5
-"""Seconds between two looks at the wall clock while un-born messages wait: it may be set forward (IF-3)."""
+"""The seconds between checks of the wall clock while scheduled messages wait, in case the clock is set forward (IF-3)."""
 
 _logger = logger_of("embedded")
 
 
 class Broker:
-    """Thread-safe. `defaults` are the settings of queues made on first use (the template), `startup` the broker's own pauses
-    at start; without `store` nothing outlives the process."""
+    """An in-process message broker. Thread-safe.
+
+    Args:
+        defaults: The settings of destinations that are created on first use.
+        store: The store for persistent messages. Without a store, nothing outlives the process.
+        startup: The broker-wide pauses at startup.
+        scan_interval: The seconds between scans for expired messages, or 0 to disable the scans.
+    """
 
     def __init__(
         self,
@@ -100,12 +108,12 @@ class Broker:
         self.topics.discard = self.discard_all
         self.lifecycle.on_queue_released = self.transactions.on_queue_released = self.topics.end_if_unused
         self.disowned = False
-        """This process is a fork of the one the broker lives in."""
+        """Whether this process is a forked child of the process that runs the broker."""
         self.client_ids: set[str] = set()
         """The client identifiers of the connections that are open."""
         self._reported_heads: set[int] = set()
         self._pending_puts: deque[tuple[DispatchQueue, Sequence[Content]]] = deque()
-        """Put while another thread had the lock, which carries it out."""
+        """The fast-path sends that found the lock taken. The thread that holds the lock enqueues their messages."""
         self._scan_interval = scan_interval or math.inf
         self._next_scan = clock.monotonic() + self._scan_interval
         self.executor = BrokerExecutor(
@@ -126,18 +134,19 @@ class Broker:
     # -- calls -----------------------------------------------------------------------------------------------------
 
     def check_alive(self) -> None:
-        """Raises ConnectionLostError in a fork."""
+        """Raise ConnectionLostError if this process is a forked child of the broker's process."""
         if self.disowned:
             raise ConnectionLostError(
                 "this broker belongs to the process that this one was forked from; connect again in this process"
             )
 
     def put(self, dispatch_queue: DispatchQueue, contents: Sequence[Content]) -> bool:
-        """Put messages that are not stored on a `is_plain` queue: the short way; False where it is plain no more.
+        """Enqueue non-stored messages on the fast path. Returns False if the queue's `is_plain` flag no longer allows that.
 
-        Nothing can go wrong, so nobody waits: from the main thread they are on their way when it returns, before all that is handed
-        over later; if another thread has the lock, that one carries it out (executor.py). Hot path: no closure, and a look at
-        what is left to be done only where somebody wants messages.
+        This cannot fail, so the caller does not wait. The main thread queues the send for the broker's thread, ahead of its later
+        calls. Another thread that finds the lock taken leaves the send to the lock holder (see `executor.py`).
+
+        This is a hot path. It creates no closure, and collects deferred work only if there may be some.
         """
         executor = self.executor
         if not executor.runs_inline():
@@ -165,11 +174,13 @@ class Broker:
         return is_plain
 
     def _defer_put(self, dispatch_queue: DispatchQueue, contents: Sequence[Content]) -> bool:
-        """`put` by whoever has the lock."""
+        """Leave a fast-path send to the thread that holds the lock. Returns False if the queue no longer allows the fast path."""
         append, item = self._pending_puts.append, (dispatch_queue, contents)
         if not dispatch_queue.is_plain:
             return False
-        append(item)  # no call since the look, so no other thread came between: a pause that returned lets nothing in
+        # No call happens between the check above and this append, so no thread switch can occur. A message therefore cannot get in
+        # after a pause has returned.
+        append(item)
         self.executor.drain_pending()
         return True
 
@@ -183,11 +194,17 @@ class Broker:
         room_deadline: float | None,
         confirm_timeout: float | None,
     ) -> WaitSteps[OngoingSend]:
-        """Put messages on a destination, with `columns` (None for one that is not stored) on disk when it returns.
+        """Enqueue messages on a destination and wait until their rows (`columns`) are on disk.
 
-        Waits for room until `room_deadline` (monotonic), then for the disk, `confirm_timeout` seconds. What it returns says how
-        many entered, and why those are not stored, if they are not. Raises DestinationPausedError, ResourceAllocationError,
-        and RequestTimeoutError: unknown whether they are stored.
+        The call waits for quota until `room_deadline` (monotonic), and then for the store for `confirm_timeout` seconds.
+
+        Returns:
+            The send, which has the number of enqueued messages and the error that stopped it, if any.
+
+        Raises:
+            DestinationPausedError: Production or insertion is paused.
+            ResourceAllocationError: A message can never fit, or the quota is full and the send may not wait.
+            RequestTimeoutError: The store did not confirm in time. The messages may or may not be stored.
         """
         future: StepFuture[None] = StepFuture(self.clock, self._deferred.add_wakeup)
         remaining = self.clock.remaining(room_deadline)
@@ -211,12 +228,12 @@ class Broker:
             if not future.done:
                 yield from future.wait_in_steps(self.clock.deadline(confirm_timeout), "a confirmation")
         except BaseException:
-            self.executor.post(cancel)  # an exception of a signal handler: what did not enter yet never does
+            self.executor.post(cancel)  # for example, a signal handler raised; drop the messages that are not yet enqueued
             raise
         return send
 
     def request(self, consumer: BrokerConsumer, count: int) -> None:
-        """Hand more demand over; returns at once. Hot path, as `put`."""
+        """Add `count` to a consumer's demand without waiting. Like `put`, this is a hot path."""
         executor = self.executor
         if not executor.runs_inline():
             executor.post(lambda: self.dispatcher.request(consumer, count))
@@ -232,29 +249,29 @@ class Broker:
             executor.drain_pending()
 
     def settle(self, consumer: BrokerConsumer, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
-        """Hand a settlement over; returns at once."""
+        """Submit a settlement without waiting for it."""
         self.executor.post(lambda: self.settler.settle(consumer, arrivals, outcome))
 
     def refuse(self, consumer: BrokerConsumer, arrivals: Sequence[Arrival]) -> int:
-        """Take these back, and all that was asked for and is not delivered; how much of that there was."""
+        """Release `arrivals` and withdraw the consumer's undelivered demand. Returns the amount of demand withdrawn."""
         return self.executor.call(lambda: self.settler.refuse(consumer, arrivals))
 
     def flush(self, deadline: float | None) -> None:
-        """Return when everything handed over so far is stored. Raises StoreError, RequestTimeoutError."""
+        """Wait until all changes submitted so far are stored. Raises StoreError or RequestTimeoutError."""
         self.submit(self.store_writer.join).wait(deadline, _FLUSH_DESCRIPTION)
 
     def flush_in_steps(self, deadline: float | None) -> WaitSteps[None]:
-        """As `flush`, for a call under `@waits`."""
+        """Return the wait steps of `flush`, for a function decorated with `@waits`."""
         return self.submit(self.store_writer.join).wait_in_steps(deadline, _FLUSH_DESCRIPTION)
 
     def submit(self, step: Callable[[StepFuture[None]], None]) -> StepFuture[None]:
-        """Have a step done that answers when it likes; returns what to wait for."""
+        """Submit a step and return a future. The step receives that future and may complete it later."""
         future: StepFuture[None] = StepFuture(self.clock, self._deferred.add_wakeup)
 
         def run_step() -> None:
             try:
                 step(future)
-            except Exception as error:  # raised again in the waiter, which would wait for ever otherwise
+            except Exception as error:  # pass the error to the waiting thread, which would otherwise wait forever
                 future.fail(error)
                 raise
 
@@ -262,26 +279,29 @@ class Broker:
         return future
 
     def close(self, deadline: float | None) -> None:
-        """Write what waits, close the store, end the thread. What cannot be written in time is written later, or comes back."""
+        """Write the pending changes, close the store and stop the broker's thread.
+
+        If the deadline passes, writing continues in the background. Messages whose settlement is never written are redelivered.
+        """
         self.executor.end()
         if not self.executor.join(self.clock.remaining(deadline)):
             emit("embedded", "close_slow", f"broker {self.name!r} is still closing its store", level=logging.WARNING)
 
     @property
     def ended(self) -> bool:
-        """Whether its thread has ended and its store is closed."""
+        """Whether the broker's thread has exited and its store is closed."""
         return self.executor.ended
 
     def disown(self) -> None:
-        """In the child of a fork: the broker stays the parent's; nothing here may wait for its thread or touch its file."""
+        """Disable the broker in a forked child, which must neither wait for the parent's thread nor touch its files."""
         self.disowned = True
         if self.store is not None:
             self.store.disown()
 
-    # -- steps -----------------------------------------------------------------------------------------------------
+    # -- under the lock --------------------------------------------------------------------------------------------------
 
     def _put(self, dispatch_queue: DispatchQueue, contents: Sequence[Content]) -> bool:
-        """Put messages on a line. Returns whether that leaves something to be done outside the lock, or may."""
+        """Enqueue non-stored messages. Returns whether that may have produced work to run outside the lock."""
         dispatcher, queue = self.dispatcher, dispatch_queue.queue
         if type(contents) is Texts and queue.put_texts(contents, dispatcher.reserve):
             entered = len(contents)
@@ -297,7 +317,11 @@ class Broker:
         return True
 
     def _put_confirmed(self, dispatch_queue: DispatchQueue, contents: Sequence[Content]) -> None:
-        """What was confirmed when the queue was there comes into the next one of its name, if it was removed meanwhile."""
+        """Enqueue messages whose send has already returned.
+
+        If their queue was deleted in the meantime, they go to a new queue of the same name. Messages for a deleted temporary queue
+        are dropped.
+        """
         name = dispatch_queue.queue.name
         if not dispatch_queue.is_plain and self.dispatcher.queues.get(name) is not dispatch_queue:
             if name.startswith(TEMPORARY_PREFIX):
@@ -306,8 +330,10 @@ class Broker:
         self._put(dispatch_queue, contents)
 
     def _run_pending(self) -> None:
-        """Carry out what was handed over without a step, at the beginning of the next one. What was put on one queue in a row
-        enters it together."""
+        """Apply the batched accepts and deferred sends. Called at the start of each step.
+
+        Consecutive sends to the same queue are enqueued as one batch.
+        """
         if self.settler.batched_accepts:
             self.settler.accept_batched()
         pending = self._pending_puts
@@ -319,12 +345,15 @@ class Broker:
                     contents += pending.popleft()[1]
             try:
                 self._put_confirmed(dispatch_queue, contents)
-            except Exception:  # whoever has the lock has nothing to do with it
+            except Exception:  # the thread that holds the lock did not cause this error, so only log it
                 _logger.exception("messages could not be put on queue %r", dispatch_queue.queue.name)
 
     def discard(self, dispatch_queue: DispatchQueue, entries: list[QueueEntry], reason: str = "deleted by management") -> None:
-        """T17: these were taken away by management. They are named, unless nobody can miss them: a subscription that is not
-        durable, or a temporary destination, ends with whoever reads it."""
+        """Count the removed `entries` as deleted and delete their rows (transition T17).
+
+        An event lists their ids, unless they belong to a non-durable subscription or a temporary destination, which ends with its
+        consumer anyway.
+        """
         dispatch_queue.queue.stats.deleted += len(entries)
         self.store_writer.delete(entries)
         if entries and dispatch_queue.stored:
@@ -333,7 +362,7 @@ class Broker:
             )
 
     def discard_all(self, dispatch_queue: DispatchQueue) -> None:
-        """A line's destination is deleted, and with it every message that nobody holds."""
+        """Discard all messages that no consumer holds, because the queue or subscription is being deleted."""
         entries = [entry for entry in dispatch_queue.queue.unheld() if entry.state is not MessageState.SEND]
         dispatch_queue.queue.remove(entries)
         self.discard(dispatch_queue, entries, "deleted with their queue or subscription")
@@ -344,7 +373,8 @@ class Broker:
         exceeded: dict[DispatchQueue, list[QueueEntry]] = {}
         for row in store.load():
             last = row.sequence
-            if SEPARATOR in row.queue and row.queue not in self.dispatcher.queues:  # its subscription ended while it was written
+            # The subscription was deleted while this row was being written.
+            if SEPARATOR in row.queue and row.queue not in self.dispatcher.queues:
                 self.store_writer.delete([QueueEntry(row.sequence, row.content, stored=True)])
                 continue
             dispatch_queue = self.dispatcher.get_queue(row.queue)
@@ -420,8 +450,11 @@ class Broker:
         return (lambda: self._run_deferred(others, pushes)) if others is not None or pushes else None
 
     def _run_deferred(self, actions: DeferredActions | None, pushes: list[tuple[BrokerConsumer, list[Arrival]]]) -> None:
-        """Wake, tell and push. A loop, not a recursion: what a push sets free is pushed by the same thread. Whoever was answered
-        hears of it when what there is to push now is pushed: to ring may let go of the interpreter."""
+        """Run the deferred actions and deliver the batches, outside the lock.
+
+        A delivery can produce further deliveries, which this thread handles in a loop rather than by recursion. Waiting threads are
+        woken only after the initial batches have been delivered, because a wakeup may release the GIL.
+        """
         initial_pushes = len(pushes)
         wakeups: list[Wakeup] = []
         try:
@@ -435,18 +468,18 @@ class Broker:
                 if not pushes:
                     return
                 actions, new_pushes = self._deliver(*pushes.pop(0))
-                pushes += new_pushes  # behind the others: one busy receiver does not keep them waiting
+                pushes += new_pushes  # append, so that one busy receiver cannot starve the others
         finally:
             _wake_all(wakeups)
 
     def _deliver(
         self, consumer: BrokerConsumer, batch: list[Arrival]
     ) -> tuple[DeferredActions | None, list[tuple[BrokerConsumer, list[Arrival]]]]:
-        """Returns what that left to be done."""
+        """Pass a batch to the consumer's sink. Returns the actions and deliveries that this made pending."""
         consumer.push_thread_id = get_ident()
         try:
             consumer.sink.delivered(batch)
-        except Exception:  # a sink never raises; if it does, the broker must go on
+        except Exception:  # a sink must not raise, but a faulty sink must not stop the broker
             _logger.exception("a receiver of queue %r failed to accept a batch", consumer.dispatch_queue.queue.name)
         with self.executor.lock:
             if self._pending_puts:
@@ -470,10 +503,10 @@ class Broker:
             self._close_consumer(consumer, error)
 
     def _close_consumer(self, consumer: BrokerConsumer, error: Exception) -> None:
-        """The broker closes a receiver: nothing is pushed to it any more when its sink hears of it."""
+        """Close a consumer because of `error`, and notify its sink after the last delivery has returned."""
 
         def close() -> None:
-            if not consumer.closing:  # it may have asked for more meanwhile, and have been refused that too
+            if not consumer.closing:  # a second request may have failed too and closed the consumer already
                 self.lifecycle.close_consumer(consumer, lambda: self._notify_closed(consumer, error))
 
         self.executor.perform(close)

@@ -31,7 +31,7 @@ _WORKER_PROPERTIES = ("JMS_jmsclient_trigger", "JMS_jmsclient_key")
 
 
 class DeadLetterContent(Content):
-    """A content with properties added and without its expiry, or with another one: `expiration`, in seconds since 1970."""
+    """A view of a message with added properties and a replaced `expiration` (seconds since 1970, or None)."""
 
     _content: Content
 
@@ -47,7 +47,7 @@ class DeadLetterContent(Content):
 
     @property
     def size(self) -> int:
-        """Bytes of the body and the properties, as of any message."""
+        """The size of the body and the properties in bytes."""
         original_size: int = getattr(self._content, "size", 0)
         return original_size + properties_size(self._properties) - properties_size(self._content.properties())
 
@@ -76,8 +76,16 @@ def dead_letter(
     properties: Mapping[str, PropertyValue],
     expiration: float | None = None,
 ) -> DeadLetterContent:
-    """The copy of `content` that left `destination` (a URI) for `reason` at `time` (seconds since 1970) after `deliveries`
-    hand-overs; `expiration` is what its new place says. One that failed before has these properties replaced."""
+    """Return a copy of `content` for the error destination, with properties that describe the failure.
+
+    If the message has failed before, these properties replace the earlier values.
+
+    Args:
+        destination: The URI of the destination that the message left.
+        deliveries: The number of times that the message was delivered.
+        time: The time of the failure, in seconds since 1970.
+        expiration: The expiration time of the copy, which the error destination's settings determine.
+    """
     failure_properties: dict[str, PropertyValue] = {
         ORIGINAL_DESTINATION: destination,
         REASON: reason,
@@ -88,8 +96,13 @@ def dead_letter(
 
 
 class DeadLetterRouter:
-    """`get_queue` finds a queue by name, `on_visible` is told of each line that got something; `next_sequence` numbers
-    a copy."""
+    """Routes expired, dead-lettered and moved messages to another queue, or discards them.
+
+    Args:
+        get_queue: Returns the queue with a given name, creating it on first use.
+        on_visible: Called for each queue that has received messages.
+        next_sequence: Returns the sequence number for a copy.
+    """
 
     def __init__(
         self,
@@ -109,7 +122,7 @@ class DeadLetterRouter:
         self._next_sequence = next_sequence
 
     def handle_expired(self, dispatch_queue: DispatchQueue, entries: Sequence[QueueEntry]) -> None:
-        """T16: they are discarded, logged one by one, or go to the error destination, as the queue's policy says."""
+        """Discard, log or redirect expired messages according to the queue's expiration policy (transition T16)."""
         queue = dispatch_queue.queue
         address = dispatch_queue.destination.address
         target = queue.settings.error_destination if queue.settings.expiration_policy == "redirect" else None
@@ -129,7 +142,7 @@ class DeadLetterRouter:
     def dead_letter(
         self, dispatch_queue: DispatchQueue, entries: Sequence[QueueEntry], reason: str, properties: Mapping[str, PropertyValue]
     ) -> None:
-        """T15: messages that left go to its error destination, behind what is there; without one they are discarded."""
+        """Append messages to their queue's error destination, or discard them if it has none (transition T15)."""
         address, target = dispatch_queue.destination.address, dispatch_queue.queue.settings.error_destination
         if target is None:
             self._store_writer.delete(entries)
@@ -167,12 +180,12 @@ class DeadLetterRouter:
         self.transfer(target_queue, [(entry, copy(entry)) for entry in entries])
 
     def move(self, dispatch_queue: DispatchQueue, target: DispatchQueue, entries: Sequence[QueueEntry]) -> None:
-        """T17: messages that were taken away from `dispatch_queue` go to `target` as they are, ids kept, expired ones too."""
+        """Put removed messages on `target` unchanged, including their ids, even if they have expired (transition T17)."""
         dispatch_queue.queue.stats.moved += len(entries)
         self.transfer(target, [(entry, entry.content) for entry in entries])
 
     def transfer(self, target: DispatchQueue, moving: Sequence[tuple[QueueEntry, Content]]) -> None:
-        """Take them off the store where they were and put them on `target`, in one transaction."""
+        """Delete the messages' old rows and enqueue them on `target`, in one store transaction."""
         self._store_writer.delete([entry for entry, _ in moving])
         for entry, content in moving:
             stored = entry.persistent and target.stored and self._store_writer.store is not None

@@ -14,7 +14,7 @@ from jmsclient_embedded.queues.consumer import BrokerConsumer
 from jmsclient_embedded.queues.entry import QueueEntry
 
 DeferredEvent = tuple[str, str, int, dict[str, Any], Sequence[QueueEntry]]
-"""An event: its name, text, level, fields, and the messages that it names."""
+"""An event to emit later: its name, text, level and fields, and the messages that it concerns."""
 
 
 @dataclass(slots=True)
@@ -22,35 +22,38 @@ class DeferredActions:
     """The actions to run once the broker's lock is released."""
 
     pushes: list[tuple[BrokerConsumer, list[Arrival]]] = field(default_factory=list)
-    """Each consumer once: it is marked as being pushed to from here on, and later grants go to its outbox."""
+    """The batches to deliver. A consumer appears at most once, because later messages for it collect in its outbox."""
     recalls: list[BrokerConsumer] = field(default_factory=list)
-    """Consumers whose sinks are to give back what nobody has seen (IF-20)."""
+    """The consumers whose sinks must release the messages that the application has not seen (IF-20)."""
     closures: list[tuple[BrokerConsumer, Exception]] = field(default_factory=list)
-    """Consumers that the broker closes, and why."""
+    """The consumers to close, each with the error that caused the close."""
     events: list[DeferredEvent] = field(default_factory=list)
     wake: bool = False
-    """Something waits for a time."""
+    """Whether to wake the broker's thread, so that it recomputes its next timer."""
     wake_writer: bool = False
-    """Something waits to be written."""
+    """Whether to wake the store's thread, because there are changes to write."""
     wakeups: list[Wakeup] = field(default_factory=list)
-    """The bells of those who wait for an answer that was given."""
+    """The wakeups of threads whose futures have completed."""
 
     def add_event(self, name: str, text: str, *, level: int = logging.INFO, **fields: Any) -> None:
-        """Have an event told."""
+        """Queue an event to be emitted after the lock is released."""
         self.events.append((name, text, level, fields, ()))
 
     def add_messages_event(
         self, entries: Sequence[QueueEntry], name: str, text: str, *, level: int = logging.INFO, **fields: Any
     ) -> None:
-        """Have it told what became of these messages, each by its id: see `emit_messages`."""
+        """Queue an event that lists the ids of `entries`. See `emit_messages`."""
         self.events.append((name, text, level, fields, entries))
 
     def add_wakeup(self, wakeup: Wakeup) -> None:
-        """Have it rung: whom that wakes finds the lock free."""
+        """Queue a wakeup for after the lock's release, so that the woken thread finds the lock free."""
         self.wakeups.append(wakeup)
 
     def take(self) -> tuple[DeferredActions | None, list[tuple[BrokerConsumer, list[Arrival]]]]:
-        """All but the pushes, where there is something, and the pushes: nearly every step leaves at most one. Nothing is left."""
+        """Remove and return all pending work, as the other actions (or None) and the deliveries.
+
+        Deliveries are returned separately because most steps produce nothing else.
+        """
         pushes, self.pushes = self.pushes, []
         if not (self.wake_writer or self.wakeups or self.wake or self.events or self.recalls or self.closures):
             return None, pushes
@@ -60,7 +63,7 @@ class DeferredActions:
 
 
 def emit_events(events: list[DeferredEvent]) -> None:
-    """Tell them. Outside the lock, so that a hundred thousand ids are written while others send and receive."""
+    """Emit deferred events. Call this outside the lock, so that logging many message ids does not block other threads."""
     for name, text, level, fields, entries in events:
         if entries:
             emit_messages("embedded", name, text, [entry.content.message_id for entry in entries], level=level, **fields)

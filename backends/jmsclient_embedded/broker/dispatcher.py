@@ -1,4 +1,4 @@
-"""Assigns visible messages to consumers in turn and builds the batches to deliver. Runs under the broker's lock."""
+"""Assigns visible messages to consumers round-robin and builds the batches to deliver. Runs under the broker's lock."""
 
 from __future__ import annotations
 
@@ -18,14 +18,16 @@ from jmsclient_embedded.settings import REDELIVERY_LIMIT, QueueSettings
 from jmsclient_embedded.states import MessageState
 
 MAX_FAIR_BATCH = 64
-"""Messages at most that one of several waiting receivers is given before the next one's turn."""
+"""The maximum number of messages that a consumer gets per round when several consumers have demand."""
 
 
 class Dispatcher:
     """Holds the broker's queues and assigns their messages to consumers.
 
-    `defaults` are the settings of queues created on first use, `server` holds the broker-wide pauses, and `default_limit` is
-    the redelivery limit of queues without their own. `made` is called for each new queue.
+    Args:
+        defaults: The settings of queues that are created on first use.
+        broker_pauses: The broker-wide pause flags.
+        default_limit: The redelivery limit of queues that do not set their own.
     """
 
     def __init__(
@@ -38,37 +40,40 @@ class Dispatcher:
     ) -> None:
         self.defaults = defaults
         self.error_destinations = frozenset((defaults.error_destination,))
-        """The queues that are the error destination of another."""
+        """The names of the queues that serve as an error destination."""
         self._default_limit = default_limit
         self.broker_pauses = broker_pauses
         self.queues: dict[str, DispatchQueue] = {}
         self.owners: dict[int, MessageOwner] = {}
         self.timed: set[DispatchQueue] = set()
-        """Lines that hold something delayed, something that expires, or units of order."""
+        """The queues that need timers or scans, because they have delayed or expiring messages or use units of order."""
         self.sequence = itertools.count(1)
         self.numbers = itertools.count(1)
         self.on_queue_created: Callable[[DispatchQueue], None] = _ignore
         self.on_expired: Callable[[DispatchQueue, list[QueueEntry]], None] = _ignore_expired
-        """What becomes of messages that were found expired (T16)."""
+        """The callback for messages that are found to be expired during dispatch (transition T16)."""
         self.on_pre_settled: Callable[[BrokerConsumer, list[QueueEntry]], None] = _ignore_settled
-        """What becomes of messages that are pushed settled (DO-1)."""
+        """The callback that applies the default outcome to messages that are delivered settled (DO-1)."""
         self._clock = clock
         self._deferred = deferred
 
     def get_queue(self, name: str) -> DispatchQueue:
-        """The line of a queue, made on first use."""
+        """Return the dispatch queue with this name, creating it on first use."""
         dispatch_queue = self.queues.get(name)
         if dispatch_queue is None:
             settings = self.defaults
-            if name == settings.error_destination:  # the last resort has no limits of its own, unless it is given some
+            if name == settings.error_destination:  # by default, the error destination has no redelivery limit or time to live
                 settings = replace(settings, redelivery_limit=-1, expiration_policy="discard", time_to_live_override=-1.0)
             dispatch_queue = self.queues[name] = DispatchQueue(name, settings, parent_flags=(self.broker_pauses,))
             self.on_queue_created(dispatch_queue)
         return dispatch_queue
 
     def redelivery_limit(self, dispatch_queue: DispatchQueue) -> int:
-        """How often a message of this line comes again before it goes to the error destination; -1: without an end (IF-13). Where
-        nobody said so, an error destination has no limit; where it is its own, there is no other place."""
+        """Return how often a message may be redelivered before it is dead-lettered, or -1 for no limit (IF-13).
+
+        An error destination has no limit unless one was set explicitly. A queue that is its own error destination never has a
+        limit, because its messages have nowhere else to go.
+        """
         settings, name = dispatch_queue.settings, dispatch_queue.queue.name
         if settings.error_destination == name:
             return -1
@@ -78,21 +83,21 @@ class Dispatcher:
         return self._default_limit if limit is None else limit
 
     def next_sequence(self) -> int:
-        """The number of the next message."""
+        """Return the sequence number for a new message."""
         return next(self.sequence)
 
     def reserve(self, count: int) -> int:
-        """The numbers of the next `count` messages: the first of them."""
+        """Reserve `count` consecutive sequence numbers and return the first."""
         first = next(self.sequence)
         self.sequence = itertools.count(first + count)
         return first
 
     def restart_sequence(self, first: int) -> None:
-        """Number new messages from `first` on: behind what was loaded."""
+        """Number new messages from `first` on, so that they follow the messages loaded from the store."""
         self.sequence = itertools.count(first)
 
     def request(self, consumer: BrokerConsumer, count: int) -> None:
-        """More demand of a receiver that is open."""
+        """Add `count` to the demand of an open consumer and dispatch messages to it."""
         if consumer.closing or count <= 0:
             return
         if consumer.browsing is not None:
@@ -105,12 +110,12 @@ class Dispatcher:
         self.grant(consumer.dispatch_queue)
 
     def stop_demand(self, consumer: BrokerConsumer, idle: Callable[[], None]) -> None:
-        """Take back all demand; `idle` is called when nothing is on its way any more (IF-18)."""
+        """Withdraw all of a consumer's demand, and call `idle` once no delivery to it is in progress (IF-18)."""
         consumer.dispatch_queue.withdraw(consumer)
         when_idle(consumer, idle)
 
     def on_visible(self, dispatch_queue: DispatchQueue) -> None:
-        """Something of this line changed its state: grant it, or have its time looked after."""
+        """Dispatch a queue's visible messages after a state change, and register the queue for timers if it needs them."""
         queue = dispatch_queue.queue
         if queue.expiring or queue.has_delayed or queue.settings.unit_of_order is not None:
             self.timed.add(dispatch_queue)
@@ -118,7 +123,7 @@ class Dispatcher:
         self.grant(dispatch_queue)
 
     def grant(self, dispatch_queue: DispatchQueue) -> None:
-        """T10: visible messages to those who want them, in turn."""
+        """Assign a queue's visible messages round-robin to the consumers that have demand (transition T10)."""
         queue, ready_consumers = dispatch_queue.queue, dispatch_queue.ready_consumers
         if not ready_consumers or not queue.stats.visible or dispatch_queue.consumption_paused:
             return
@@ -129,7 +134,7 @@ class Dispatcher:
         skipped: list[BrokerConsumer] = []
         share = round_remaining = 0
         while ready_consumers and queue.stats.visible:
-            if not round_remaining:  # a new round: equal shares of what is left
+            if not round_remaining:  # start a new round, with equal shares of the remaining messages
                 round_remaining = len(ready_consumers)
                 share = (
                     queue.stats.visible
@@ -147,7 +152,8 @@ class Dispatcher:
             if skipped and (expired or (granted and consumer.pre_settled is not None)):
                 ready_consumers.extendleft(
                     reversed(skipped)
-                )  # what is gone already may have stood before something for these (IF-34)
+                    # Retry the skipped consumers: removing a message may have unblocked the next message in its unit of order (IF-34).
+                )
                 skipped.clear()
             if not consumer.demand:
                 consumer.has_demand = False
@@ -158,7 +164,7 @@ class Dispatcher:
         ready_consumers.extendleft(reversed(skipped))
 
     def _grant_to(self, consumer: BrokerConsumer, dispatch_queue: DispatchQueue, wall: float) -> None:
-        """Grant a line's messages to the only consumer that wants any. Hot path: nobody's turn has to be kept."""
+        """Assign messages to the only consumer that has demand. This hot path skips the round-robin bookkeeping."""
         queue = dispatch_queue.queue
         while consumer.demand and queue.stats.visible:
             if consumer.pre_settled is None and (contents := queue.take_unwrapped(consumer.owner, consumer.demand)):
@@ -185,7 +191,7 @@ class Dispatcher:
             self._refuse(consumer, entries, settled.error)
             return
         new, is_settled = Arrival.__new__, settled is not None
-        for entry in entries:  # hot path: plain stores, for a call with keywords costs five times as much
+        for entry in entries:  # hot path: assigning attributes is five times faster than a constructor call with keywords
             arrival = new(Arrival)
             arrival.receiver = receiver
             arrival.tag = entry
@@ -204,14 +210,14 @@ class Dispatcher:
         self._schedule_push(consumer)
 
     def _refuse(self, consumer: BrokerConsumer, entries: list[QueueEntry], error: Exception) -> None:
-        """DO-1: a default outcome that the broker cannot apply closes the consumer; nothing stays in `receive`."""
+        """Requeue `entries` and close the consumer, because the broker cannot apply its default outcome (DO-1)."""
         now = self._clock.monotonic()
         consumer.dispatch_queue.queue.requeue(entries, counted=False, now=now)
         consumer.demand = 0
         self._deferred.closures.append((consumer, error))
 
     def _browse(self, consumer: BrokerConsumer, count: int) -> None:
-        """Push up to `count` of what is visible still to one that only looks: nothing changes by that (IF-11)."""
+        """Deliver up to `count` messages that are still visible to a browser, without changing their state (IF-11)."""
         assert consumer.browsing is not None
         selection = consumer.owner.selection
         delivered = 0
@@ -219,7 +225,8 @@ class Dispatcher:
         for entry in consumer.browsing:
             if entry.state is not MessageState.VISIBLE or (selection is not None and not selection.matches(entry)):
                 continue
-            if entry.expires_at is not None and entry.expires_at <= wall:  # not found yet by a hand-over or a scan (IF-33)
+            # Expired, but not yet removed by dispatch or a scan (IF-33).
+            if entry.expires_at is not None and entry.expires_at <= wall:
                 continue
             consumer.outbox.append(
                 Arrival(
@@ -246,7 +253,7 @@ class Dispatcher:
             consumer.outbox = []
 
     def on_delivered(self, consumer: BrokerConsumer) -> bool:
-        """`sink.delivered` returned: push what was granted meanwhile, or be idle. True where it is idle now."""
+        """Schedule the consumer's next batch after `sink.delivered` has returned. Returns True if there is none."""
         consumer.push_thread_id = None
         if consumer.outbox:
             self._deferred.pushes.append((consumer, consumer.outbox))
@@ -257,7 +264,7 @@ class Dispatcher:
 
 
 def when_idle(consumer: BrokerConsumer, call: Callable[[], None]) -> None:
-    """Have `call` called when nobody pushes to `consumer`: now, if so, or if it is the pushing thread that asks."""
+    """Run `call` once no other thread is delivering to `consumer`. It runs at once if the caller is the delivering thread."""
     if consumer.is_pushing and consumer.push_thread_id != get_ident():
         consumer.idle_callbacks.append(call)
     else:
@@ -265,7 +272,10 @@ def when_idle(consumer: BrokerConsumer, call: Callable[[], None]) -> None:
 
 
 def take_undelivered(consumer: BrokerConsumer) -> list[QueueEntry]:
-    """Take out what was granted and not pushed and is held still. What was sent settled stays to be pushed: it is nowhere else."""
+    """Remove and return the messages that are assigned to a consumer but not yet delivered.
+
+    Pre-settled messages stay in the outbox, because the queue no longer has them.
+    """
     unseen: list[QueueEntry] = []
     settled: list[Arrival] = []
     for arrival in consumer.outbox:

@@ -4,7 +4,7 @@ Every change is a *step*: a call that runs under the broker's lock and never blo
 bytecodes of the main thread and leave a step half done. The main thread therefore only appends its steps to `_inbox`, which is
 atomic, and the broker's thread runs them. While the inbox is not empty, all threads use it, to preserve order.
 
-Work whose result is not needed is passed to the current lock holder (`left`). Waiting for the lock releases the GIL, so two
+Work whose result is not needed is left to the current lock holder (`pending`). Waiting for the lock releases the GIL, so two
 threads that both waited for it would switch at every step, at about 10 us per switch.
 """
 
@@ -25,13 +25,15 @@ from jmsclient.system.wakeup import thread_wakeup
 T = TypeVar("T")
 _logger = logger_of("embedded")
 _RETRY_DELAY = 1.0  # seconds
-_MAX_STEPS_PER_LOCK = 256  # steps that the broker's thread takes under one hold of the lock
+_MAX_STEPS_PER_LOCK = 256  # the most steps that the broker's thread runs before it releases the lock
 
 
 class StepFuture(SignalSafeFuture[T]):
-    """What a step that someone waits for comes to. Its waiter is the thread that makes it.
+    """The future for the result of a broker step. The thread that creates it is the thread that waits for it.
 
-    `defer_wake` is called under the broker's lock with a bell that is to be rung when that is free; None: it is rung at once."""
+    The optional callback is called under the broker's lock and defers the waiter's wakeup until the lock is released. Without the
+    callback, the waiter is woken immediately.
+    """
 
     __slots__ = ("_defer_wake", "_own_wakeup", "_waiter_id")
 
@@ -41,14 +43,16 @@ class StepFuture(SignalSafeFuture[T]):
         self._waiter_id, self._own_wakeup = get_ident(), self.wakeup
 
     def another(self) -> StepFuture[T]:
-        """One more for the same waiter, on the same clock."""
+        """Return a new future with the same waiting thread, wakeup and clock."""
         future: StepFuture[T] = StepFuture(self._clock, self._defer_wake)
         future.wakeup, future._waiter_id, future._own_wakeup = self.wakeup, self._waiter_id, self._own_wakeup
         return future
 
     def _wake(self) -> None:
         if self._waiter_id == get_ident() and self.wakeup is self._own_wakeup:
-            return  # a thread looks before it waits; a loop, which has brought its own bell, makes other steps while it waits
+            # The waiter itself completed the future and checks it before it blocks, so it needs no wakeup. An event loop, which
+            # installs its own wakeup, does need it, because the loop runs other steps while it waits.
+            return
         if self._defer_wake is None:
             self.wakeup.wake()
         else:
@@ -62,10 +66,13 @@ def _noop() -> None:
 class BrokerExecutor:
     """Runs steps under the broker's lock, and owns that lock, the inbox and the broker's thread.
 
-    `after` is called before each release of the lock and returns the work to do outside it. The thread calls `serve` on each
-    iteration, which returns the seconds until its next call or None, and calls `ended` last. `gathered` holds work submitted
-    without a step, which `carry_out` runs at the start of the next step. `left` holds similar work that the lock holder or
-    `drain_pending` runs at once.
+    Args:
+        after_step: Called before each release of the lock. Returns the work to do outside the lock, or None.
+        serve: Called in each iteration of the broker's thread. Returns the seconds until its next call, or None.
+        on_exit: Called by the broker's thread just before it exits.
+        batched: Work that was submitted without a step and can wait for the next step.
+        pending: Work that was submitted without a step and must run as soon as the lock is free.
+        run_pending: Runs the work in `batched` and `pending`, under the lock.
     """
 
     def __init__(
@@ -97,36 +104,36 @@ class BrokerExecutor:
         self._main_thread_id = threading.main_thread().ident
 
     def start(self) -> None:
-        """Start the thread; before that no step may be given."""
+        """Start the broker's thread. No step may be submitted before this call."""
         self._thread.start()
 
     # -- from any thread -------------------------------------------------------------------------------------------
 
     def runs_inline(self) -> bool:
-        """Whether this thread carries out its steps itself, now."""
+        """Return whether the calling thread may run a step itself instead of queuing it for the broker's thread."""
         thread_id = get_ident()
         return (thread_id != self._main_thread_id and not self._inbox) or thread_id == self._thread.ident
 
     @property
     def backlog(self) -> int:
-        """Steps that were handed over and are not done."""
+        """The number of queued steps that have not finished."""
         return len(self._inbox)
 
     def post(self, step: Callable[[], object]) -> None:
-        """Have `step` done; returns at once. It must not raise."""
+        """Run or queue `step` without waiting for the broker's thread. The step must not raise."""
         if self.runs_inline():
             self.perform(step)
         else:
             self._enqueue(step)
 
     def call(self, step: Callable[[], T], deadline: float | None = None) -> T:
-        """Have `step` done and wait for what it returns or raises."""
+        """Run `step` under the lock and return its result, or raise its error."""
         if self.runs_inline():
             return self.perform(step)
         return self._submit(step).wait(deadline)
 
     def call_in_steps(self, step: Callable[[], T], deadline: float | None = None) -> WaitSteps[T]:
-        """As `ask`, for a call under `@waits`."""
+        """Run `step` like `call`, but as wait steps for a function decorated with `@waits`."""
         return self.perform(step) if self.runs_inline() else (yield from self._submit(step).wait_in_steps(deadline))
 
     def _submit(self, step: Callable[[], T]) -> SignalSafeFuture[T]:
@@ -135,19 +142,19 @@ class BrokerExecutor:
         def run_step() -> None:
             try:
                 future.set_result(step())
-            except Exception as error:  # noqa: BLE001  raised again in the waiter
+            except Exception as error:  # noqa: BLE001  # the waiting thread raises it
                 future.fail(error)
 
         self._enqueue(run_step)
         return future
 
     def call_soon(self, action: Callable[[], None]) -> None:
-        """Have `action` called on the broker's thread, outside the lock; returns at once."""
+        """Schedule `action` to run on the broker's thread, outside the lock."""
         self._calls.append(action)
         self.wakeup.wake()
 
     def perform(self, step: Callable[[], T]) -> T:
-        """Make the step on this thread, which must not be the main one."""
+        """Run `step` on the calling thread, which must not be the main thread."""
         deferred_work: Callable[[], None] | None = None
         try:
             with self.lock:
@@ -164,7 +171,11 @@ class BrokerExecutor:
                 self.drain_pending()
 
     def drain_pending(self) -> None:
-        """Whoever left something, and whoever gave the lock back, calls this, so that one of the two finds the lock free."""
+        """Run the pending work if the lock is free.
+
+        A thread calls this after it adds pending work, and every thread calls it after it releases the lock. If the first thread
+        finds the lock taken, the lock holder therefore finds the work, so the work is never stranded.
+        """
         while self.pending and self.lock.acquire(blocking=False):
             try:
                 self._run_pending()
@@ -175,17 +186,17 @@ class BrokerExecutor:
                 deferred_work()
 
     def end(self) -> None:
-        """Have the thread end after it served once more; what comes later is done by its caller."""
+        """Make the broker's thread exit after one more iteration. Later steps run on the threads that submit them."""
         self._ending = True
         self.wakeup.wake()
 
     def join(self, timeout: float | None) -> bool:
-        """Wait until the thread has ended (seconds of real time)."""
+        """Wait up to `timeout` seconds of real time for the broker's thread to exit. Returns whether it has exited."""
         if self._thread is not threading.current_thread():
             self._thread.join(timeout)
         return not self._thread.is_alive()
 
-    # -- inside ----------------------------------------------------------------------------------------------------
+    # -- internals -------------------------------------------------------------------------------------------------------
 
     def _enqueue(self, step: Callable[[], object]) -> None:
         self._inbox.append(step)
@@ -212,7 +223,7 @@ class BrokerExecutor:
         self._drain_inbox()
 
     def _serve_safely(self) -> float | None:
-        """A fault while serving is told and tried again: a thread that died of it would leave everyone waiting for ever."""
+        """Call `serve`, and log and retry any error. If the broker's thread died, all callers would wait forever."""
         try:
             return self._serve()
         except Exception:
@@ -229,7 +240,8 @@ class BrokerExecutor:
         inbox = self._inbox
         while inbox:
             with self.lock:
-                count = min(len(inbox), _MAX_STEPS_PER_LOCK)  # looked at first: what was left before one of these comes before it
+                # Count the steps first, so that pending work that was added before any of them also runs before them.
+                count = min(len(inbox), _MAX_STEPS_PER_LOCK)
                 if self._batched or self.pending:
                     self._run_pending()
                 for _ in range(count):
@@ -238,7 +250,7 @@ class BrokerExecutor:
                         step()
                     except Exception:
                         _logger.exception("a step of the embedded broker failed")
-                    inbox.popleft()  # after it is done: until then other threads' steps queue up behind it
+                    inbox.popleft()  # remove it only now, so that steps from other threads queue up behind it
                 deferred_work = self._after_step()
             if deferred_work is not None:
                 deferred_work()

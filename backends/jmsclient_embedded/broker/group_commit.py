@@ -17,13 +17,16 @@ from jmsclient_embedded.queues.transaction import SentPart
 from jmsclient_embedded.store.changes import Changes
 
 RETRY_DELAY = 1.0
-"""Seconds until settlements that could not be written are tried again, unless a send comes first."""
+"""The seconds until settlements that could not be written are retried. A send triggers the retry earlier."""
 
 
 @dataclass(frozen=True, slots=True)
 class PendingSend:
-    """Messages of one send; `done`, called with None or the error, is None where no one waits (a transfer to an error
-    destination)."""
+    """The messages of one send that wait to be stored.
+
+    `done` is called with the error, or with None on success. A transfer to another queue has no `done` callback, because no caller
+    waits for it.
+    """
 
     dispatch_queue: DispatchQueue
     entries: list[QueueEntry]
@@ -31,21 +34,21 @@ class PendingSend:
 
     @property
     def sequences(self) -> Iterable[int]:
-        """The messages' sequence numbers, whether they have rows or not."""
+        """The sequence numbers of all messages in the send, including those that are not stored."""
         return [entry.sequence for entry in self.entries]
 
     def end(self, wall: float) -> None:
-        """T5: they are stored."""
+        """Enqueue the messages, now that they are stored (transition T5)."""
         self.dispatch_queue.queue.end_send(self.entries, wall)
 
     def fail(self) -> None:
-        """T6: they are not."""
+        """Drop the messages, because they could not be stored (transition T6)."""
         self.dispatch_queue.queue.fail_send(self.entries)
 
 
 @dataclass(frozen=True, slots=True)
 class PendingTexts:
-    """A send of texts that stay one object, and waits to be stored."""
+    """A batch of text messages that waits to be stored, held as a single `Texts` object."""
 
     dispatch_queue: DispatchQueue
     texts: Texts
@@ -57,17 +60,17 @@ class PendingTexts:
         return range(self.texts.first, self.texts.first + len(self.texts))
 
     def end(self, wall: float) -> None:
-        """T5: they are stored."""
+        """Enqueue the messages, now that they are stored (transition T5)."""
         self.dispatch_queue.queue.end_texts(self.texts, wall)
 
     def fail(self) -> None:
-        """T6: they are not."""
+        """Drop the messages, because they could not be stored (transition T6)."""
         self.dispatch_queue.queue.fail_texts(self.texts)
 
 
 @dataclass(frozen=True, slots=True)
 class PendingCommit:
-    """A transaction that ends: all of it is written or nothing. `end` is called with whether it is."""
+    """A session's commit that waits to be written atomically. `end` is called with whether the write succeeded."""
 
     sent: Sequence[SentPart]
     accepted: Mapping[DispatchQueue, Mapping[int, QueueEntry]]
@@ -75,17 +78,17 @@ class PendingCommit:
     end: Callable[[bool], None]
 
     def inserted(self) -> set[int]:
-        """The numbers of the rows that the commit makes."""
+        """Return the sequence numbers of the rows that the commit inserts."""
         return {entry.sequence for part in self.sent for entry in part.entries if entry.stored}
 
     def deleted(self) -> set[int]:
-        """The numbers of the rows that the commit removes."""
+        """Return the sequence numbers of the rows that the commit deletes."""
         return {entry.sequence for entries in self.accepted.values() for entry in entries.values() if entry.stored}
 
 
 @dataclass(slots=True)
 class WriteBatch:
-    """What one transaction of the store writes, and who hears of it."""
+    """The changes of one store transaction, and the sends, commits and flushes that wait for it."""
 
     changes: Changes = field(default_factory=Changes)
     sends: list[PendingSend | PendingTexts] = field(default_factory=list)
@@ -93,12 +96,12 @@ class WriteBatch:
     waiters: list[StepFuture[None]] = field(default_factory=list)
 
     def has_waiters(self) -> bool:
-        """Whether somebody waits for the batch, because a send or commit is in it."""
+        """Return whether a sender or a committing session is waiting for this batch."""
         return bool(self.commits) or any(send.done is not None for send in self.sends)
 
 
 class GroupCommit:
-    """The batches of a store: `next` gathers changes while `running` is being written."""
+    """The two batches of a store: `next` collects changes while `running` is being written."""
 
     def __init__(self) -> None:
         self.next = WriteBatch()
@@ -106,7 +109,10 @@ class GroupCommit:
         self._not_before = 0.0
 
     def begin(self, now: float, *, ignore_backoff: bool) -> WriteBatch | None:
-        """The batch to write now, or None where there is nothing, or, after a failure, not yet (`ignore_backoff`: yet)."""
+        """Return the next batch to write, or None if there are no changes or a retry is not yet due.
+
+        With `ignore_backoff`, a retry starts without waiting for RETRY_DELAY.
+        """
         batch = self.next
         if not batch.changes:
             return None
@@ -116,11 +122,11 @@ class GroupCommit:
         return batch
 
     def seconds_until_due(self, now: float) -> float | None:
-        """Seconds until `begin` gives a batch, or None."""
+        """Return the seconds until `begin` will return a batch, or None if there are no changes."""
         return max(0.0, self._not_before - now) if self.next.changes else None
 
     def join(self, future: StepFuture[None]) -> None:
-        """Give the answer when everything that was handed over so far is written."""
+        """Complete `future` once all changes submitted so far are written."""
         if self.next.changes:
             self.next.waiters.append(future)
         elif self.running is not None:
@@ -129,13 +135,15 @@ class GroupCommit:
             future.set_result()
 
     def succeeded(self) -> None:
-        """`running` is written."""
+        """Record that the running batch was written."""
         self.running = None
         self._not_before = 0.0
 
     def failed(self, batch: WriteBatch, now: float) -> list[PendingSend | PendingTexts]:
-        """Nothing of `batch` is written: its settlements and transfers wait for the next; returns the sends that fail, as its
-        commits do."""
+        """Record that `batch` could not be written, and return the sends that fail as a result.
+
+        The batch's commits fail too. Its settlements and transfers are retried with the next batch.
+        """
         failed = [send for send in batch.sends if send.done is not None]
         lost = {sequence for send in failed for sequence in send.sequences}
         kept = batch.changes

@@ -22,8 +22,10 @@ from jmsclient_embedded.queues.transaction import SessionTransaction
 
 
 class ConsumerLifecycle:
-    """Openings and closings of consumers and groups. `left` is called, under the lock, with a line that lost a receiver and all
-    that it held."""
+    """Opens and closes consumers and sessions.
+
+    `on_queue_released` is called under the lock with a queue that has lost a consumer or a message owner.
+    """
 
     def __init__(self, dispatcher: Dispatcher, settler: Settler, admission: Admission, transactions: Transactions) -> None:
         self.on_queue_released: Callable[[DispatchQueue], None] = _ignore
@@ -33,7 +35,7 @@ class ConsumerLifecycle:
         self._transactions = transactions
 
     def open_session(self, origin: object = None, *, transacted: bool = False, process: int | None = None) -> BrokerSession:
-        """The record of a new session."""
+        """Create the broker's state for a new session."""
         name = f"session-{next(self._dispatcher.numbers)}"
         return BrokerSession(name, origin, SessionTransaction() if transacted else None, process)
 
@@ -48,7 +50,7 @@ class ConsumerLifecycle:
         selector: Selector | None = None,
         browses: bool = False,
     ) -> BrokerConsumer:
-        """Attach a receiver, without demand, in a session that is open."""
+        """Attach a consumer without demand to a queue. The session must be open."""
         number = next(self._dispatcher.numbers)
         kind = "browser" if browses else "consumer"
         owner = MessageOwner(
@@ -64,7 +66,10 @@ class ConsumerLifecycle:
         return consumer
 
     def close_consumer(self, consumer: BrokerConsumer, on_closed: Callable[[], None]) -> None:
-        """Match it no more; what was not pushed yet goes back, the rest goes to its session when nobody pushes any more."""
+        """Stop dispatching to a consumer, and call `on_closed` once no delivery to it is in progress.
+
+        Undelivered messages are released at once. Delivered but unsettled messages pass to the consumer's session.
+        """
         if not consumer.closing:
             consumer.closing = True
             consumer.dispatch_queue.detach(consumer)
@@ -75,7 +80,7 @@ class ConsumerLifecycle:
         when_idle(consumer, on_closed)
 
     def close_session(self, broker_session: BrokerSession, on_closed: Callable[[], None]) -> None:
-        """Close all its consumers; when they are, everything unsettled goes back and no message names it (IF-9)."""
+        """Close a session's consumers, then requeue all of its unsettled messages and call `on_closed` (IF-9)."""
         broker_session.closed.append(on_closed)
         broker_session.closing = True
         self._admission.fail_session_sends(broker_session)
@@ -85,7 +90,7 @@ class ConsumerLifecycle:
             self._end_session(broker_session)
         elif any(
             consumer.push_thread_id == get_ident() for consumer in broker_session.consumers
-        ):  # closed from inside its own sink: it ends later
+        ):  # A sink is closing its own session. Waiting would deadlock, so report success now and finish after the sink returns.
             on_closed()
 
     def lose_session(self, broker_session: BrokerSession) -> None:

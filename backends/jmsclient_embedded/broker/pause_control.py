@@ -17,7 +17,7 @@ from jmsclient_embedded.queues.dispatch_queue import DispatchQueue
 
 
 class PauseControl:
-    """See the module."""
+    """Changes pause flags and applies their effects to queues and consumers."""
 
     def __init__(self, dispatcher: Dispatcher, settler: Settler, deferred: DeferredActions) -> None:
         self._dispatcher = dispatcher
@@ -32,7 +32,10 @@ class PauseControl:
         pause: PauseKind,
         paused: bool,
     ) -> bool:
-        """Set one pause of a destination (None: of the whole broker). False where it was so already."""
+        """Set or clear one pause and refresh the affected queues. Returns False if the flag already had that value.
+
+        `destination` is None for a broker-wide pause.
+        """
         if not flags.set(pause, paused):
             return False
         address = "the whole broker" if destination is None else destination.address
@@ -47,14 +50,16 @@ class PauseControl:
         return True
 
     def refresh(self, dispatch_queue: DispatchQueue) -> None:
-        """A line's effective pauses may have changed: call messages back, or show them, accordingly."""
+        """Apply a queue's current pauses: recall prefetched messages if consumption was just paused, and dispatch visible ones."""
         if dispatch_queue.refresh():
             for consumer in tuple(dispatch_queue.consumers):
                 self._recall(consumer)
         self._dispatcher.on_visible(dispatch_queue)
 
     def _recall(self, consumer: BrokerConsumer) -> None:
-        """T13: what is granted and not pushed goes back now; what is pushed and not seen when its sink gives it back."""
+        """Requeue a consumer's undelivered messages, and have its sink release those the application has not seen
+        (transition T13).
+        """
         held = take_undelivered(consumer)
         if held:
             consumer.demand += len(held)

@@ -22,7 +22,7 @@ REJECTED_REASON = "dead-lettered by the consumer"
 
 
 class Settler:
-    """Settlements of a broker's messages."""
+    """Accepts, releases, retries, dead-letters and expires the messages that consumers hold."""
 
     def __init__(
         self,
@@ -33,19 +33,19 @@ class Settler:
         deferred: DeferredActions,
     ) -> None:
         self.stale = 0
-        """Settlements that came too late and did nothing."""
+        """The number of settlements that had no effect because the delivery was no longer current."""
         self._dispatcher = dispatcher
         self._store_writer = store_writer
         self._dead_letter_router = dead_letter_router
         self._clock = clock
         self._deferred = deferred
         self.batched_accepts: deque[Arrival] = deque()
-        """Accepted, of messages that are not stored, on lines that are lax. Appended to without the lock, by any thread."""
+        """Accepts of non-stored messages that wait for the next step. Any thread may append without taking the lock."""
 
     def accept_batched(self) -> None:
-        """T12 for what was gathered: at the beginning of every step, so that nobody ever sees that it was late.
+        """Apply the batched accepts (transition T12). This runs at the start of every step, so the delay is never observable.
 
-        Hot path: AUTO pays an append once a message, not a step.
+        This is a hot path. Automatic acknowledgement costs one append per message instead of one step.
         """
         batched = self.batched_accepts
         unwrapped: list[UnwrappedDelivery] = []
@@ -56,12 +56,13 @@ class Settler:
             delivery = arrival if type(arrival) is UnwrappedDelivery and arrival.entry is None else None
             owner = delivery.owner if delivery is not None else _current_owner(arrival)
             if owner is None:
-                self._report_stale(arrival.receiver.consumer, 1)  # type: ignore[attr-defined]  # an embedded receiver
+                self._report_stale(arrival.receiver.consumer, 1)  # type: ignore[attr-defined]  # always an EmbeddedReceiver
                 continue
             if owner is not last_owner:
                 _accept(last_owner, unwrapped, entries)
                 last_owner = owner
-            # An exception of a signal handler may have had it handed over twice: then it is nobody's the second time.
+            # Clear the owner now. An exception from a signal handler can cause a second accept of this delivery, which must be
+            # stale.
             if delivery is not None:
                 delivery.owner = None
                 unwrapped.append(delivery)
@@ -71,7 +72,7 @@ class Settler:
         _accept(last_owner, unwrapped, entries)
 
     def settle(self, consumer: BrokerConsumer, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
-        """One outcome for these; what is not this delivery any more is skipped, and counted as stale."""
+        """Apply one outcome to `arrivals`. Deliveries that are no longer current are skipped and counted as stale."""
         entries: list[QueueEntry] = []
         for arrival in arrivals:
             entry: QueueEntry = arrival.tag
@@ -79,11 +80,11 @@ class Settler:
                 entries.append(entry)
             arrival.settled = True
         if len(entries) > 1:
-            entries = list(dict.fromkeys(entries))  # whoever names one twice settles it once
+            entries = list(dict.fromkeys(entries))  # settle a message only once, even if it is listed twice
         if len(entries) < len(arrivals):
             self._report_stale(consumer, len(arrivals) - len(entries))
         transaction = consumer.broker_session.transaction
-        if transaction is not None:  # what was acknowledged in it is settled; only its end says how
+        if transaction is not None:  # skip messages already acknowledged in the transaction; commit or rollback decides them
             entries = [entry for entry in entries if not transaction.holds(consumer.dispatch_queue, entry)]
         if entries:
             self.settle_entries(consumer.dispatch_queue, entries, outcome, transaction)
@@ -95,7 +96,7 @@ class Settler:
         outcome: Outcome,
         transaction: SessionTransaction | None = None,
     ) -> None:
-        """One outcome for messages that are in `receive`; an accept joins the transaction, where there is one."""
+        """Apply one outcome to messages in the state `receive`. An accept becomes part of `transaction`, if there is one."""
         if outcome.verb is Verb.ACCEPT:
             if transaction is not None:
                 transaction.accept(dispatch_queue, entries)
@@ -103,7 +104,7 @@ class Settler:
                 self._store_writer.delete(entries)
                 dispatch_queue.queue.accept(entries)
                 if not dispatch_queue.defers_accepts:
-                    self._dispatcher.grant(dispatch_queue)  # the next of a unit of order may have become visible by that (IF-34)
+                    self._dispatcher.grant(dispatch_queue)  # The next message in a unit of order may now be visible (IF-34).
         elif outcome.verb is Verb.DEAD_LETTER:
             self._reject(dispatch_queue, entries, outcome)
         elif outcome.verb is Verb.EXPIRE:
@@ -112,26 +113,30 @@ class Settler:
             self.release(dispatch_queue, entries, outcome)
 
     def pre_settle(self, consumer: BrokerConsumer, entries: list[QueueEntry]) -> None:
-        """DO-1: they were sent settled, and this is what the consumer said becomes of them."""
+        """Apply a consumer's default outcome to messages that were delivered settled (DO-1)."""
         settled = consumer.pre_settled
         assert settled is not None
         assert settled.outcome is not None
-        if settled.outcome.verb is Verb.ACCEPT:  # at most once: gone when sent
+        if settled.outcome.verb is Verb.ACCEPT:  # at most once: the message is removed as it is sent
             self._store_writer.delete(entries)
             consumer.dispatch_queue.queue.accept(entries)
         else:
             self._requeue(consumer.dispatch_queue, entries, settled.outcome, exclude_owner=True)
 
     def release(self, dispatch_queue: DispatchQueue, entries: list[QueueEntry], outcome: Outcome) -> None:
-        """T13 or T14 by the verb, and T15 for those that reached the limit. One that is to be tried again waits as its queue or
-        its session says (IF-14)."""
+        """Requeue messages according to `outcome`, and dead-letter those that reached the limit (transitions T13 to T15).
+
+        A retried message waits for the redelivery delay of its queue or its session (IF-14).
+        """
         if entries:
             self._requeue(dispatch_queue, entries, outcome, use_redelivery_policy=bool(SETTLEMENT[outcome.verb].counted))
             self._dispatcher.on_visible(dispatch_queue)
 
     def refuse(self, consumer: BrokerConsumer, arrivals: Sequence[Arrival]) -> int:
-        """T13 for the end of what is being pushed, and for what is granted behind it; what its receiver wanted besides, it wants no
-        more. Returns how many of these nobody has been sent."""
+        """Release `arrivals` and the consumer's undelivered messages, and withdraw its demand (transition T13).
+
+        Returns the withdrawn demand plus the number of undelivered messages.
+        """
         dispatch_queue, demand = consumer.dispatch_queue, consumer.demand
         dispatch_queue.withdraw(consumer)
         unsent = take_undelivered(consumer)
@@ -142,13 +147,13 @@ class Settler:
         return demand + len(unsent)
 
     def recall(self, dispatch_queue: DispatchQueue, entries: list[QueueEntry]) -> None:
-        """T13 for what nobody has seen, without granting it again: the destination is being paused."""
+        """Requeue unseen messages without dispatching them again, because consumption is being paused (transition T13)."""
         self._requeue(dispatch_queue, entries, RELEASE)
 
     def release_together(
         self, parts: Iterable[tuple[DispatchQueue, list[QueueEntry], Outcome]], *, use_redelivery_policy: bool
     ) -> None:
-        """All are back before the first is granted again: the order is the original one."""
+        """Requeue several groups of messages before dispatching any of them, so that they keep their original order."""
         dispatch_queues: dict[DispatchQueue, None] = {}
         for dispatch_queue, entries, outcome in parts:
             if entries:
@@ -158,8 +163,10 @@ class Settler:
             self._dispatcher.on_visible(dispatch_queue)
 
     def release_unsettled(self, owners: Sequence[MessageOwner]) -> None:
-        """Give back messages whose owners are gone: those that were handed over are counted (T14), the others are not (T13), and
-        none is delayed (IF-14)."""
+        """Requeue the messages of closed or lost owners without a delay (IF-14).
+
+        The delivery count rises only for messages that the application has seen (transitions T13 and T14).
+        """
         parts: list[tuple[DispatchQueue, list[QueueEntry], Outcome]] = []
         for owner in owners:
             held = owner.entries()
@@ -203,7 +210,8 @@ class Settler:
     def _reject(self, dispatch_queue: DispatchQueue, entries: list[QueueEntry], outcome: Outcome) -> None:
         seen = [entry for entry in entries if entry.delivery.handed_over]
         unseen = [entry for entry in entries if not entry.delivery.handed_over]
-        if dispatch_queue.settings.error_destination == dispatch_queue.queue.name:  # it is there already
+        # The queue is its own error destination, so requeue instead.
+        if dispatch_queue.settings.error_destination == dispatch_queue.queue.name:
             self.release_together([(dispatch_queue, seen, RETRY), (dispatch_queue, unseen, RELEASE)], use_redelivery_policy=True)
             return
         dispatch_queue.queue.reject(seen, counted=True)
@@ -212,8 +220,10 @@ class Settler:
         self._dispatcher.on_visible(dispatch_queue)
 
     def _expire(self, dispatch_queue: DispatchQueue, entries: list[QueueEntry], outcome: Outcome) -> None:
-        """What its consumer calls expired is expired where this broker's clock says so too. Else the clocks differ: it is not lost,
-        and not offered there again, where it would be refused for ever."""
+        """Expire messages that a consumer reported as expired, if the broker's clock agrees.
+
+        If the clocks differ, the message is requeued but excluded for that consumer, which would otherwise refuse it forever.
+        """
         wall = self._clock.wall()
         expired = [entry for entry in entries if entry.expires_at is not None and entry.expires_at <= wall]
         if expired:
@@ -230,7 +240,7 @@ class Settler:
 
 
 def _current_owner(arrival: Arrival) -> MessageOwner | None:
-    """Whoever holds it by this very delivery."""
+    """Return the owner of the message, or None if `arrival` is no longer its current delivery."""
     entry: QueueEntry = arrival.tag
     return entry.owner if entry.delivery is arrival else None
 

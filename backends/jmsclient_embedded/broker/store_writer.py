@@ -1,7 +1,7 @@
-"""Collects store changes under the broker's lock and writes them outside it. Idle if there is no store.
+"""Collects store changes under the broker's lock and writes them outside it. Does nothing if the broker has no store.
 
-Writing has its own thread, so a slow disk delays only the callers that wait for it. Changes that arrive during one transaction
-form the next.
+Writing has its own thread, so a slow disk delays only the callers that wait for it. Changes that arrive during one transaction form
+the next.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _CLOSED = "the store is closed, and later writes were not stored; connect again"
 class StoreWriter:
     """Batches changes and writes each batch in one store transaction.
 
-    `shown` is called, within a step, for each queue whose messages became visible.
+    `on_visible` is called under the broker's lock for each queue whose messages became visible.
     """
 
     def __init__(
@@ -44,12 +44,12 @@ class StoreWriter:
         self._wakeup = new_wakeup(clock)
         self._ending = False
         self.closed = False
-        """The store is closed: nothing can be written any more."""
+        """Whether the store is closed, so that nothing more can be written."""
         self._dropped_changes = False
         self._thread: threading.Thread | None = None
 
     def start(self, executor: BrokerExecutor, name: str) -> None:
-        """Start the thread, where there is a store."""
+        """Start the store's thread, if there is a store."""
         if self.store is not None:
             store = self.store
             self._thread = threading.Thread(
@@ -58,17 +58,17 @@ class StoreWriter:
             self._thread.start()
 
     def wake(self) -> None:
-        """Something waits to be written."""
+        """Wake the store's thread to write the pending changes."""
         self._wakeup.wake()
 
     def end(self) -> None:
-        """Write what waits and close the store; returns when that is done. Not under the lock."""
+        """Write the pending changes, close the store and wait for both. Do not call this under the broker's lock."""
         self._ending = True
         self._wakeup.wake()
         if self._thread is not None:
             self._thread.join()
 
-    # -- steps -----------------------------------------------------------------------------------------------------
+    # -- under the broker's lock -----------------------------------------------------------------------------------------
 
     def send(
         self,
@@ -77,7 +77,10 @@ class StoreWriter:
         columns: Sequence[Columns | None],
         done: Callable[[JmsClientError | None], None] | None,
     ) -> None:
-        """T4: messages that are visible when they are stored, `columns` for each what that is; None for one that is not."""
+        """Queue messages for storing. They become visible once the write succeeds (transition T4).
+
+        `columns` has the row of each message, or None for a message that is not stored.
+        """
         dispatch_queue.queue.begin_send(entries)
         batch = self._commits.next
         _insert(batch.changes, dispatch_queue, entries, columns)
@@ -91,7 +94,7 @@ class StoreWriter:
         reserve: Callable[[int], int],
         done: Callable[[JmsClientError | None], None] | None,
     ) -> None:
-        """Have texts stored that stay one object; every one of them is stored."""
+        """Queue a batch of persistent text messages for storing, without creating an entry for each message."""
         dispatch_queue.queue.begin_texts(rows.texts, reserve)
         batch = self._commits.next
         key = (dispatch_queue.queue.name, 0, *rows.head)
@@ -100,7 +103,7 @@ class StoreWriter:
         self._deferred.wake_writer = True
 
     def commit(self, commit: PendingCommit) -> None:
-        """A transaction ends: now, where nothing of it is stored, else when it is written."""
+        """Queue a commit for writing, or complete it immediately if it changes no rows."""
         deletes = commit.deleted() if self.store is not None else set()
         if self.store is None or not (deletes or commit.inserted()):
             commit.end(True)
@@ -114,14 +117,15 @@ class StoreWriter:
         self._deferred.wake_writer = True
 
     def transfer(self, dispatch_queue: DispatchQueue, entry: QueueEntry) -> None:
-        """A stored message enters another queue, in the transaction that takes it off the first.
+        """Store a message on another queue, in the same transaction that deletes it from its old queue.
 
-        Encoded under the lock: the two must not be split between transactions, and it is rare.
+        The message is encoded under the lock, so that the insert and the delete cannot end up in different transactions. Transfers
+        are rare enough for that to be acceptable.
         """
         self.send(dispatch_queue, [entry], [envelope(entry.content)], None)
 
     def end_send(self, dispatch_queue: DispatchQueue, entries: Sequence[QueueEntry], wall: float) -> None:
-        """T5: they are stored. Where their destination is gone meanwhile, they go too."""
+        """Enqueue stored messages (transition T5), or delete them if their destination was deleted in the meantime."""
         if dispatch_queue.deleted:
             dispatch_queue.queue.fail_send(entries)
             self.delete(entries)
@@ -139,37 +143,37 @@ class StoreWriter:
             send.end(wall)
 
     def delete(self, entries: Sequence[QueueEntry]) -> None:
-        """Messages have left their queue: delete their rows."""
+        """Delete the rows of messages that have left their queue."""
         if self.store is not None and (rows := [entry.sequence for entry in entries if entry.stored]):
             self._commits.next.changes.deletes += rows
             self._deferred.wake_writer = True
 
     def update_counts(self, entries: Sequence[QueueEntry]) -> None:
-        """Messages were delivered once more: write their counts."""
+        """Write the current delivery counts of these messages."""
         if self.store is not None and (rows := {entry.sequence: entry.count for entry in entries if entry.stored}):
             self._commits.next.changes.counts.update(rows)
             self._deferred.wake_writer = True
 
     def unmark(self, entries: Sequence[QueueEntry]) -> None:
-        """Announced as handed over and released all the same: the journal says the old count again."""
+        """Restore the journal's previous count for messages that were marked as delivered but then released unseen."""
         marked = [(entry.sequence, entry.count) for entry in entries if entry.marked]
         if marked and self.store is not None:
             self.store.journal.mark(marked)
 
     def define(self, name: str, definition: Definition | None) -> None:
-        """A destination, quota or subscription was made or changed; None: it is gone."""
+        """Store the definition of a destination, quota or subscription, or delete it if `definition` is None."""
         if self.store is not None:
             self._commits.next.changes.definitions[name] = definition
             self._deferred.wake_writer = True
 
     def join(self, future: StepFuture[None]) -> None:
-        """StepAnswer when everything given so far is stored."""
+        """Complete `future` once all changes submitted so far are stored."""
         if self._dropped_changes:
             future.fail(StoreError(_CLOSED))
         else:
             self._commits.join(future)
 
-    # -- the store's thread ------------------------------------------------------------------------------------------
+    # -- on the store's thread -------------------------------------------------------------------------------------------
 
     def _run(self, store: Store, executor: BrokerExecutor) -> None:
         try:
@@ -185,10 +189,13 @@ class StoreWriter:
 
     def _close(self) -> None:
         self.closed = True
-        self._deferred.wake_writer = True  # so that what came since is given up at the end of this step
+        self._deferred.wake_writer = True  # makes the broker fail any remaining writes at the end of this step
 
     def fail_pending(self) -> None:
-        """Nobody writes any more: whoever waits hears of it, instead of waiting for ever. What was settled comes back."""
+        """Fail the writes that arrived after the store closed, so that their callers do not wait forever.
+
+        Messages whose settlements are dropped here are redelivered when the store is next opened.
+        """
         self._deferred.wake_writer = False
         batch, self._commits.next = self._commits.next, WriteBatch()
         self._dropped_changes |= bool(batch.changes)
@@ -198,7 +205,7 @@ class StoreWriter:
         self._fail_waiters(batch, batch.sends, error)
 
     def _write(self, store: Store, executor: BrokerExecutor, *, ignore_backoff: bool) -> float | None:
-        """What waits, batch by batch; returns seconds until there may be more, or None: when the bell rings."""
+        """Write all batches that are due. Returns the seconds until the next retry, or None to wait for a wakeup."""
         batch, wait = executor.perform(lambda: self._begin(ignore_backoff=ignore_backoff))
         while batch is not None:
             batch, wait = self._commit(store, executor, batch)
@@ -210,8 +217,11 @@ class StoreWriter:
         return batch, None if batch is not None else self._commits.seconds_until_due(now)
 
     def _commit(self, store: Store, executor: BrokerExecutor, batch: WriteBatch) -> tuple[WriteBatch | None, float | None]:
-        """One transaction; then, in one step, what it held is shown, whoever waits is told, and the next begins: whom that woke
-        finds this thread done. A failure is told once, however long."""
+        """Write one batch in one transaction. Returns the next batch, or else the seconds until a retry is due.
+
+        A single step then enqueues the messages, completes the futures and takes the next batch, so that a woken thread does not
+        compete with this thread for the lock. Consecutive failures emit only one event.
+        """
         failure: StoreError | None = None
         try:
             store.write(batch.changes)
@@ -232,7 +242,7 @@ class StoreWriter:
     def _rotate(self, store: Store) -> None:
         try:
             store.journal.rotate()
-        except StoreError as error:  # the old journal serves on
+        except StoreError as error:  # the old journal stays in use
             emit("embedded", "store_failed", str(error), level=logging.ERROR)
 
     def _succeeded(self, batch: WriteBatch) -> None:
@@ -275,7 +285,7 @@ class StoreWriter:
 def _insert(
     changes: Changes, dispatch_queue: DispatchQueue, entries: Sequence[QueueEntry], columns: Sequence[Columns | None]
 ) -> None:
-    """Rows for those that are stored, by what they have in common."""
+    """Add the rows of the stored `entries` to `changes`, grouped by the column values that they share."""
     name, inserts = dispatch_queue.queue.name, changes.inserts
     rows: list[Row] = []
     last_head, count = None, 0

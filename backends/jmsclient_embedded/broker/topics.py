@@ -27,7 +27,7 @@ SHARED_KINDS = ("shared", "shared_durable")
 
 @dataclass(eq=False, slots=True)
 class Subscription:
-    """One subscription. `origin` is the connection whose own messages it does not get; None: it gets all."""
+    """A subscription to a topic. With no-local, `origin` is the connection whose messages it ignores, and otherwise None."""
 
     dispatch_queue: DispatchQueue
     topic: TopicRoute
@@ -36,10 +36,10 @@ class Subscription:
     selector: Selector | None
     origin: object
     ending: bool = False
-    """Nobody can receive from it any more; it goes when nothing of it is held."""
+    """Whether the subscription is being deleted. It is removed once no session holds any of its messages."""
 
     def matches(self, content: Content, origin: object) -> bool:
-        """Whether the subscription gets a copy of the message."""
+        """Return whether the subscription gets a copy of the message."""
         if self.origin is not None and self.origin == origin:
             return False
         return self.selector is None or self.selector(content, 1)
@@ -47,7 +47,7 @@ class Subscription:
 
 @dataclass(eq=False, slots=True)
 class TopicRoute:
-    """A topic as senders see it."""
+    """A topic with its settings, pauses, quota and subscriptions."""
 
     destination: Topic
     settings: QueueSettings
@@ -58,43 +58,46 @@ class TopicRoute:
 
     @property
     def production_paused(self) -> bool:
-        """Whether sends are refused: production or insertion is paused, here or above."""
+        """Whether sends are refused, because production or insertion is paused on the topic or the broker."""
         return any(flags.production or flags.insertion for flags in (self.flags, *self.parent_flags))
 
     @property
     def insertion_paused(self) -> bool:
-        """Whether messages that are sent stay invisible: insertion is paused, here or above."""
+        """Whether sent messages stay invisible, because insertion is paused on the topic or the broker."""
         return any(flags.insertion for flags in (self.flags, *self.parent_flags))
 
     def queues_for(self, content: Content, origin: object) -> Sequence[DispatchQueue]:
-        """The lines of the subscriptions that want the message."""
+        """Return the queues of the subscriptions that match the message."""
         return [
             subscription.dispatch_queue for subscription in self.subscriptions.values() if subscription.matches(content, origin)
         ]
 
     @property
     def queues(self) -> list[DispatchQueue]:
-        """The lines of all subscriptions to the topic."""
+        """The queues of all subscriptions to the topic."""
         return [subscription.dispatch_queue for subscription in self.subscriptions.values()]
 
 
 class Topics:
-    """The topics of a broker and their subscriptions. `made` and `ended` are told of each durable subscription."""
+    """The topics of a broker and their subscriptions.
+
+    `on_durable_created` and `on_durable_deleted` are called for durable subscriptions only.
+    """
 
     def __init__(self, dispatcher: Dispatcher) -> None:
         self.topics: dict[str, TopicRoute] = {}
         self.subscriptions: dict[str, Subscription] = {}
-        """All subscriptions, by the names of their lines; those that are ending too."""
+        """All subscriptions by queue name, including those that are being deleted."""
         self.on_topic_created: Callable[[TopicRoute], None] = _ignore_topic
-        """Told of each new topic."""
+        """The callback for each new topic."""
         self.on_durable_created: Callable[[Subscription], None] = _ignore
         self.on_durable_deleted: Callable[[Subscription], None] = _ignore
         self.discard: Callable[[DispatchQueue], None] = _ignore_queue
-        """Takes away and forgets all that nobody holds of a line."""
+        """The callback that discards all messages of a queue that no consumer holds."""
         self._dispatcher = dispatcher
 
     def topic(self, name: str) -> TopicRoute:
-        """The topic of a name, made on first use."""
+        """Return the topic with this name, creating it on first use."""
         topic = self.topics.get(name)
         if topic is None:
             settings = self._dispatcher.defaults
@@ -105,8 +108,10 @@ class Topics:
     # -- subscribing --------------------------------------------------------------------------------------------------
 
     def subscribe(self, spec: ReceiverSpec, client_id: str | None, origin: object) -> DispatchQueue:
-        """The line of the subscription that `spec` asks for, made if there is none. Raises IllegalStateError where it is in use in
-        a way that excludes this one."""
+        """Return the queue of the subscription that `spec` describes, creating the subscription if necessary.
+
+        Raises IllegalStateError if the subscription is in use in a way that excludes this consumer.
+        """
         if spec.kind == "topic":
             name = f"{next(self._dispatcher.numbers)}"
         else:
@@ -136,8 +141,7 @@ class Topics:
         return subscription.dispatch_queue
 
     def _new_queue_name(self, requested: SubscriptionDefinition, name: str) -> str:
-        """A new name for a subscription's line; another one than that of an ended subscription whose messages somebody still
-        holds."""
+        """Return an unused queue name for a subscription. A deleted subscription keeps its name while its messages are held."""
         queue_name = f"{requested.topic}{SEPARATOR}{name}"
         return f"{queue_name}{SEPARATOR}{next(self._dispatcher.numbers)}" if queue_name in self._dispatcher.queues else queue_name
 
@@ -153,7 +157,10 @@ class Topics:
         return None
 
     def _may_join(self, subscription: Subscription, requested: SubscriptionDefinition) -> bool:
-        """Whether another receiver may use it as it is; False: it is to be made anew (JM 8.3.3). Raises IllegalStateError."""
+        """Return whether a new consumer can use the subscription as it is, or False if it must be recreated.
+
+        Raises IllegalStateError if neither is allowed (Jakarta Messaging 3.1 section 8.3.3).
+        """
         name = f"subscription {requested.name!r} of topic {subscription.definition.topic!r}"
         active = bool(subscription.dispatch_queue.consumers)
         if subscription.definition.shared is not requested.shared:
@@ -170,7 +177,7 @@ class Topics:
         return False
 
     def add(self, definition: SubscriptionDefinition, queue_name: str, *, durable: bool, origin: object = None) -> Subscription:
-        """Make a subscription."""
+        """Create a subscription and its queue."""
         topic = self.topic(definition.topic)
         dispatch_queue = DispatchQueue(
             queue_name,
@@ -196,10 +203,10 @@ class Topics:
         topic.subscriptions[queue_name] = self.subscriptions[queue_name] = subscription
         return subscription
 
-    # -- ending ---------------------------------------------------------------------------------------------------------
+    # -- unsubscribing ---------------------------------------------------------------------------------------------------
 
     def unsubscribe(self, client_id: str | None, name: str) -> None:
-        """Delete a durable subscription. Raises IllegalStateError, InvalidDestinationError."""
+        """Delete a durable subscription. Raises IllegalStateError if it is in use, or InvalidDestinationError if it is unknown."""
         subscription = self._find(client_id, name, durable=True)
         if subscription is None:
             raise InvalidDestinationError(f"there is no durable subscription {name!r} of client identifier {client_id!r}")
@@ -212,14 +219,14 @@ class Topics:
         self.end(subscription)
 
     def end_if_unused(self, dispatch_queue: DispatchQueue) -> None:
-        """A receiver or an owner of this line is gone: a subscription that is not durable ends with its last receiver."""
+        """Delete the queue's subscription if it has no consumers and is non-durable or already being deleted."""
         subscription = self.subscriptions.get(dispatch_queue.queue.name)
         if subscription is None or dispatch_queue.consumers or (subscription.durable and not subscription.ending):
             return
         self.end(subscription)
 
     def end(self, subscription: Subscription) -> None:
-        """No copies any more; what waits is deleted; it is gone when nothing of it is held."""
+        """Stop copying messages to a subscription and discard its backlog. Remove it if no session holds any of its messages."""
         dispatch_queue = subscription.dispatch_queue
         name = dispatch_queue.queue.name
         first = not subscription.ending

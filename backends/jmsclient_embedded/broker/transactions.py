@@ -22,18 +22,21 @@ from jmsclient_embedded.queues.transaction import SentPart, SessionTransaction
 
 
 class Transactions:
-    """Endings of transactions."""
+    """Commits, rolls back and abandons the transactions of sessions."""
 
     def __init__(self, dispatcher: Dispatcher, settler: Settler, store_writer: StoreWriter, clock: Clock) -> None:
         self.on_queue_released: Callable[[DispatchQueue], None] = _ignore
-        """Called with a line that lost what was held by a commit."""
+        """The callback for a queue whose messages a finished commit no longer holds."""
         self._dispatcher = dispatcher
         self._settler = settler
         self._store_writer = store_writer
         self._clock = clock
 
     def commit(self, transaction: SessionTransaction, future: StepFuture[None]) -> None:
-        """T5 and T12 for all of it, answered when it is stored; fails with TransactionRolledBackError."""
+        """Commit a transaction's sends and acknowledgements (transitions T5 and T12).
+
+        `future` completes once the commit is stored, or fails with TransactionRolledBackError.
+        """
         work = transaction.take()
         if work.rollback_reason is not None:
             self._undo(work, RETRY, use_redelivery_policy=False)
@@ -52,7 +55,7 @@ class Transactions:
         )
 
     def _transfer_to_commit(self, dispatch_queue: DispatchQueue, entries: Iterable[QueueEntry]) -> MessageOwner:
-        """While it is written they belong to the commit, whatever becomes of the session."""
+        """Make the commit the owner of `entries`, so that closing the session during the write cannot requeue them."""
         number = next(self._dispatcher.numbers)
         commit_owner = MessageOwner(dispatch_queue.queue, number, f"commit-{number}", transacted=True)
         self._dispatcher.owners[number] = dispatch_queue.queue.owners[number] = commit_owner
@@ -78,16 +81,21 @@ class Transactions:
         if committed:
             for dispatch_queue in {part.dispatch_queue: None for part in work.sent} | dict.fromkeys(
                 work.accepted
-            ):  # IF-34: the next of a unit
+            ):  # Dispatch the new messages, and those that the accepts have unblocked in a unit of order (IF-34).
                 self._dispatcher.on_visible(dispatch_queue)
 
     def rollback(self, transaction: SessionTransaction, redelivery_delay: float) -> None:
-        """T6 for what was sent, T14 for what was received, with the session's delay or the queue's own."""
+        """Drop the sent messages and requeue the received messages (transitions T6 and T14).
+
+        The queue's redelivery delay, if it has one, overrides the session's `redelivery_delay`.
+        """
         self._undo(transaction.take(), Outcome(verb=Verb.RETRY, delay=redelivery_delay), use_redelivery_policy=True)
 
     def abandon(self, transaction: SessionTransaction) -> None:
-        """T6: its session is gone. What it received goes back as everything that the session held. A commit that was on its way
-        meanwhile must not be told that it is done."""
+        """Drop the sent messages of a closed or lost session (transition T6), and make a commit that is still queued fail.
+
+        The caller requeues the received messages together with the session's other unsettled messages.
+        """
         self._undo_sends(transaction.take().sent)
         transaction.rollback_reason = "its session was closed, or its connection lost"
 

@@ -40,16 +40,16 @@ T = TypeVar("T")
 DestinationLike = str | Destination
 _VERBS = {verb.value: verb for verb in Verb}
 _RECOVERY_OUTCOMES = ("retry", "release", "dead_letter", "accept")
-"""The outcomes with which an owner's messages are taken from it, the usual one first."""
+"""The outcomes that `recover_stuck` offers for held messages. The first is the default."""
 
 
 class EmbeddedAdministration(Administration):
-    """Administration of one broker, from its own process."""
+    """Administers a broker that runs in this process."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
 
-    # -- looking ----------------------------------------------------------------------------------------------------
+    # -- queries ---------------------------------------------------------------------------------------------------------
 
     def destinations(self) -> list[Destination]:
         return self._call(self._broker.catalogue.destinations)
@@ -141,11 +141,11 @@ class EmbeddedAdministration(Administration):
                 catalogue.flags(parsed), catalogue.queues_of(parsed), parsed, pause, paused
             )
             for quota in catalogue.quotas_of(parsed):
-                quota.freed()  # who waits for a topic without subscriptions hears of it from no queue
+                quota.freed()  # a topic without subscriptions has no queue that would wake its blocked sends
             return was_changed
 
         changed = self._call(change)
-        self._call(_noop)  # what was called back is back when the step after that one is done
+        self._call(_noop)  # wait for one more step, after which the recalled messages are back on their queue
         return changed
 
     # -- changing messages ------------------------------------------------------------------------------------------
@@ -223,14 +223,12 @@ class EmbeddedAdministration(Administration):
             present_ids.update(entry.content.message_id for entry in candidates)
             chosen = [entry for entry in candidates if _matches(entry, selection)]
             removable = [entry for entry in chosen if entry.state in MANAGEABLE]
-            removable.sort(
-                key=lambda entry: entry.sequence
-            )  # whatever they wait for, they arrive in the order in which they were sent
+            removable.sort(key=lambda entry: entry.sequence)  # keep the order of sending, whatever their states
             refused += [(entry.content.message_id, entry.state_name) for entry in chosen if entry.state not in MANAGEABLE]
             if removable:
                 dispatch_queue.queue.remove(removable)
                 dispose(dispatch_queue, removable)
-                self._broker.dispatcher.grant(dispatch_queue)  # the next of a unit of order may have become visible by that (IF-34)
+                self._broker.dispatcher.grant(dispatch_queue)  # The next message in a unit of order may now be visible (IF-34).
                 done += [entry.content.message_id for entry in removable]
         reported = {message_id for message_id, _ in refused} | set(done)
         refused += [
@@ -274,7 +272,7 @@ class EmbeddedAdministration(Administration):
             by_queue.setdefault(self._broker.dispatcher.queues[owner.queue.name], []).append(entry)
         return by_queue
 
-    # -- making -----------------------------------------------------------------------------------------------------
+    # -- creating and deleting -------------------------------------------------------------------------------------------
 
     def _define(self, parsed: Queue | Topic, settings: dict[str, object]) -> None:
         if parsed.name.startswith(TEMPORARY_PREFIX):
@@ -286,7 +284,7 @@ class EmbeddedAdministration(Administration):
     def create_quota(self, name: str, *, bytes_maximum: int = -1, messages_maximum: int = -1, policy: QuotaPolicy = "fifo") -> None:
         if name is None:
             raise ConfigurationError("name=None: expected the name of a quota")
-        QueueSettings(quota=name)  # the checks of a name, and of the maxima below, are those of a queue
+        QueueSettings(quota=name)  # reuse the validation of queue settings for the name and the maxima
         QueueSettings(bytes_maximum=bytes_maximum, messages_maximum=messages_maximum)
         if policy not in ("fifo", "preemptive"):
             raise ConfigurationError(f"policy={policy!r}: expected 'fifo' or 'preemptive'")
@@ -297,14 +295,14 @@ class EmbeddedAdministration(Administration):
         parsed = parse_destination(destination)
         self._call_and_flush(lambda: self._broker.catalogue.delete(parsed, self._broker.discard_all))
 
-    # -- steps ------------------------------------------------------------------------------------------------------
+    # -- running broker steps --------------------------------------------------------------------------------------------
 
     def _call(self, step: Callable[[], T]) -> T:
         self._broker.check_alive()
         return self._broker.executor.call(step)
 
     def _call_and_flush(self, step: Callable[[], T]) -> T:
-        """Make a step, as `_call` does, and return when what it changed is stored."""
+        """Run `step` under the broker's lock and wait until its changes are stored."""
         result = self._call(step)
         self._broker.flush(None)
         return result
@@ -322,7 +320,7 @@ def _settings(values: dict[str, object]) -> QueueSettings:
         except ValueError:
             allowed = ", ".join(option.value for option in DefaultReadAhead)
             raise ConfigurationError(f"default_read_ahead={read_ahead!r}: expected one of {allowed}") from None
-    return QueueSettings(**values)  # type: ignore[arg-type]  # checked by QueueSettings itself
+    return QueueSettings(**values)  # type: ignore[arg-type]  # QueueSettings validates the values
 
 
 def _checked_ids(message_ids: Sequence[str] | None) -> frozenset[str] | None:
@@ -379,7 +377,7 @@ def _queue_statistics(dispatch_queue: DispatchQueue) -> DestinationStatistics:
 
 
 def _topic_statistics(topic: TopicRoute) -> DestinationStatistics:
-    """The sum over its subscriptions: what each has is counted there; the flags are the topic's."""
+    """Return the statistics of a topic: the sums over its subscriptions, with the topic's own pause flags."""
     parts = [_queue_statistics(dispatch_queue) for dispatch_queue in topic.queues]
     flags = (topic.flags, *topic.parent_flags)
     sums: dict[str, int] = {

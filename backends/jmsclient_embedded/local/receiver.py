@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class EmbeddedReceiver(Receiver):
-    """A receiver."""
+    """A receiver on a queue or subscription of a broker in this process."""
 
     def __init__(self, session: EmbeddedSession, spec: ReceiverSpec, sink: Sink, deadline: float | None) -> None:
         self._session = session
@@ -78,7 +78,11 @@ class EmbeddedReceiver(Receiver):
         self._broker.request(self.consumer, count)
 
     def accept(self, arrival: Arrival) -> None:
-        """Hot path: an append, where nothing is written and nobody waits for what it sets free; the next step carries it out."""
+        """Accept one message.
+
+        This is a hot path. If the accept needs no store write and cannot unblock a sender or a unit of order, it is only appended
+        to a batch that the broker's next step applies.
+        """
         if (
             not self._batches_accepts
             or not self.consumer.dispatch_queue.defers_accepts
@@ -87,7 +91,7 @@ class EmbeddedReceiver(Receiver):
         ):
             self.settle((arrival,), ACCEPT)
             return
-        self._batched_accepts.append(arrival)  # handed over before it is marked, as in `settle`
+        self._batched_accepts.append(arrival)  # submit before marking, for the reason given in `settle`
         arrival.settled = True
 
     def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
@@ -99,7 +103,8 @@ class EmbeddedReceiver(Receiver):
             for arrival in unsettled:
                 arrival.settled = True
             return
-        # Handed over before they are marked: an exception in between leads to a second settlement, which does nothing.
+        # Submit the settlement before marking the arrivals. An exception in between only causes a second settlement, which is
+        # harmless.
         self._broker.settle(self.consumer, unsettled, outcome)
         for arrival in unsettled:
             arrival.settled = True
@@ -113,7 +118,7 @@ class EmbeddedReceiver(Receiver):
         journal = self._journal
         if journal is None:
             return
-        if len(arrivals) == 1:  # a receive: once a message, so without lists
+        if len(arrivals) == 1:  # `receive` takes this path for every message, so avoid building lists
             if is_stored(arrivals[0]) and not arrivals[0].settled:
                 entry: QueueEntry = arrivals[0].tag
                 entry.marked = True
@@ -139,7 +144,7 @@ class EmbeddedReceiver(Receiver):
         return self._broker.refuse(self.consumer, ())
 
     def refuse(self, arrivals: Sequence[Arrival]) -> int | None:
-        if self.consumer.pre_settled is not None:  # they are nowhere else
+        if self.consumer.pre_settled is not None:  # the broker cannot take back pre-settled messages
             return None
         return self._broker.refuse(self.consumer, arrivals)
 

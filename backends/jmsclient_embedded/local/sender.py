@@ -35,14 +35,15 @@ class EmbeddedSender(Sender):
     ) -> list[Receipt]:
         self._session.check_open()
         broker = self._broker
-        if type(messages) is Texts:  # they have ids, and nobody looks at them before they are taken
+        if type(messages) is Texts:  # a batch of texts already has ids, and iterating would create each message
             persistent = messages.persistent
         else:
             persistent = broker.store is not None and any(message.persistent for message in messages)
             for message in messages:
                 if message.message_id is None:
                     ensure_message_id(message)
-        receipts: list[Receipt] = messages  # type: ignore[assignment]  # each says its id: it is its own receipt, at no cost
+        # A message has `message_id`, so it serves as its own receipt.
+        receipts: list[Receipt] = messages  # type: ignore[assignment]
         if self._may_use_fast_path:
             dispatch_queue = broker.dispatcher.queues.get(self._name)
             stored = persistent and broker.store is not None
@@ -56,7 +57,7 @@ class EmbeddedSender(Sender):
     def _send_in_steps(
         self, messages: Sequence[PlainContent], *, room_deadline: float | None, confirm_timeout: float | None
     ) -> WaitSteps[Sequence[PlainContent]]:
-        """As `send`, without its short way, which blocks where the broker lags behind."""
+        """Send like `send`, but without the fast path, which can block if the broker has a backlog."""
         self._session.check_open()
         if type(messages) is Texts:
             ids, persistent = messages.ids, messages.persistent
@@ -98,7 +99,7 @@ class EmbeddedSender(Sender):
         self._raise_if_incomplete(send, ids)
 
     def _settings(self) -> QueueSettings:
-        """Read without the lock: an override that is set this very moment counts for the next send."""
+        """Return the destination's settings without taking the lock. A concurrent change applies from the next send on."""
         broker = self._broker
         route = broker.topics.topics.get(self._name) if self._is_topic else broker.dispatcher.queues.get(self._name)
         return broker.dispatcher.defaults if route is None else route.settings
@@ -118,14 +119,17 @@ class EmbeddedSender(Sender):
 
 
 def ensure_message_id(message: PlainContent) -> str:
-    """The id of a message, which gets one here if it has none."""
+    """Return the message's id, assigning a new id first if it has none."""
     if message.message_id is None:
         message.message_id = f"ID:{uuid.uuid4().hex}"
     return message.message_id
 
 
 def apply_overrides(message: PlainContent, settings: QueueSettings, wall: float) -> None:
-    """Change a message, ours since it was handed over, as its destination says; `wall` is the time of sending."""
+    """Apply a destination's overrides to a message in place. `wall` is the time of sending.
+
+    The broker owns the message once it is sent, so no copy is needed.
+    """
     if settings.time_to_deliver_override >= 0:
         delay = settings.time_to_deliver_override
         message.delivery_time = wall + delay if delay else None

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class EmbeddedSession(TransportSession):
-    """A session; transacted where its group has a transaction."""
+    """A session on a broker in this process. It is transacted if `broker_session` has a transaction."""
 
     def __init__(self, transport: EmbeddedTransport, broker_session: BrokerSession) -> None:
         self.transport = transport
@@ -29,8 +29,7 @@ class EmbeddedSession(TransportSession):
 
     @property
     def is_dead(self) -> bool:
-        """Whether there is nothing left to close: the session's connection died, or belongs to the process that this one was forked
-        from."""
+        """Whether the session's connection was lost or was inherited through a fork, so that there is nothing to close."""
         return self.transport.lost or self.broker.disowned
 
     def open_receiver(self, spec: ReceiverSpec, sink: Sink, deadline: float | None) -> EmbeddedReceiver:
@@ -42,7 +41,7 @@ class EmbeddedSession(TransportSession):
         return EmbeddedSender(self, destination)
 
     def check_open(self) -> None:
-        """Raises ConnectionLostError or IllegalStateError."""
+        """Raise ConnectionLostError if the connection was lost, or IllegalStateError if the session is closed."""
         self.transport.check_open()
         if self._closed:
             raise IllegalStateError("this session is closed")
@@ -66,7 +65,9 @@ class EmbeddedSession(TransportSession):
             raise IllegalStateError("commit: this session is not transacted")
 
         def commit(future: StepFuture[None]) -> None:
-            if self.broker_session.closing:  # since the look above; what is empty now would be committed
+            # The session closed after the check above and dropped its work. Committing the empty transaction would report false
+            # success.
+            if self.broker_session.closing:
                 future.fail(TransactionRolledBackError("the session was closed before the commit"))
             else:
                 self.broker.transactions.commit(transaction, future)
@@ -85,7 +86,9 @@ class EmbeddedSession(TransportSession):
         yield from self.broker.executor.call_in_steps(
             lambda: self.broker.transactions.rollback(transaction, redelivery_delay), deadline
         )
-        with contextlib.suppress(StoreError):  # it is done; what counts of it are not in the rows yet is in the journal, and told
+        # The rollback has taken effect. If the store fails, the journal still has the delivery counts, and an event reports the
+        # failure.
+        with contextlib.suppress(StoreError):
             yield from self.broker.flush_in_steps(deadline)
 
     # -- subscriptions and temporary destinations ---------------------------------------------------------------------
@@ -106,7 +109,7 @@ class EmbeddedSession(TransportSession):
 
         self.broker.executor.call(lambda: catalogue.delete_temporary(destination, self.broker.discard_all), deadline)
 
-    # -- the end ----------------------------------------------------------------------------------------------------
+    # -- closing ---------------------------------------------------------------------------------------------------------
 
     def close(self, deadline: float | None) -> None:
         if self.is_dead or self._closed:

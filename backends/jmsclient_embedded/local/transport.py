@@ -17,8 +17,13 @@ PEER = Peer(product="jmsclient-embedded", version="0.1")
 
 
 class EmbeddedTransport(Transport):
-    """A connection to a broker of this process. `broker` is that broker, for tools and tests; `release` is called at the end;
-    `process` is the id of the one that uses it."""
+    """A connection to a broker in this process.
+
+    Args:
+        broker: The broker. It is also available as an attribute, for tools and tests.
+        release: Called with the broker when the connection ends.
+        process: The id of the process that uses the connection.
+    """
 
     in_process = True
 
@@ -84,11 +89,11 @@ class EmbeddedTransport(Transport):
 
     @property
     def lost(self) -> bool:
-        """Whether the connection has died."""
+        """Whether the connection was lost."""
         return self._lost is not None
 
     def check_open(self) -> None:
-        """Raises ConnectionLostError where the link is gone, IllegalStateError where it was closed."""
+        """Raise ConnectionLostError if the connection was lost, or IllegalStateError if it was closed."""
         if self._lost is not None:
             raise self._lost
         if self.broker.disowned:
@@ -99,14 +104,14 @@ class EmbeddedTransport(Transport):
             raise IllegalStateError("this transport is closed")
 
     def forget(self, session: EmbeddedSession) -> None:
-        """A session closed."""
+        """Stop tracking a session that has closed."""
         self._sessions.pop(session, None)
 
     def close(self, deadline: float | None) -> None:
         if self._closed or self._lost is not None or self.broker.disowned:
             self._closed = True
             return
-        with ExitStack() as stack:  # what one of these raises, such as on a full disk, is raised when all of them are done
+        with ExitStack() as stack:  # run every callback even if one raises, for example on a full disk
             stack.callback(self._release, self.broker, deadline)
             stack.callback(self._end, deadline)
             for session in self._sessions.copy():
@@ -117,7 +122,7 @@ class EmbeddedTransport(Transport):
         self._closed = True
 
     def lose(self, error: Exception | None = None) -> None:
-        """Die as a broken link does: nothing is closed, the broker takes everything back, the listener hears of it (IF-10)."""
+        """Abort the connection as if it had broken: requeue its messages and notify the listener (IF-10)."""
         if self._closed or self._lost is not None:
             return
         lost = self._lost = ConnectionLostError("the connection to the embedded broker was lost" if error is None else str(error))
@@ -134,7 +139,7 @@ class EmbeddedTransport(Transport):
 
 
 def simulate_connection_loss(transport: Transport) -> None:
-    """Cut the link of an embedded transport: what a crash of the client looks like to the broker. For tests."""
+    """Abort an embedded transport, so that the broker reacts as if the client had crashed. Intended for tests."""
     assert isinstance(transport, EmbeddedTransport)
     transport.lose()
 
@@ -148,7 +153,7 @@ def _claim_client_id(broker: Broker, client_id: str) -> None:
 
 
 def _end(broker: Broker, transport: EmbeddedTransport) -> None:
-    """A connection has ended: its temporary destinations are deleted, and its client identifier is free again."""
+    """Delete the temporary destinations of a connection that has ended, and free its client identifier."""
     if transport.client_id is not None:
         broker.client_ids.discard(transport.client_id)
     for address in broker.catalogue.temporary_of(transport):

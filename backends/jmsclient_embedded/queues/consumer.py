@@ -59,21 +59,27 @@ class BrokerConsumer:
         self.browsing = browsing
         self.demand = 0
         self.has_demand = False
-        """Stands in its line's queue of receivers that want messages."""
+        """Whether the consumer is in its queue's `ready_consumers`."""
         self.outbox: list[Arrival] = []
         self.is_pushing = False
-        """Someone is pushing, or is about to: what is granted now is pushed by them."""
+        """Whether a thread is delivering to the sink or is about to. That thread also delivers any newly assigned messages."""
         self.push_thread_id: int | None = None
         """The identity of the thread inside `sink.delivered`."""
         self.closing = False
         self.idle_callbacks: list[Callable[[], None]] = []
-        """Called under the lock, once, when nobody pushes any more."""
+        """The callbacks to run once, under the lock, when the current delivery has finished."""
 
 
 @dataclass(eq=False, slots=True)
 class BrokerSession:
-    """A session as the broker sees it: its consumers, the holders it inherited from closed ones, its transaction (None: it is not
-    transacted). `origin` tells connections apart (no-local), `process` is the id of the one that they are in."""
+    """The broker's state for one session.
+
+    Attributes:
+        origin: Identifies the session's connection, for no-local subscriptions.
+        transaction: The current transaction, or None if the session is not transacted.
+        process: The id of the process that uses the session, if known.
+        inherited: The message owners of closed consumers, whose unsettled messages now belong to the session.
+    """
 
     name: str
     origin: object = None
@@ -83,4 +89,4 @@ class BrokerSession:
     inherited: list[MessageOwner] = field(default_factory=list)
     closing: bool = False
     closed: list[Callable[[], None]] = field(default_factory=list)
-    """Called under the lock when the last consumer has closed and everything went back."""
+    """The callbacks to run under the lock once all consumers have closed and their messages are requeued."""

@@ -1,4 +1,4 @@
-"""A queue together with its pause flags and its consumers, which are served in turn. Each topic subscription has one too."""
+"""A queue together with its pause flags and its consumers, which are served round-robin. Each subscription has one too."""
 
 from __future__ import annotations
 
@@ -18,10 +18,13 @@ if TYPE_CHECKING:
 
 
 class DispatchQueue:
-    """A queue and its receivers; `wanting` are those with demand, the next to be served first. Under the broker's lock.
+    """A message queue and its consumers. Guarded by the broker's lock.
 
-    `above` are the flags that count beside its own: the broker's, and the topic's of a subscription. `stored`: its persistent
-    messages go to the store, where there is one."""
+    Attributes:
+        ready_consumers: The consumers that have demand, in the order in which they will be served.
+        parent_flags: The pause flags that also apply: the broker's and, for a subscription, the topic's.
+        stored: Whether persistent messages are written to the store, if the broker has one.
+    """
 
     __slots__ = (
         "consumers",
@@ -59,15 +62,14 @@ class DispatchQueue:
         self.consumers_total = 0
         self.consumption_paused = False
         self.deleted = False
-        """The line's destination or subscription is no more: what was sent to it in a transaction, or is being stored, is
-        dropped."""
+        """Whether the queue or subscription was deleted. Messages that are still uncommitted or being stored are then dropped."""
         self.is_plain = True
-        """A send to the line needs no look at pauses, quotas or overrides."""
+        """Whether sends may take the fast path, because no pause, quota or override applies."""
         self.defers_accepts = True
-        """Nobody waits for what an accept sets free: no quota, no unit of order. It may be carried out with the next step."""
+        """Whether accepts may wait for the next step, because no quota or unit of order depends on them."""
         self.refresh()
 
-    # -- what a sender asks -----------------------------------------------------------------------------------------
+    # -- Route interface -------------------------------------------------------------------------------------------------
 
     @property
     def settings(self) -> QueueSettings:
@@ -76,40 +78,42 @@ class DispatchQueue:
 
     @property
     def quota(self) -> Quota | None:
-        """The quota that bounds the queue; None: nothing does."""
+        """The quota that limits the queue, or None."""
         return self.queue.quota
 
     @property
     def production_paused(self) -> bool:
-        """Whether sends are refused: production or insertion is paused, here or above."""
+        """Whether sends are refused, because production or insertion is paused on the queue, its topic or the broker."""
         return any(flags.production or flags.insertion for flags in (self.flags, *self.parent_flags))
 
     @property
     def insertion_paused(self) -> bool:
-        """Whether messages that are sent or come back stay invisible: insertion is paused, here or above."""
+        """Whether sent and requeued messages stay invisible, because insertion is paused on the queue, its topic or the broker."""
         return self.queue.insertion_paused
 
     def queues_for(self, content: Content, origin: object) -> Sequence[DispatchQueue]:
-        """The lines that a message for this destination goes to: for a queue this one; for a topic both arguments decide."""
+        """Return this queue as the only target of a message. The arguments matter only for topics."""
         return (self,)
 
     def refresh(self) -> bool:
-        """Work out anew what follows from the line's pauses, settings and quota, one of which has changed. True where consumption
-        became paused by that."""
+        """Recompute the cached flags after a change of pauses, settings or quota.
+
+        Returns True if consumption just became paused.
+        """
         flags = (self.flags, *self.parent_flags)
         insertion = any(pauses.insertion for pauses in flags)
         if insertion is not self.queue.insertion_paused:
             self.queue.pause_insertion(insertion)
         was_paused, self.consumption_paused = self.consumption_paused, any(pauses.consumption for pauses in flags)
         self.is_plain = not (self.production_paused or self.queue.quota is not None or self.settings.overrides)
-        # Units may outlive the setting that made them.
+        # Existing units of order remain after the `unit_of_order` setting is removed.
         self.defers_accepts = self.queue.quota is None and self.settings.unit_of_order is None and not self.queue.units
         return self.consumption_paused and not was_paused
 
-    # -- its receivers ----------------------------------------------------------------------------------------------
+    # -- consumers -------------------------------------------------------------------------------------------------------
 
     def attach(self, consumer: BrokerConsumer) -> None:
-        """A receiver has opened on the line."""
+        """Add a consumer to the queue."""
         self.consumers.add(consumer)
         if consumer.owner.selection is not None:
             self.queue.begin_selection(consumer.owner.selection)
@@ -117,14 +121,14 @@ class DispatchQueue:
         self.consumers_high = max(self.consumers_high, len(self.consumers))
 
     def detach(self, consumer: BrokerConsumer) -> None:
-        """A receiver has closed, and gets no message any more (IF-5)."""
+        """Remove a consumer, so that it gets no more messages (IF-5)."""
         self.consumers.discard(consumer)
         if consumer.owner.selection is not None:
             self.queue.end_selection(consumer.owner.selection)
         self.withdraw(consumer)
 
     def withdraw(self, consumer: BrokerConsumer) -> None:
-        """A receiver wants nothing any more: forget its demand and its turn."""
+        """Clear a consumer's demand and remove it from the round-robin order."""
         consumer.demand = 0
         if consumer.has_demand:
             consumer.has_demand = False

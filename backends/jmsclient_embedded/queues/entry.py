@@ -1,4 +1,4 @@
-"""Records for a queued message and for its holder.
+"""Records for a queued message and for its owner.
 
 A queue may hold millions of entries, so they use slots and store nothing that can be computed.
 """
@@ -21,10 +21,14 @@ if TYPE_CHECKING:
 
 
 class MessageOwner:
-    """An owner of messages: a receiver, or the session that inherited them from a closed one (IF-8, IF-9).
+    """The owner of unsettled messages: a consumer, or the session that inherited them from a closed consumer (IF-8, IF-9).
 
-    `selection` is what a selector lets it have; None: anything. `transacted`: what it holds is part of a transaction, which is
-    `transaction` unless that is being committed. `process` is the id of the one that it is in, where that is known."""
+    Attributes:
+        selection: The visible messages that match the consumer's selector, or None if it has no selector.
+        transacted: Whether the held messages are part of a transaction.
+        transaction: That transaction, or None while it is being committed.
+        process: The id of the owner's process, if known.
+    """
 
     __slots__ = ("held", "name", "number", "process", "queue", "selection", "transacted", "transaction")
 
@@ -41,14 +45,22 @@ class MessageOwner:
         self.selection = None if selector is None else Selection(selector, number)
 
     def entries(self) -> list[QueueEntry]:
-        """The entries that the owner holds. Where a delivery stood for one, the entry is made now, because somebody looks at it."""
+        """Return the entries of the held messages, creating an entry for each `UnwrappedDelivery`."""
         return [message if isinstance(message, QueueEntry) else message.tag for message in self.held.values()]
 
 
 class QueueEntry:
-    """One message on one queue. `count` is the number of hand-overs so far, `delivery` what its owner knows it by (opaque
-    here), `stored` that it has a row in the store, `marked` that a hand-over not yet in the row is in the journal, `unit` its
-    unit of order, `transacted` that it was sent in a transaction that has not ended."""
+    """One message on one queue.
+
+    Attributes:
+        count: The number of completed deliveries to the application.
+        delivery: The `Arrival` of the current delivery, or None.
+        excluded_owners: The numbers of the owners that must not receive the message again, or None.
+        stored: Whether the message has a row in the store.
+        marked: Whether the delivery journal records a delivery that the row does not count yet.
+        unit: The name of the message's unit of order, or None.
+        transacted: Whether the message was sent in a transaction that is still open.
+    """
 
     __slots__ = (
         "content",
@@ -69,7 +81,7 @@ class QueueEntry:
     )
 
     def __init__(self, sequence: int, content: Content, *, count: int = 0, stored: bool = False) -> None:
-        if type(content) is PlainContent:  # nearly every message; an attribute costs a third of a look-up by name
+        if type(content) is PlainContent:  # the common case; attribute access is three times faster than `header`
             priority: int | None = content.priority
             persistent, expires_at = content.persistent, content.expiration
             self.size = content.size
@@ -95,7 +107,7 @@ class QueueEntry:
 
     @property
     def state_name(self) -> str:
-        """The name of the message's state as people see it."""
+        """The name of the message's state, as administration displays it."""
         if self.state is None:
             return ""
         in_transaction = self.transacted if self.state is MessageState.SEND else self.owner is not None and self.owner.transacted
@@ -106,11 +118,13 @@ class QueueEntry:
 
 
 class UnwrappedDelivery(Arrival):
-    """The first delivery of a message that nothing distinguishes. It stands for the entry among what its owner holds, until
-    somebody asks for that by `tag`, as nobody does where it is accepted at once. What an arrival does not have is the broker's,
-    under its lock; so is `tag`.
+    """The first delivery of a plain message for which no `QueueEntry` has been created.
 
-    `entry` is None before that; `owner`, when it was accepted without one."""
+    It takes the place of the entry in `MessageOwner.held`. Reading `tag` creates the entry, which a message that is simply accepted
+    never needs. `tag`, `entry` and `owner` are guarded by the broker's lock.
+
+    `entry` is None until `tag` is read. `owner` is None once the message has been accepted without an entry.
+    """
 
     __slots__ = ("entry", "owner")
     entry: QueueEntry | None
@@ -129,7 +143,10 @@ class UnwrappedDelivery(Arrival):
 
 
 def deliveries(contents: Iterable[PlainContent], receiver: Receiver, owner: MessageOwner) -> list[Arrival]:
-    """The first ones of these, to `owner`, which holds them from here on. Hot path: plain stores, as in `new_entries`."""
+    """Create the first deliveries of `contents` and record them as held by `owner`.
+
+    This is a hot path, so it assigns the attributes directly instead of calling the constructor.
+    """
     arrivals: list[Arrival] = []
     new, held = UnwrappedDelivery.__new__, owner.held
     for content in contents:
@@ -148,7 +165,7 @@ def deliveries(contents: Iterable[PlainContent], receiver: Receiver, owner: Mess
 
 
 def is_stored(arrival: Arrival) -> bool:
-    """Whether its message has a row in the store."""
+    """Return whether the delivered message has a row in the store."""
     return type(arrival) is not UnwrappedDelivery and arrival.tag.stored is True
 
 
@@ -156,8 +173,10 @@ _PRIORITIES = frozenset(range(PRIORITIES))
 
 
 def new_entries(contents: Iterable[Content], stored: Iterable[bool], next_sequence: Callable[[], int]) -> list[QueueEntry]:
-    """An entry for each, `stored` or not, numbered in order. Hot path of what is stored: plain stores, for a call of the
-    constructor costs twice as much."""
+    """Create an entry with a new sequence number for each message. `stored` has one flag per message.
+
+    This is the hot path for stored messages. It assigns the attributes directly, which is twice as fast as the constructor.
+    """
     entries: list[QueueEntry] = []
     new = QueueEntry.__new__
     for content, has_row in zip(contents, stored, strict=True):

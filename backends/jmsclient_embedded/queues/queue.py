@@ -1,7 +1,8 @@
 """The state machine of one queue: tracks the state and delivery count of each message.
 
-It does no I/O and takes the time as an argument; the caller serialises calls. See `ready.py` for delivery order, `schedule.py`
-for delays, `uncommitted.py` for uncommitted sends, `units.py` for units of order and `statistics.py` for counters.
+It does no I/O and takes the time as an argument; the caller serialises calls. See `ready.py` for delivery order, `schedule.py` for
+delays, `uncommitted.py` for uncommitted sends, `units.py` for units of order and `statistics.py` for counters. Transitions T1 to
+T17 are specified in docs/reference/in-flight.md.
 """
 
 from __future__ import annotations
@@ -23,29 +24,30 @@ from jmsclient_embedded.settings import PRIORITIES, QueueSettings
 from jmsclient_embedded.states import MessageState
 
 _PRIORITIES = frozenset(range(PRIORITIES))
-_VISIBLE, _RECEIVE, _GONE = MessageState.VISIBLE, MessageState.RECEIVE, MessageState.GONE  # an attribute costs ten times a global
+# Reading a global is ten times faster than reading an enum member.
+_VISIBLE, _RECEIVE, _GONE = MessageState.VISIBLE, MessageState.RECEIVE, MessageState.GONE
 
 
 _size = attrgetter("size")
 
 
 class MessageQueue:
-    """The state machine of one queue. Not thread-safe: every call under the broker's lock."""
+    """The state machine of one queue. Not thread-safe, so every call must hold the broker's lock."""
 
     def __init__(self, name: str, settings: QueueSettings) -> None:
         self.name = name
         self.stats = QueueStatistics()
         self.expiring = 0
-        """Messages with an expiry that are not gone: while it is 0, no scan is needed."""
+        """The number of messages on the queue that have an expiration time. While it is 0, no scan is needed."""
         self.insertion_paused = False
-        """Nothing becomes visible, because insertion is paused here or above; set by `pause_insertion`."""
+        """Whether insertion is paused, so that no message becomes visible. Change it with `pause_insertion`."""
         self.quota: Quota | None = None
         self.on_crossing: Callable[[MessageQueue, str, bool], None] | None = None
-        """Called with `bytes` or `messages` and whether it rose above the high threshold, or fell to the low one."""
+        """The callback for a crossed threshold. It gets the queue, "bytes" or "messages", and True for the high threshold."""
         self.selections: tuple[Selection, ...] = ()
-        """What is visible to each receiver that has a selector."""
+        """The selections of the consumers that have a selector."""
         self.owners: dict[int, MessageOwner] = {}
-        """Everyone who holds, or may hold, messages of the queue."""
+        """The owners that hold or may hold messages of this queue, by number."""
         self.units = UnitsOfOrder()
         self._ready = ReadyMessages()
         self._schedule = DelaySchedule()
@@ -65,12 +67,12 @@ class MessageQueue:
         self._thresholds = Thresholds(settings) if settings.thresholds else None
         self._check_thresholds()
 
-    # -- in --------------------------------------------------------------------------------------------------------
+    # -- adding messages -------------------------------------------------------------------------------------------------
 
     def add(self, entries: Iterable[QueueEntry], wall: float) -> None:
-        """T7: new messages, visible, or delayed until their birth at `wall` clock time.
+        """Add new messages, as visible or as delayed until their delivery time (transition T7). `wall` is the wall-clock time.
 
-        Hot path of stored ones: what nothing holds back is shown here, with the counters once a batch.
+        This is the hot path for stored messages. It handles the common case inline and updates the counters once per batch.
         """
         unrestricted = not (self.insertion_paused or self.selections) and self._settings.unit_of_order is None
         size = count = visible_size = 0
@@ -94,10 +96,10 @@ class MessageQueue:
         self._check_thresholds()
 
     def put(self, contents: Sequence[Content], next_sequence: Callable[[], int]) -> int:
-        """T7 for new messages that are not stored, up to the first that something holds back, or that expires; how many entered.
+        """Add non-stored messages as visible, and return how many were added (transition T7).
 
-        Hot path: `add` for what nearly every message and queue is like. The contents themselves wait, and become entries when they
-        are taken (`ReadyMessages`): half the memory, and half the work of the garbage collector. The counters once a batch.
+        This is the fast path of `add`. It stops at the first message that needs special handling, such as a delay or an expiry. The
+        contents are queued without entries (see `ReadyMessages`), which halves the memory use and the garbage collector's work.
         """
         if self.insertion_paused or self.selections or self._thresholds is not None or self._settings.unit_of_order is not None:
             return 0
@@ -108,7 +110,7 @@ class MessageQueue:
                 type(content) is not PlainContent
                 or content.expiration is not None
                 or content.delivery_time is not None
-                or content.sequence  # it is on a queue already
+                or content.sequence  # the content is already on another queue
                 or content.priority not in _PRIORITIES
             ):
                 break
@@ -125,8 +127,10 @@ class MessageQueue:
         return count
 
     def begin_texts(self, texts: Texts, reserve: Callable[[int], int]) -> None:
-        """T4 for texts that were sent at once, all of which are stored first: they stay one object. On a queue that knows this,
-        every persistent message has a row."""
+        """Hold a batch of text messages, as one object, until it is stored (transition T4).
+
+        From now on, every persistent message that waits on this queue without an entry is assumed to have a row.
+        """
         self._ready.stores = True
         texts.first = reserve(len(texts))
         self._uncommitted.hold_texts(texts)
@@ -134,7 +138,7 @@ class MessageQueue:
         self.stats.bytes_pending += texts.size
 
     def end_texts(self, texts: Texts, wall: float) -> None:
-        """T5: they are stored."""
+        """Enqueue a batch of text messages that has been stored (transition T5)."""
         entries = self._release_texts(texts)
         if entries is not None:
             self.add(entries, wall)
@@ -142,7 +146,7 @@ class MessageQueue:
             self.add(entries_of(texts), wall)
 
     def fail_texts(self, texts: Texts) -> None:
-        """T6: they could not be stored."""
+        """Drop a batch of text messages that could not be stored (transition T6)."""
         for entry in self._release_texts(texts) or ():
             entry.state = _GONE
         if self.quota is not None:
@@ -154,7 +158,7 @@ class MessageQueue:
         return self._uncommitted.release_texts(texts)
 
     def put_texts(self, texts: Texts, reserve: Callable[[int], int]) -> bool:
-        """`put` for all of them at once, none of which is made yet; False where they have to be looked at, one by one."""
+        """Add a batch of non-stored text messages as one object. Returns False if they must be added individually."""
         if not texts or not texts.untouched or texts.priority not in _PRIORITIES or not self._is_unrestricted:
             return False
         texts.first = reserve(len(texts))
@@ -162,12 +166,12 @@ class MessageQueue:
 
     @property
     def _is_unrestricted(self) -> bool:
-        """Nothing holds back, or has to look at, what has neither an expiry nor a birth."""
+        """Whether new messages can skip all checks, because no pause, selector, threshold or unit of order applies."""
         special = self.insertion_paused or self.selections or self._thresholds is not None
         return not special and self._settings.unit_of_order is None
 
     def _enqueue_texts(self, texts: Texts) -> bool:
-        """False where they have to be looked at: something is special, or what was sent later came first."""
+        """Make a batch of texts visible as one object. Returns False if it needs checks or a later message is already queued."""
         if not self._is_unrestricted or not texts.untouched or not self._ready.put_texts(texts):
             return False
         count = len(texts)
@@ -179,22 +183,22 @@ class MessageQueue:
         return True
 
     def begin_send(self, entries: Iterable[QueueEntry], *, transacted: bool = False) -> None:
-        """T4: messages that nobody may see yet: their transaction has not ended, or they must be stored first."""
+        """Hold messages invisibly until their transaction commits or they are stored (transition T4)."""
         count, size = self._uncommitted.hold(entries, transacted=transacted)
         self.stats.pending += count
         self.stats.bytes_pending += size
 
     def renumber(self, entries: Iterable[QueueEntry], next_sequence: Callable[[], int]) -> None:
-        """T5: what was sent in a transaction takes its place in the order in which transactions end."""
+        """Give the messages of a committing transaction new sequence numbers, so that they are queued in commit order."""
         self._uncommitted.renumber(entries, next_sequence)
 
     def end_send(self, entries: Sequence[QueueEntry], wall: float) -> None:
-        """T5: they are committed, or stored."""
+        """Enqueue messages that have been committed or stored (transition T5)."""
         self._release_uncommitted(entries)
         self.add(entries, wall)
 
     def fail_send(self, entries: Sequence[QueueEntry]) -> None:
-        """T6: rolled back, or they could not be stored; they were never the queue's."""
+        """Drop messages that were rolled back or could not be stored (transition T6). They never count as received."""
         self._release_uncommitted(entries)
         for entry in entries:
             entry.state = MessageState.GONE
@@ -225,7 +229,7 @@ class MessageQueue:
         self.stats.bytes_pending += entry.size
 
     def _enqueue(self, entry: QueueEntry) -> None:
-        """Nothing but a pause or its unit of order keeps it from being visible."""
+        """Make a message visible, unless insertion is paused or an earlier message in its unit of order is unfinished."""
         if self.insertion_paused:
             self._hold_back(entry, MessageState.PAUSED)
             self._paused[entry.sequence] = entry
@@ -245,12 +249,13 @@ class MessageQueue:
         for selection in self.selections:
             selection.offer(entry)
 
-    # -- out -------------------------------------------------------------------------------------------------------
+    # -- delivering and removing messages --------------------------------------------------------------------------------
 
     def take(self, owner: MessageOwner, max_count: int, wall: float) -> tuple[list[QueueEntry], list[QueueEntry]]:
-        """T10: up to `max_count` visible messages for `owner`, and those that were found expired on the way (T16, IF-33).
+        """Assign up to `max_count` visible messages to `owner` (transition T10).
 
-        Hot path: the counters once a batch.
+        Returns the assigned messages, and the expired messages that were found and removed on the way (IF-33). This is a hot path,
+        so it updates the counters once per batch.
         """
         if owner.selection is None:
             taken, expired = self._ready.take(max_count, owner.number, wall)
@@ -263,7 +268,7 @@ class MessageQueue:
         stores = self._ready.stores
         size = 0
         for message in taken:
-            if type(message) is PlainContent:  # see `put`; plain stores, for a call with arguments costs three times as much
+            if type(message) is PlainContent:  # queued by `put` without an entry; the constructor is three times slower
                 entry = new(QueueEntry)
                 entry.sequence = message.sequence
                 entry.content = message
@@ -275,7 +280,7 @@ class MessageQueue:
                 entry.marked = entry.transacted = False
                 entry.expires_at = entry.delivery = entry.excluded_owners = entry.unit = None
             else:
-                entry = message  # type: ignore[assignment]  # what is no content; a call of `cast` would cost more than the rest
+                entry = message  # type: ignore[assignment]  # a QueueEntry; calling `cast` would be too slow here
             entry.state = _RECEIVE
             entry.owner = owner
             held[entry.sequence] = entry
@@ -296,8 +301,10 @@ class MessageQueue:
         return granted, expired
 
     def take_unwrapped(self, owner: MessageOwner, max_count: int) -> list[PlainContent]:
-        """`take` where the next ones wait bare; none where they do not, or where others than their owner have to know of them.
-        The caller makes deliveries of them, which `owner` holds."""
+        """Take up to `max_count` messages without creating entries. The caller must record them as held by `owner`.
+
+        Returns an empty list if the next message has an entry, or if selectors or thresholds need to track it.
+        """
         if owner.selection is not None or self.selections or self._thresholds is not None:
             return []
         taken = self._ready.take_unwrapped(max_count)
@@ -309,17 +316,17 @@ class MessageQueue:
         return taken
 
     def begin_selection(self, selection: Selection) -> None:
-        """A receiver with a selector opened: judge what is visible, and what becomes visible from now on."""
+        """Start tracking which visible messages match a new consumer's selector."""
         self.selections += (selection,)
         for entry in self._ready.in_any_order():
             selection.offer(entry)
 
     def end_selection(self, selection: Selection) -> None:
-        """A receiver with a selector has closed."""
+        """Stop tracking the selector of a consumer that has closed."""
         self.selections = tuple(other for other in self.selections if other is not selection)
 
     def accept(self, entries: Sequence[QueueEntry]) -> None:
-        """T12: acknowledged; they are gone. Hot path: one loop, the counters once a batch."""
+        """Remove acknowledged messages (transition T12). This is a hot path, so it updates the counters once per batch."""
         size = 0
         for entry in entries:
             owner = entry.owner
@@ -337,11 +344,11 @@ class MessageQueue:
             self.stats.bytes_removed += size
 
     def accept_unwrapped(self, owner: MessageOwner, deliveries: Sequence[UnwrappedDelivery]) -> None:
-        """`accept` of what no entry was made of, which `owner` held."""
+        """Remove acknowledged messages that `owner` held without entries."""
         held = owner.held
         size = 0
         for delivery in deliveries:
-            del held[delivery.content.sequence]  # type: ignore[attr-defined]  # a bare one's is plain
+            del held[delivery.content.sequence]  # type: ignore[attr-defined]  # always a PlainContent
             size += delivery.size
         self.stats.pending -= len(deliveries)
         self.stats.bytes_pending -= size
@@ -362,11 +369,20 @@ class MessageQueue:
         exclude_owner: bool = False,
         limit: int = -1,
     ) -> list[QueueEntry]:
-        """T13 (`counted` False) or T14: back to their places, at once or `delay` seconds after monotonic `now`; where it is
-        `use_redelivery_policy`, the queue's own redelivery delay and each one's count decide (IF-14).
-        They wait at least `back_off` seconds.
+        """Return held messages to their original positions in the queue (transition T13, or T14 if `counted`).
 
-        Returns those whose deliveries reached the redelivery `limit` (T15; -1: there is none): they have left this queue.
+        Args:
+            counted: Whether to raise each message's delivery count.
+            now: The current monotonic time.
+            delay: The seconds until the messages become visible again.
+            back_off: The minimum delay in seconds.
+            use_redelivery_policy: Whether the queue's redelivery settings and each message's count determine the delay (IF-14).
+                This applies to a rollback or recover, but not to a close or crash.
+            exclude_owner: Whether the current owner must not receive the messages again.
+            limit: The redelivery limit, or -1 for no limit.
+
+        Returns:
+            The messages that exceeded `limit`. They have been removed from the queue (transition T15).
         """
         settings = self._settings
         exceeded: list[QueueEntry] = []
@@ -376,7 +392,7 @@ class MessageQueue:
             self._detach_owner(entry)
             if counted:
                 entry.count += 1
-                if 0 <= limit < entry.count:  # deliveries made >= limit + 1
+                if 0 <= limit < entry.count:  # delivered once and redelivered `limit` times
                     exceeded.append(entry)
                     continue
             wait = max(back_off, settings.redelivery_delay_after(entry.count, delay) if use_redelivery_policy else delay)
@@ -391,21 +407,21 @@ class MessageQueue:
         return exceeded
 
     def reject(self, entries: Sequence[QueueEntry], *, counted: bool) -> None:
-        """T15 at once: out of `receive`, on the way to the error destination; the caller says what becomes of them."""
+        """Remove held messages so that the caller can dead-letter them (transition T15)."""
         for entry in entries:
             self._detach_owner(entry)
             entry.count += counted
         self._finish(entries, MessageState.REDELIVERY_COUNT_EXCEEDED)
 
     def expire_held(self, entries: Sequence[QueueEntry]) -> None:
-        """T16 out of `receive`: whoever holds them says that they expired there; the caller knows that it is so."""
+        """Remove held messages that have expired (transition T16). The caller has checked their expiration times."""
         for entry in entries:
             self._detach_owner(entry)
         self._finish(entries, MessageState.EXPIRED)
         self.stats.expired += len(entries)
 
     def remove(self, entries: Sequence[QueueEntry]) -> None:
-        """T17: management takes away what nobody holds; the caller counts it as moved or deleted."""
+        """Remove unheld messages for an administrator (transition T17). The caller counts them as moved or deleted."""
         self._remove_waiting(entries)
         self._finish(entries, MessageState.GONE)
         self._check_thresholds()
@@ -420,7 +436,7 @@ class MessageQueue:
         self.stats.bytes_pending -= entry.size
 
     def _remove_waiting(self, entries: Sequence[QueueEntry]) -> None:
-        """Out of the places where they wait, whatever these are."""
+        """Remove visible, ordered, delayed or paused messages from the structures that hold them."""
         by_state: dict[MessageState | None, list[QueueEntry]] = {}
         for entry in entries:
             by_state.setdefault(entry.state, []).append(entry)
@@ -449,7 +465,7 @@ class MessageQueue:
             selection.withdraw(visible)
 
     def _finish(self, entries: Sequence[QueueEntry], transient_state: MessageState) -> None:
-        """Messages leave the queue; those that waited behind them in a unit of order may become visible."""
+        """Record that messages have left the queue, and make their successors in a unit of order visible."""
         size = 0
         for entry in entries:
             entry.state = transient_state
@@ -467,7 +483,7 @@ class MessageQueue:
             self.quota.freed()
 
     def reject_loaded(self, entries: Sequence[QueueEntry]) -> None:
-        """Messages that were this queue's in an earlier process and leave it at once (T15 at start)."""
+        """Count messages from the store that exceeded the redelivery limit as received and removed (transition T15 at startup)."""
         for entry in entries:
             self.stats.received += 1
             self.stats.bytes_received += entry.size
@@ -477,8 +493,7 @@ class MessageQueue:
     # -- pauses and time -------------------------------------------------------------------------------------------
 
     def pause_insertion(self, paused: bool) -> None:
-        """Pause insertion, so that nothing becomes visible from now on; or resume it: all that was held back becomes visible, in
-        order (T9)."""
+        """Pause or resume insertion. Resuming makes all withheld messages visible, in order (transition T9)."""
         self.insertion_paused = paused
         if not paused and self._paused:
             held_back = sorted(self._paused.values(), key=lambda entry: entry.sequence)
@@ -493,15 +508,17 @@ class MessageQueue:
 
     @property
     def has_delayed(self) -> bool:
-        """Whether anything waits for a time."""
+        """Whether any message is waiting for its delivery time or redelivery delay."""
         return bool(self._schedule)
 
     def next_due(self) -> tuple[float | None, float | None]:
-        """When the next delayed message is due: by the monotonic clock, by the wall clock."""
+        """Return the earliest end of a redelivery delay (monotonic) and the earliest delivery time (wall clock),
+        or None for each.
+        """
         return self._schedule.next_due()
 
     def release_due(self, now: float, wall: float) -> int:
-        """T8: what is due by monotonic `now` or by `wall` becomes visible, or paused; returns how many."""
+        """Enqueue the delayed messages that are due at `now` (monotonic) or `wall`, and return their number (transition T8)."""
         due = self._schedule.take_due(now, wall)
         for entry in due:
             self.stats.pending -= 1
@@ -512,7 +529,7 @@ class MessageQueue:
         return len(due)
 
     def expire(self, wall: float) -> list[QueueEntry]:
-        """T16: take out all that have expired by `wall` and that nobody holds. Costs a walk; see `expiring`."""
+        """Remove and return the unheld messages that have expired at `wall` (transition T16). This scans the whole queue."""
         if not self.expiring:
             return []
         containers = (self._ready.in_any_order(), self.units, self._schedule, self._paused.values())
@@ -520,7 +537,7 @@ class MessageQueue:
             entry for container in containers for entry in container if entry.expires_at is not None and entry.expires_at <= wall
         ]
         if expired:
-            expired.sort(key=lambda entry: entry.sequence)  # where they go on living, they keep their order
+            expired.sort(key=lambda entry: entry.sequence)  # keep their order in case they are redirected
             self._remove_waiting(expired)
             self._finish(expired, MessageState.EXPIRED)
             self.stats.expired += len(expired)
@@ -532,18 +549,20 @@ class MessageQueue:
             for measure, above in self._thresholds.crossed(self.stats.visible + self.stats.ordered, self.stats.bytes_current):
                 self.on_crossing(self, measure, above)
 
-    # -- what there is ---------------------------------------------------------------------------------------------
+    # -- inspection ------------------------------------------------------------------------------------------------------
 
     def browse(self) -> Iterator[QueueEntry]:
-        """What can be taken, in order."""
+        """Iterate over the visible messages in delivery order."""
         return iter(self._ready)
 
     def snapshot(self) -> Iterator[QueueEntry]:
-        """What a browser shows: see `ReadyMessages.snapshot`."""
+        """Return the visible messages for a browser. See `ReadyMessages.snapshot`."""
         return self._ready.snapshot()
 
     def unheld(self) -> Iterator[QueueEntry]:
-        """Every message that no one holds: visible ones in order; then ordered, delayed, paused and sent ones."""
+        """Yield the messages without an owner: the visible ones in order, then the ordered, delayed, paused and
+        uncommitted ones.
+        """
         yield from self._ready
         yield from self.units
         yield from self._schedule
@@ -552,16 +571,16 @@ class MessageQueue:
 
     @property
     def is_held(self) -> bool:
-        """Whether anybody holds a message of the queue."""
+        """Whether any consumer or session holds a message of this queue."""
         return any(owner.held for owner in self.owners.values())
 
     @property
     def uncommitted(self) -> int:
-        """Messages in `send`: not yet the queue's."""
+        """The number of messages in the state `send`, which are uncommitted or still being stored."""
         return len(self._uncommitted)
 
     def pending_by_kind(self) -> PendingByKind:
-        """In-flight messages by what they wait for."""
+        """Count the in-flight messages by the reason that they are pending."""
         transacted = sum(len(owner.held) for owner in self.owners.values() if owner.transacted)
         held = sum(len(owner.held) for owner in self.owners.values())
         return PendingByKind(
@@ -574,5 +593,5 @@ class MessageQueue:
         )
 
     def statistics(self) -> DestinationStatistics:
-        """The numbers of this moment; those of consumers, senders and pauses are not the queue's to know."""
+        """Return the queue's current statistics. The caller adds those of consumers, senders and pauses."""
         return self.stats.snapshot(self.pending_by_kind())

@@ -16,18 +16,21 @@ if TYPE_CHECKING:
 
 
 class Waiter(Protocol):
-    """A sender that waits for room."""
+    """A send that is blocked by a quota."""
 
     @property
     def is_paused(self) -> bool:
-        """Whether the send waits for something else than room, and so stands in nobody's way."""
+        """Whether the send is waiting for a pause to end. Such a send does not block the sends behind it."""
 
     def try_to_enter(self) -> bool:
-        """Put on its destination as much as there is room for; True where nothing is left to do."""
+        """Enqueue as many messages as the quota allows. Returns True if the send no longer needs to wait."""
 
 
 class Quota:
-    """`on_room` is called, with this quota, when there may be room for somebody who waits. -1 is no maximum, 0: nothing fits."""
+    """A limit on the messages and bytes that one or more destinations may hold.
+
+    A maximum of -1 means no limit, and 0 means that nothing fits. `on_room` is called with the quota when a blocked send may fit.
+    """
 
     def __init__(
         self,
@@ -49,22 +52,22 @@ class Quota:
 
     @property
     def messages(self) -> int:
-        """How many messages the quota's destinations hold."""
+        """The number of messages on the quota's destinations."""
         return sum(queue.stats.current + queue.stats.pending for queue in self.members)
 
     @property
     def bytes(self) -> int:
-        """How many bytes the quota's destinations hold."""
+        """The total size of the messages on the quota's destinations."""
         return sum(queue.stats.bytes_current + queue.stats.bytes_pending for queue in self.members)
 
     def can_ever_fit(self, size: int) -> bool:
-        """Whether a message of `size` bytes would fit if there were nothing else."""
+        """Return whether a message of `size` bytes would fit if the destinations were empty."""
         if self.messages_maximum == 0 or self.bytes_maximum == 0:
             return False
         return self.bytes_maximum < 0 or size <= self.bytes_maximum
 
     def has_capacity(self, messages: int, size: int) -> bool:
-        """Whether so many more messages of `size` bytes in all fit now."""
+        """Return whether `messages` more messages with a total of `size` bytes fit now."""
         if not self.can_ever_fit(0):
             return False
         if 0 <= self.messages_maximum < self.messages + messages:
@@ -72,17 +75,19 @@ class Quota:
         return self.bytes_maximum < 0 or self.bytes + size <= self.bytes_maximum
 
     def must_wait(self) -> bool:
-        """Whether a newcomer stands behind others whatever room there is."""
+        """Return whether a new send must queue behind earlier blocked sends, even if it would fit."""
         return self.policy == "fifo" and any(not waiter.is_paused for waiter in self.waiting)
 
     def freed(self) -> None:
-        """Something left one of its destinations, or it was raised."""
+        """Signal that capacity may be available, because a message was removed or a maximum was raised."""
         if self.waiting or self._serving:
             self._on_room(self)
 
     def serve(self) -> None:
-        """Admit whoever waits and fits: the first first (`fifo`), or whoever fits (`preemptive`). What is admitted may leave at
-        once, to a consumer of settled messages; `on_room` is called for that as ever."""
+        """Admit the blocked sends that fit: in strict order for the `fifo` policy, or any that fit for `preemptive`.
+
+        An admitted message can leave at once through a pre-settled consumer. `on_room` is then called again as usual.
+        """
         self._serving = True
         still_waiting: deque[Waiter] = deque()
         waiting, self.waiting = self.waiting, deque()

@@ -1,8 +1,10 @@
 """Orders the visible messages of a queue by priority, then by sequence number.
 
-Each of the ten priorities has a deque of new messages and a heap of requeued ones. The smaller head goes next, so a requeued
-message regains its position without a search. A plain new message is stored as bare content, and a batch of texts as one
-object, until it is taken or a caller needs all entries.
+Each of the ten priorities has a deque of new messages and a heap of requeued messages. The head with the lower sequence number goes
+next, so a requeued message regains its position without a search.
+
+A plain new message is queued *unwrapped*, as its content without a `QueueEntry`, and a batch of texts is queued as one object.
+Entries are created when the messages are taken or when a caller needs all entries.
 """
 
 from __future__ import annotations
@@ -21,29 +23,29 @@ from jmsclient_embedded.settings import PRIORITIES
 from jmsclient_embedded.states import MessageState
 
 MIN_TEXT_BATCH = 16
-"""Texts that are made at once where fewer are asked for: one by one, each would cost twice as much."""
+"""The minimum number of messages to create from a batch of texts at once. Creating them singly costs twice as much."""
 ReadyItem = QueueEntry | PlainContent | Texts
 
 
 class ReadyMessages:
-    """What can be taken."""
+    """The visible messages of a queue, in delivery order."""
 
     __slots__ = ("_has_unwrapped", "_mask", "_new", "_requeued", "_unrestricted", "stores")
 
     def __init__(self) -> None:
-        self._mask = 0  # a bit for each priority that has something
-        self._unrestricted = True  # none of what is here expires or is barred to anybody
-        self._has_unwrapped = False  # some of `_new` are contents, or texts
+        self._mask = 0  # one bit for each priority that has messages
+        self._unrestricted = True  # no message expires or excludes an owner
+        self._has_unwrapped = False  # `_new` may hold contents or batches of texts instead of entries
         self._new: tuple[deque[ReadyItem], ...] = tuple(deque() for _ in range(PRIORITIES))
         self._requeued: tuple[list[tuple[int, QueueEntry]], ...] = tuple([] for _ in range(PRIORITIES))
         self.stores = False
-        """Contents that wait here and are persistent have rows in the store."""
+        """Whether the persistent messages that are queued without an entry have rows in the store."""
 
     def __bool__(self) -> bool:
         return bool(self._mask)
 
     def put(self, entry: QueueEntry) -> None:
-        """Add a message at its place in the order."""
+        """Insert a message at the position given by its priority and sequence number."""
         level = entry.priority
         new = self._new[level]
         if not new or new[-1].sequence < entry.sequence:
@@ -55,7 +57,7 @@ class ReadyMessages:
             self._unrestricted = False
 
     def put_new(self, entries: Iterable[QueueEntry]) -> None:
-        """Add messages that do not expire and that nobody has had, each at its place in the order."""
+        """Insert messages in order. They must not expire and must never have been delivered."""
         new, mask = self._new, self._mask
         for entry in entries:
             level = entry.priority
@@ -68,7 +70,10 @@ class ReadyMessages:
         self._mask = mask
 
     def put_last(self, contents: Iterable[PlainContent]) -> None:
-        """Visible messages that do not expire, whose sequence numbers are higher than all that are here, in order."""
+        """Append contents without creating entries.
+
+        They must not expire, and must be in order and newer than all queued messages.
+        """
         new, mask = self._new, self._mask
         for content in contents:
             level = content.priority
@@ -78,8 +83,7 @@ class ReadyMessages:
         self._has_unwrapped = True
 
     def put_texts(self, texts: Texts) -> bool:
-        """Add texts that were sent together, as one object. False, and nothing is added, where a message with a higher number waits
-        already."""
+        """Append a batch of texts as one object. Returns False, and adds nothing, if a newer message is already queued."""
         new = self._new[texts.priority]
         if new and new[-1].sequence > texts.first:
             return False
@@ -89,7 +93,7 @@ class ReadyMessages:
         return True
 
     def _entries(self) -> tuple[deque[QueueEntry], ...]:
-        """Make entries of all that waits bare, because somebody looks at them."""
+        """Create entries for all unwrapped messages, and return the deques of new messages."""
         if self._has_unwrapped:
             self._has_unwrapped = False
             for new in self._new:
@@ -109,9 +113,9 @@ class ReadyMessages:
         return entry
 
     def take(self, max_count: int, owner_number: int, wall: float) -> tuple[Sequence[QueueEntry | PlainContent], list[QueueEntry]]:
-        """Up to `max_count` for the receiver with this number, and those that were found expired on the way.
+        """Remove up to `max_count` messages for an owner. Returns them and the expired messages that were found on the way.
 
-        Hot path: one loop, and a short one where all that is here is new, of one priority, and free for everybody.
+        This is a hot path. It has a shortcut for when all messages are new, have one priority, never expire and exclude no owner.
         """
         if self._unrestricted and self._mask:
             level = self._mask.bit_length() - 1
@@ -125,7 +129,7 @@ class ReadyMessages:
                         if first.remaining:
                             new.appendleft(first)
                     else:
-                        granted.append(first)  # type: ignore[arg-type]  # no texts
+                        granted.append(first)  # type: ignore[arg-type]  # not a Texts in this branch
                 if not new:
                     self._mask = 0
                 return granted, []
@@ -154,7 +158,7 @@ class ReadyMessages:
                 if entry.expires_at is not None and entry.expires_at <= wall:
                     expired.append(entry)
                     if entry.unit is not None:
-                        max_count = 0  # end the batch: its successor becomes visible, and may be next
+                        max_count = 0  # end the batch, because the unit's next message becomes visible and may be first
                 elif entry.excluded_owners is not None and owner_number in entry.excluded_owners:
                     excluded.append(entry)
                 else:
@@ -168,7 +172,7 @@ class ReadyMessages:
         return granted, expired
 
     def take_unwrapped(self, max_count: int) -> list[PlainContent]:
-        """`take`, as long as what comes next waits bare and is free for everybody; nothing where it does not."""
+        """Remove and return up to `max_count` leading unwrapped messages. Returns an empty list if the fast path does not apply."""
         mask = self._mask
         level = mask.bit_length() - 1
         if not mask or not self._unrestricted or self.stores or mask != 1 << level or self._requeued[level]:
@@ -194,7 +198,7 @@ class ReadyMessages:
         return granted
 
     def remove(self, entries: Collection[QueueEntry]) -> None:
-        """Take these out of the middle."""
+        """Remove these messages, wherever they are in the order."""
         new_by_priority = self._entries()
         levels: dict[int, set[int]] = {}
         for entry in entries:
@@ -203,7 +207,7 @@ class ReadyMessages:
             new, requeued = new_by_priority[level], self._requeued[level]
             if len(sequences) * 8 < len(new):
                 remove_sequences(new, requeued, sequences)
-            else:  # one walk instead of many searches
+            else:  # one pass is cheaper than many searches
                 keep = [entry for entry in new if entry.sequence not in sequences]
                 new.clear()
                 new.extend(keep)
@@ -213,7 +217,7 @@ class ReadyMessages:
                 self._mask &= ~(1 << level)
 
     def __iter__(self) -> Iterator[QueueEntry]:
-        """The messages in the order in which they would be taken. Sorts what came back."""
+        """Iterate over the messages in delivery order. This sorts each priority that has requeued messages."""
         new_by_priority = self._entries()
         for level in reversed(range(PRIORITIES)):
             new, requeued = new_by_priority[level], self._requeued[level]
@@ -223,8 +227,11 @@ class ReadyMessages:
                 yield from new
 
     def snapshot(self) -> Iterator[QueueEntry]:
-        """What waits now, in order, for a browser that may read on after the queue has changed. A message that has left by then is
-        left out or is not `VISIBLE`. What waits bare stays so and is shown as a copy, so a long queue is opened at once."""
+        """Return an iterator over the current messages in order, which stays valid when the queue changes.
+
+        A message that has left the queue in the meantime is skipped or is no longer `VISIBLE`. Unwrapped messages stay unwrapped
+        and are yielded as temporary entries, so opening a browser on a long queue is fast.
+        """
         if not self._has_unwrapped:
             return iter(list(self))
         return chain(*map(self._snapshot_of, reversed(range(PRIORITIES))))
@@ -236,7 +243,7 @@ class ReadyMessages:
         index, first = next(((index, message) for index, message in enumerate(new) if type(message) is not QueueEntry), (0, None))
 
         def is_unchanged() -> bool:
-            """No bare message leaves, or becomes an entry, before the first of them does."""
+            """Return whether all unwrapped messages are still in place. The first of them is always the first to change."""
             return (
                 index < len(new) and new[index] is first and (type(first) is not Texts or first.remaining == remaining[first.first])
             )
@@ -257,14 +264,17 @@ class ReadyMessages:
                     yield entries[sequence]
 
     def in_any_order(self) -> Iterator[QueueEntry]:
-        """Cheaper: as they lie."""
+        """Iterate over the messages without sorting them, which is cheaper than `iter`."""
         for new, requeued in zip(self._entries(), self._requeued, strict=True):
             yield from new
             yield from (entry for _, entry in requeued)
 
 
 def _numbered(waiting: list[ReadyItem], remaining: dict[int, int]) -> Iterator[tuple[int, ReadyItem]]:
-    """The number of each message, with what stands for it. `remaining` says how many of each `Texts` count, by its `first`."""
+    """Yield each message's sequence number with the item that holds the message.
+
+    `remaining` maps the first sequence number of each `Texts` batch to the number of its messages that are still queued.
+    """
     for message in waiting:
         count = remaining[message.first] if type(message) is Texts else 1
         for sequence in range(message.sequence - count + 1, message.sequence + 1):

@@ -11,7 +11,7 @@ _Heap = list[tuple[float, int, QueueEntry]]
 
 
 class DelaySchedule:
-    """What waits, soonest first."""
+    """Two heaps of delayed messages: `scheduled` by delivery time, and `delayed` by the end of the redelivery delay."""
 
     __slots__ = ("delayed", "scheduled")
 
@@ -23,19 +23,21 @@ class DelaySchedule:
         return bool(self.scheduled or self.delayed)
 
     def add_scheduled(self, entry: QueueEntry, delivery_time: float) -> None:
-        """Remember that a message becomes visible at `delivery_time`, seconds since 1970."""
+        """Hold a message until `delivery_time`, in seconds since 1970."""
         heappush(self.scheduled, (delivery_time, entry.sequence, entry))
 
     def add_redelivery(self, entry: QueueEntry, due: float) -> None:
-        """Remember that a message's redelivery delay ends at `due` (monotonic)."""
+        """Hold a message until its redelivery delay ends at `due` (monotonic)."""
         heappush(self.delayed, (due, entry.sequence, entry))
 
     def next_due(self) -> tuple[float | None, float | None]:
-        """When the first is due: by the monotonic clock, by the wall clock."""
+        """Return the earliest end of a redelivery delay (monotonic) and the earliest delivery time (wall clock),
+        or None for each.
+        """
         return (self.delayed[0][0] if self.delayed else None, self.scheduled[0][0] if self.scheduled else None)
 
     def take_due(self, now: float, wall: float) -> list[QueueEntry]:
-        """What is due by monotonic `now` or by `wall`, each kind in order of its time."""
+        """Remove and return the messages that are due at `now` (monotonic) or `wall`. Each kind is in order of due time."""
         due: list[QueueEntry] = []
         for heap, time in ((self.delayed, now), (self.scheduled, wall)):
             while heap and heap[0][0] <= time:
@@ -43,7 +45,7 @@ class DelaySchedule:
         return due
 
     def remove(self, entries: Collection[QueueEntry]) -> None:
-        """Take these out."""
+        """Remove these messages from the schedule."""
         sequences = {entry.sequence for entry in entries}
         for heap in (self.delayed, self.scheduled):
             keep = [item for item in heap if item[1] not in sequences]

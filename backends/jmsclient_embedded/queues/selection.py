@@ -17,11 +17,11 @@ if TYPE_CHECKING:
     from jmsclient_embedded.queues.entry import QueueEntry
 
 _MAX_STALE_KEYS = 64
-"""Places of messages that others took, kept at least before they are cleared away."""
+"""The number of stale heap keys that are always tolerated before the heap is rebuilt."""
 
 
 class Selection:
-    """What waits for the receiver with this number."""
+    """The visible messages that match one consumer's selector. `number` identifies that consumer's `MessageOwner`."""
 
     __slots__ = ("_number", "_order", "_selector", "_waiting")
 
@@ -29,22 +29,22 @@ class Selection:
         self._selector = selector
         self._number = number
         self._waiting: dict[int, QueueEntry] = {}
-        self._order: list[tuple[int, int]] = []  # priority (highest first), sequence; some may wait no more
+        self._order: list[tuple[int, int]] = []  # a heap of (-priority, sequence), which may contain stale keys
 
     def matches(self, entry: QueueEntry) -> bool:
-        """Whether the receiver may have the message, and selects it."""
+        """Return whether the message matches the selector and is not excluded for this consumer."""
         if entry.excluded_owners is not None and self._number in entry.excluded_owners:
             return False
         return self._selector(entry.content, entry.count + 1)
 
     def offer(self, entry: QueueEntry) -> None:
-        """A message has become visible: remember it where the receiver wants it."""
+        """Track a newly visible message if it matches."""
         if self.matches(entry):
             self._waiting[entry.sequence] = entry
             heappush(self._order, _sort_key(entry))
 
     def withdraw(self, entries: Iterable[QueueEntry]) -> None:
-        """Messages are visible no more."""
+        """Stop tracking messages that are no longer visible."""
         for entry in entries:
             self._waiting.pop(entry.sequence, None)
         if len(self._order) > 2 * len(self._waiting) + _MAX_STALE_KEYS:
@@ -52,7 +52,7 @@ class Selection:
             heapify(self._order)
 
     def take(self, max_count: int, wall: float) -> tuple[list[QueueEntry], list[QueueEntry]]:
-        """Up to `max_count` of what waits, and what was found expired on the way."""
+        """Remove up to `max_count` messages. Returns them and the expired messages that were found on the way."""
         granted: list[QueueEntry] = []
         expired: list[QueueEntry] = []
         while self._waiting and len(granted) < max_count:
@@ -61,7 +61,7 @@ class Selection:
                 is_expired = entry.expires_at is not None and entry.expires_at <= wall
                 (expired if is_expired else granted).append(entry)
                 if is_expired and entry.unit is not None:
-                    break  # its successor becomes visible, and may be next
+                    break  # end the batch, because the unit's next message becomes visible and may be first
         return granted, expired
 
 
@@ -70,9 +70,9 @@ def _sort_key(entry: QueueEntry) -> tuple[int, int]:
 
 
 def remove_sequences(ready: deque[QueueEntry], requeued: list[tuple[int, QueueEntry]], sequences: set[int]) -> None:
-    """Take messages out of the middle of a queue's one priority: `ready` in order, `requeued` a heap. Empties `sequences`.
+    """Remove messages from one priority's sorted deque (`ready`) and heap (`requeued`). This empties `sequences`.
 
-    What stands at the head costs no search. A search in `ready` is a bisection.
+    Messages at the head are removed without a search. Other messages in `ready` are found by bisection.
     """
     while ready and ready[0].sequence in sequences:
         sequences.discard(ready.popleft().sequence)

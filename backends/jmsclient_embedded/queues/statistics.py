@@ -22,7 +22,9 @@ class Thresholds:
         self._above = dict.fromkeys(self._limits, False)
 
     def crossed(self, messages: int, size: int) -> list[tuple[str, bool]]:
-        """Which threshold is crossed now, and whether upwards."""
+        """Return the thresholds crossed since the last call, each as "messages" or "bytes" with True if the
+        crossing was upwards.
+        """
         crossings = []
         for measure, value in (("messages", messages), ("bytes", size)):
             low, high = self._limits[measure]
@@ -43,7 +45,7 @@ class QueueStatistics:
 
     def __init__(self) -> None:
         self.visible = 0
-        """Messages that can be taken."""
+        """The number of messages that consumers can take."""
         self.ordered = 0
         self.pending = 0
         self.high = 0

@@ -13,17 +13,17 @@ from jmsclient_embedded.states import MessageState
 
 
 class UncommittedMessages:
-    """See the module. `len` is the number of messages."""
+    """The messages of one queue that are uncommitted or still being stored. `len` counts messages, not batches."""
 
     def __init__(self) -> None:
         self._entries: dict[int, QueueEntry] = {}
-        self._texts: dict[int, Texts] = {}  # by the number of the first
+        self._texts: dict[int, Texts] = {}  # by the sequence number of the first message
 
     def __len__(self) -> int:
         return len(self._entries) + sum(map(len, self._texts.values()))
 
     def hold(self, entries: Iterable[QueueEntry], *, transacted: bool) -> tuple[int, int]:
-        """Nobody may see these yet; how many they are, and their bytes."""
+        """Put messages into the state `send`. Returns their number and total size in bytes."""
         count = size = 0
         for entry in entries:
             entry.state = MessageState.SEND
@@ -34,8 +34,8 @@ class UncommittedMessages:
         return count, size
 
     def release(self, entries: Sequence[QueueEntry]) -> int:
-        """Messages leave the state `send`. Returns how many bytes they have."""
-        if len(self._entries) == len(entries):  # nearly always
+        """Remove messages that are leaving the state `send`, and return their total size in bytes."""
+        if len(self._entries) == len(entries):  # the common case
             self._entries.clear()
         else:
             for entry in entries:
@@ -48,18 +48,18 @@ class UncommittedMessages:
         return size
 
     def renumber(self, entries: Iterable[QueueEntry], next_sequence: Callable[[], int]) -> None:
-        """Each takes the next place in the order."""
+        """Give each message a new sequence number."""
         for entry in entries:
             del self._entries[entry.sequence]
             entry.sequence = next_sequence()
             self._entries[entry.sequence] = entry
 
     def hold_texts(self, texts: Texts) -> None:
-        """Remember texts that are being stored, as one object; they have their numbers already."""
+        """Hold a batch of texts as one object while it is stored. Its sequence numbers must already be assigned."""
         self._texts[texts.first] = texts
 
     def release_texts(self, texts: Texts) -> list[QueueEntry] | None:
-        """Texts leave the state `send`. Returns the entries that were made of them, or None where nobody looked at them."""
+        """Remove a batch of texts. Returns its entries if any were created in the meantime, and otherwise None."""
         if self._texts.pop(texts.first, None) is not None:
             return None
         entries = [self._entries[sequence] for sequence in range(texts.first, texts.first + len(texts))]
@@ -67,7 +67,7 @@ class UncommittedMessages:
         return entries
 
     def entries(self) -> Iterator[QueueEntry]:
-        """All uncommitted messages as entries; texts become entries for good."""
+        """Iterate over the entries of all messages. This permanently converts batches of texts to entries."""
         for texts in self._texts.values():
             self.hold(entries_of(texts), transacted=False)
         self._texts.clear()
@@ -75,5 +75,5 @@ class UncommittedMessages:
 
 
 def entries_of(texts: Texts) -> list[QueueEntry]:
-    """The entries of texts that are being stored, or were; they are made now."""
+    """Create an entry for each message in a batch of stored texts."""
     return [QueueEntry(number, content, stored=True) for number, content in enumerate(texts, texts.first)]

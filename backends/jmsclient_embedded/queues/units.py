@@ -13,7 +13,7 @@ from jmsclient_embedded.queues.entry import QueueEntry
 
 
 class UnitsOfOrder:
-    """Heads and followers, by the name of the unit."""
+    """The head message of each unit of order and the messages that wait behind it, by unit name."""
 
     __slots__ = ("_heads", "_waiting")
 
@@ -22,12 +22,11 @@ class UnitsOfOrder:
         self._waiting: dict[str, list[tuple[int, QueueEntry]]] = {}
 
     def __bool__(self) -> bool:
-        """Whether any message here has a unit."""
+        """Return whether any message on the queue belongs to a unit of order."""
         return bool(self._heads)
 
     def admit(self, entry: QueueEntry) -> bool:
-        """A message is about to become visible. True where it may, as the head of its unit; False where it has to wait behind the
-        head."""
+        """Add a message to its unit. Returns True if it may become visible, or False if it must wait behind the unit's head."""
         unit = entry.unit
         if unit is None:
             return True
@@ -38,7 +37,7 @@ class UnitsOfOrder:
         return False
 
     def finished(self, entry: QueueEntry) -> QueueEntry | None:
-        """A message has left the queue. Returns the one that waited behind it and is the head now, if there is one."""
+        """Record that a message has left the queue. Returns the new head of its unit, or None."""
         unit = entry.unit
         if unit is None:
             return None
@@ -55,7 +54,7 @@ class UnitsOfOrder:
         return next_head
 
     def remove(self, entries: Collection[QueueEntry]) -> None:
-        """Take these out of those that wait."""
+        """Remove messages that are waiting behind a head."""
         for unit in {entry.unit for entry in entries if entry.unit is not None}:
             removed = {entry.sequence for entry in entries if entry.unit == unit}
             waiting = self._waiting.get(unit)
@@ -67,11 +66,11 @@ class UnitsOfOrder:
                 del self._waiting[unit]
 
     def heads(self) -> Iterator[tuple[str, QueueEntry, int]]:
-        """Each unit with its head and how many wait behind it."""
+        """Yield each unit's name, its head and the number of messages that wait behind the head."""
         for unit, head in self._heads.items():
             yield unit, head, len(self._waiting.get(unit, ()))
 
     def __iter__(self) -> Iterator[QueueEntry]:
-        """The messages that wait behind a head, unit by unit, in order."""
+        """Iterate over the messages that wait behind a head, unit by unit and in order."""
         for waiting in self._waiting.values():
             yield from (entry for _, entry in sorted(waiting, key=lambda item: item[0]))

@@ -13,15 +13,15 @@ from itertools import chain
 from typing import TypeAlias
 
 InsertKey: TypeAlias = tuple[str, int, str | None, int | None]
-"""What many rows of a batch have in common: (queue, count, destination, priority)."""
+"""The column values that many rows of a batch share: (queue, count, destination, priority)."""
 Row: TypeAlias = tuple[int, str | bytes, str | None, float | None]
-"""The rest of a row: (sequence, content, id, timestamp)."""
+"""The column values that differ for each row: (sequence, content, id, timestamp)."""
 Definition: TypeAlias = Mapping[str, object]
-"""What `definitions.py` makes of a destination, quota or subscription: JSON values by name."""
+"""The stored form of a destination, quota or subscription, as JSON values by name. See `definitions.py`."""
 
 
 Statement: TypeAlias = tuple[str, tuple[object, ...]]
-"""SQL, and the values in it."""
+"""An SQL statement and its parameters."""
 
 _DELETE = "DELETE FROM messages WHERE sequence BETWEEN ? AND ?"
 _COUNT = "UPDATE messages SET count = ? WHERE sequence = ?"
@@ -30,34 +30,37 @@ _UNDEFINE = "DELETE FROM queues WHERE name = ?"
 
 
 _INSERT = {
-    size: f"INSERT INTO messages VALUES {', '.join(['(?, ?, ?, ?, ?, ?, ?, ?)'] * size)}"  # noqa: S608  nothing but parameters
+    # Only placeholders are interpolated.
+    size: f"INSERT INTO messages VALUES {', '.join(['(?, ?, ?, ?, ?, ?, ?, ?)'] * size)}"  # noqa: S608
     for size in (64, 8, 1)
 }
-"""The statement that inserts so many rows. What they have in common is given for each: Python 3.12.0 to 3.12.3 warn of a number in
-a `?`, at a cost."""
+"""The INSERT statements, by the number of rows that they insert.
+
+Shared values are repeated for each row, because numbered placeholders such as `?1` cause a slow warning in Python 3.12.0 to 3.12.3.
+"""
 
 
 @dataclass(slots=True)
 class Changes:
-    """What one transaction writes."""
+    """The inserts, updates and deletes of one store transaction."""
 
     inserts: dict[InsertKey, list[Row]] = field(default_factory=dict)
     counts: dict[int, int] = field(default_factory=dict)
-    """sequence -> hand-overs"""
+    """The new delivery counts, by sequence number."""
     deletes: list[int] = field(default_factory=list)
     definitions: dict[str, Definition | None] = field(default_factory=dict)
-    """name -> definition, or None: it is gone"""
+    """The new definitions by name. None deletes a definition."""
 
     def __bool__(self) -> bool:
         return bool(self.inserts or self.counts or self.deletes or self.definitions)
 
     def without(self, lost: Collection[int]) -> dict[InsertKey, list[Row]]:
-        """The rows to insert, without the `lost` ones."""
+        """Return the rows to insert, except those whose sequence numbers are in `lost`."""
         kept = {key: [row for row in rows if row[0] not in lost] for key, rows in self.inserts.items()}
         return {key: rows for key, rows in kept.items() if rows}
 
     def then(self, later: Changes) -> Changes:
-        """One set of changes: these, followed by `later` ones."""
+        """Return the combination of these changes and the `later` changes."""
         inserts = {key: self.inserts.get(key, []) + later.inserts.get(key, []) for key in self.inserts | later.inserts}
         return Changes(
             inserts,
@@ -67,7 +70,7 @@ class Changes:
         )
 
     def statements(self) -> list[Statement]:
-        """What is to be done, in this order, in one transaction."""
+        """Return the SQL statements to execute, in order, in one transaction."""
         statements: list[Statement] = []
         for key, inserted in self.inserts.items():
             statements += _insertions(key, inserted)
@@ -90,10 +93,12 @@ def _insertions(key: InsertKey, inserted: list[Row]) -> Iterator[Statement]:
 
 
 def runs(sequences: list[int]) -> list[tuple[int, int]]:
-    """Sequence numbers as ranges without a gap, each by its first and its last. What is consumed in order makes one or two ranges a
-    batch, and SQLite deletes a range by one call."""
+    """Group sequence numbers into consecutive ranges, as (first, last) pairs.
+
+    Messages that are consumed in order form one or two ranges per batch, and SQLite deletes a range with one statement.
+    """
     first, last = sequences[0], sequences[-1]
-    if last - first + 1 == len(sequences) and sequences == list(range(first, last + 1)):  # nearly always
+    if last - first + 1 == len(sequences) and sequences == list(range(first, last + 1)):  # the common case
         return [(first, last)]
     ranges: list[tuple[int, int]] = []
     ordered = iter(sorted(sequences))

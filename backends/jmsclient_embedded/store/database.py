@@ -58,7 +58,10 @@ COMMIT;
 
 @dataclass(frozen=True, slots=True)
 class StoredMessage:
-    """One row as it is loaded. `interrupted`: it had been handed over when the last process ended without closing (T14)."""
+    """A message loaded from the store.
+
+    `interrupted` is true if the application had seen the message when the previous process crashed (transition T14).
+    """
 
     sequence: int
     queue: str
@@ -68,7 +71,7 @@ class StoredMessage:
 
 
 class Store:
-    """An open store file, locked for this process. Raises StoreError, StoreFormatError or StoreInUseError when made.
+    """An open store file, locked for this process. Opening raises StoreError, StoreFormatError or StoreInUseError on failure.
 
     If the file has an older format and may not be migrated, `is_snapshot` is true: reads and writes go to a temporary copy.
     """
@@ -104,7 +107,7 @@ class Store:
             hold(connection, self.path)
             make_durable(connection)
             KIND.check_name(connection, self.path)
-            # The schema is written with a rollback journal, so that the file's own header says whose it is; then WAL.
+            # Write the schema before switching to WAL mode, so that the application id is in the main file's header.
             if not connection.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
                 connection.executescript(
                     _SCHEMA.format(
@@ -122,7 +125,7 @@ class Store:
                     original.backup(connection)
             else:
                 record_name(connection, self.path)
-            if version < 3:  # 1 and 2 have the same tables, what is new in them is added in one transaction
+            if version < 3:  # formats 1 and 2 have the same tables, so one script migrates both
                 connection.executescript(_FROM_BEFORE_3)
             if version < 4:
                 connection.executescript(_FROM_BEFORE_4)
@@ -133,7 +136,7 @@ class Store:
         return connection
 
     def _merge_journal(self) -> None:
-        """Put the counts of an unclean stop into the rows, then begin an empty journal."""
+        """Copy the delivery counts that a crash left in the journal into the rows, then start an empty journal."""
         raised = []
         for sequence, count in self.journal.read().items():
             row = self._connection.execute("SELECT count FROM messages WHERE sequence = ?", (sequence,)).fetchone()
@@ -145,15 +148,15 @@ class Store:
             self.journal.start()
 
     def definitions(self) -> dict[str, Definition]:
-        """What was made by administration, and subscriptions, by name. Raises StoreFormatError for a row that cannot be read."""
+        """Return the definitions of destinations, quotas and subscriptions by key. Raises StoreFormatError for an invalid row."""
         try:
             return {name: json.loads(text) for name, text in self._connection.execute("SELECT name, settings FROM queues")}
         except (ValueError, RecursionError) as error:
             raise StoreFormatError(f"store {str(self.path)!r}: a definition cannot be read: {error}") from error
 
     def load(self) -> Iterator[StoredMessage]:
-        """All messages in order of their sequence. Raises StoreFormatError for a row that cannot be read."""
-        sequence: int | str = "?"  # of a row that SQLite itself gives up on
+        """Yield all messages in sequence order. Raises StoreFormatError for an invalid row."""
+        sequence: int | str = "?"  # shown in the error if SQLite cannot read the row at all
         try:
             for row in self._connection.execute("SELECT * FROM messages ORDER BY sequence"):
                 sequence = row[0]
@@ -163,7 +166,7 @@ class Store:
             raise StoreFormatError(f"store {str(self.path)!r}: message {sequence} cannot be read: {error}") from error
 
     def write(self, changes: Changes) -> None:
-        """All of it or nothing, safe on disk when it returns. Raises StoreError; the store is then as it was."""
+        """Write `changes` atomically and durably. On failure, raise StoreError and leave the store unchanged."""
         if not changes:
             return
         missing = self._in_place.missing()
@@ -175,14 +178,14 @@ class Store:
         connection = self._connection
         try:
             statements = changes.statements()
-            if len(statements) == 1:  # nearly always: a transaction of its own
+            if len(statements) == 1:  # the common case: a single statement needs no explicit transaction
                 connection.execute(*statements[0])
             else:
                 connection.execute("BEGIN IMMEDIATE")
                 for statement, values in statements:
                     connection.execute(statement, values)
                 connection.execute("COMMIT")
-        except Exception as error:  # whatever it is: the store's thread goes on, and whoever waits hears of it
+        except Exception as error:  # report any error as a StoreError, so that the store's thread survives and fails the waiters
             if connection.in_transaction:
                 connection.execute("ROLLBACK")
             raise StoreError(f"store {str(self.path)!r} could not be written: {error}; nothing of the batch is stored") from error
@@ -190,16 +193,19 @@ class Store:
             self.journal.forget(changes.counts, changes.deletes)
 
     def close(self) -> None:
-        """Bring everything into the one file and let go of it. Idempotent."""
+        """Close the database, which checkpoints its WAL, and release the lock. Idempotent."""
         try:
             self._connection.close()
-            if not self.is_snapshot:  # the file still needs the counts in its journal
+            if not self.is_snapshot:  # the original file of a snapshot still needs the counts in its journal
                 self.journal.close()
         finally:
             self._lock.release()
 
     def disown(self) -> None:
-        """After a fork, in the child: the parent goes on with the files; close nothing but our copy of the lock."""
+        """Disown the store in a forked child.
+
+        Only the child's copy of the lock is closed, because the parent still uses the files.
+        """
         self._lock.disown()
         self.journal.disown()
         never_close(self._connection)

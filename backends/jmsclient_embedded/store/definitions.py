@@ -15,13 +15,13 @@ from jmsclient_embedded.settings import QueueSettings
 from jmsclient_embedded.store.changes import Definition
 
 SEPARATOR = "\x1f"
-"""No destination's name has it in it."""
+"""The separator in keys and in the queue names of subscriptions. A destination name cannot contain it."""
 _SETTINGS = frozenset(setting.name for setting in fields(QueueSettings))
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class QuotaDefinition:
-    """A quota that destinations share."""
+    """The stored settings of a named quota, which destinations can share."""
 
     bytes_maximum: int = -1
     messages_maximum: int = -1
@@ -30,7 +30,7 @@ class QuotaDefinition:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class SubscriptionDefinition:
-    """A durable subscription: to be made again when the store is opened."""
+    """The settings of a subscription. Those of a durable subscription are stored, to recreate it at startup."""
 
     topic: str
     name: str
@@ -42,32 +42,32 @@ class SubscriptionDefinition:
 
 @dataclass(slots=True)
 class Definitions:
-    """Everything that a store defines, by kind."""
+    """All definitions in a store, by kind."""
 
     queues: dict[str, QueueSettings] = field(default_factory=dict)
     topics: dict[str, QueueSettings] = field(default_factory=dict)
     quotas: dict[str, QuotaDefinition] = field(default_factory=dict)
     subscriptions: dict[str, SubscriptionDefinition] = field(default_factory=dict)
-    """The subscriptions, by the names of their lines."""
+    """The subscriptions, by the names of their queues."""
 
 
 def topic_key(name: str) -> str:
-    """What a topic is stored under."""
+    """Return the key under which a topic is stored."""
     return f"{SEPARATOR}topic{SEPARATOR}{name}"
 
 
 def quota_key(name: str) -> str:
-    """What a quota is stored under."""
+    """Return the key under which a quota is stored."""
     return f"{SEPARATOR}quota{SEPARATOR}{name}"
 
 
 def subscription_key(queue_name: str) -> str:
-    """What a subscription is stored under, from the name of its line."""
+    """Return the key under which the subscription with this queue name is stored."""
     return f"{SEPARATOR}subscription{SEPARATOR}{queue_name}"
 
 
 def definition(source: QueueSettings | QuotaDefinition | SubscriptionDefinition) -> Definition:
-    """What differs from the defaults, as JSON values."""
+    """Return the fields of `source` that differ from their defaults, as JSON values."""
     return dict(_non_default_values(source))
 
 
@@ -79,7 +79,7 @@ def _non_default_values(source: QueueSettings | QuotaDefinition | SubscriptionDe
 
 
 def read(stored: dict[str, Definition]) -> Definitions:
-    """The definitions of a store. Raises StoreFormatError for what this version does not know."""
+    """Decode a store's definitions. Raises StoreFormatError for an unknown kind or field."""
     definitions = Definitions()
     for key, plain in stored.items():
         if not key.startswith(SEPARATOR):
@@ -90,7 +90,7 @@ def read(stored: dict[str, Definition]) -> Definitions:
             if kind == "topic":
                 definitions.topics[name] = read_settings(name, plain)
             elif kind == "quota":
-                definitions.quotas[name] = QuotaDefinition(**plain)  # type: ignore[arg-type]  # checked by whoever makes the quota
+                definitions.quotas[name] = QuotaDefinition(**plain)  # type: ignore[arg-type]  # validated before it was stored
             elif kind == "subscription":
                 definitions.subscriptions[name] = SubscriptionDefinition(**plain)  # type: ignore[arg-type]
             else:
@@ -101,7 +101,7 @@ def read(stored: dict[str, Definition]) -> Definitions:
 
 
 def read_settings(name: str, plain: Definition) -> QueueSettings:
-    """The settings of one destination. Raises StoreFormatError."""
+    """Decode the settings of one destination. Raises StoreFormatError if they are invalid."""
     unknown = plain.keys() - _SETTINGS
     try:
         if unknown:
@@ -109,6 +109,6 @@ def read_settings(name: str, plain: Definition) -> QueueSettings:
         values = dict(plain)
         if "default_read_ahead" in values:
             values["default_read_ahead"] = DefaultReadAhead(values["default_read_ahead"])
-        return QueueSettings(**values)  # type: ignore[arg-type]  # checked by QueueSettings itself
+        return QueueSettings(**values)  # type: ignore[arg-type]  # QueueSettings validates the values
     except (TypeError, ValueError) as error:
         raise StoreFormatError(f"the store's settings of {name!r} cannot be read: {error}") from error

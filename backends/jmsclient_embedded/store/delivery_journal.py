@@ -25,16 +25,18 @@ _HEADER = struct.Struct(">4sI16s")
 _RECORD = struct.Struct("<QQ")
 _MAGIC = b"JMHO"
 _FORMAT = 2
-_OLD_FORMAT, _OLD_RECORD = 1, struct.Struct(">QI")  # sequence, count
+_OLD_FORMAT, _OLD_RECORD = 1, struct.Struct(">QI")  # a record of format 1 is (sequence, count)
 _FIRST, _STEP = _HEADER.size, _RECORD.size
 _GROWTH = 1 << 16  # bytes, a multiple of _STEP
 ROTATE_AT = 1 << 20
-"""Bytes at which the journal is written anew with what is still needed."""
+"""The size in bytes at which the journal is rewritten without its obsolete records."""
 
 
 class DeliveryJournal:
-    """Notes which messages are about to be seen, in a file that survives kill -9. Thread-safe. Lock order: the broker's lock, then
-    this one."""
+    """Records the messages that the application is about to see, in a file that survives kill -9. Thread-safe.
+
+    Lock order: the broker's lock, then the journal's lock.
+    """
 
     def __init__(self, store: Path, store_id: bytes, *, rotate_at: int = ROTATE_AT) -> None:
         self._path = store.with_name(store.name + ".handed-over")
@@ -44,11 +46,14 @@ class DeliveryJournal:
         self._open: dict[int, int] = {}
         self._file = -1
         self._map: mmap | bytearray = bytearray()
-        self._offset = 0  # where the next record goes
-        self._end = 0  # of the map
+        self._offset = 0  # the offset of the next record
+        self._end = 0  # the size of the mapping
 
     def read(self) -> dict[int, int]:
-        """The counts that an earlier process left, by sequence. A journal of another store is none; a torn record is ignored."""
+        """Return the delivery counts that an earlier process recorded, by sequence number.
+
+        A journal that belongs to another store is ignored, and so is a partly written record.
+        """
         try:
             with os.fdopen(open_privately(self._path, os.O_RDONLY), "rb") as file:
                 data = file.read()
@@ -61,30 +66,38 @@ class DeliveryJournal:
         return dict(_records(_OLD_RECORD, data)) if data.startswith(self._header(_OLD_FORMAT)) else {}
 
     def start(self) -> None:
-        """Begin an empty journal: what was read is in the rows now. Raises StoreError."""
+        """Start an empty journal, once the counts from `read` are in the store's rows. Raises StoreError."""
         with self._lock:
             self._rewrite()
 
     def mark(self, counts: Iterable[tuple[int, int]]) -> None:
-        """Note that messages, by (sequence, count), are about to be seen. Once this has returned, not even kill -9 undoes it.
-        Raises StoreError."""
+        """Record (sequence, count) for messages that the application is about to see. Raises StoreError.
+
+        Once this returns, the records survive kill -9.
+        """
         for sequence, count in counts:
             self.mark_one(sequence, count)
 
     def mark_one(self, sequence: int, count: int) -> None:
-        """Note that one message is about to be seen. Hot path: each receive pays this."""
+        """Record the delivery count of one message that the application is about to see. This is a hot path."""
         with self._lock:
             offset = self._offset
             if offset == self._end:
                 self._grow()
             self._offset = (
                 offset + _STEP
-            )  # first: an exception of a signal handler leaves an empty record, not one that is overwritten
+                # Advance first. If a signal handler raises in between, this leaves an empty record, not a record that the next call
+                # overwrites.
+            )
             _RECORD.pack_into(self._map, offset, sequence, count + 1)
             self._open[sequence] = count
 
     def forget(self, counts: Mapping[int, int], deleted: Iterable[int]) -> None:
-        """The rows of `counts` now hold these, later marks of the same message stay; those of `deleted` are no more."""
+        """Drop the records that a store write has made obsolete.
+
+        `counts` are the counts that the rows now have. A record with a higher count stays. `deleted` are the sequence numbers of
+        the deleted rows.
+        """
         with self._lock:
             marks = self._open
             for sequence, count in counts.items():
@@ -92,19 +105,22 @@ class DeliveryJournal:
                     del marks[sequence]
             for sequence in deleted:
                 marks.pop(sequence, None)
-            if not marks and self._offset > _FIRST:  # begin at the front again: the few pages that are in use stay the same
+            if not marks and self._offset > _FIRST:  # restart at the front, so that the same few pages are reused
                 self._map[_FIRST : self._offset] = bytes(self._offset - _FIRST)
                 self._offset = _FIRST
 
     def rotate(self) -> None:
-        """Write it anew if it has grown. On the store's thread only. Raises StoreError; the old one serves on."""
+        """Rewrite the journal if it has grown too large. Call this only on the store's thread.
+
+        If this raises StoreError, the old journal stays in use.
+        """
         if self._offset >= self._rotate_at:
             with self._lock:
                 self._rewrite()
                 self._rotate_at = max(self._rotate_at, 2 * self._offset)
 
     def close(self) -> None:
-        """Close it, and remove it where every count is in its row. What is marked later raises StoreError."""
+        """Close the journal, and delete its file if all counts are in the store's rows. Later marks raise StoreError."""
         with self._lock:
             if self._file >= 0:
                 os.close(self._file)
@@ -113,7 +129,9 @@ class DeliveryJournal:
                 self._path.unlink(missing_ok=True)
 
     def disown(self) -> None:
-        """After a fork, in the child: the file is the parent's. Takes no lock: another thread of the parent's may have held it."""
+        """Drop the parent's file in a forked child. This takes no lock, because a thread of the parent may have held it at the
+        fork.
+        """
         self._reset()
 
     def _reset(self) -> None:
@@ -123,7 +141,7 @@ class DeliveryJournal:
         return _HEADER.pack(_MAGIC, version, self._id)
 
     def _grow(self) -> None:
-        """Room for more. What was written of it when the disk was found full is zeros: no record."""
+        """Extend the file and its mapping. If the disk fills up partway, the added bytes are zeros, which count as no record."""
         try:
             _write(self._file, bytes(_GROWTH), self._end)
             larger = mmap(self._file, self._end + _GROWTH)
@@ -137,7 +155,7 @@ class DeliveryJournal:
         new_path = self._path.with_name(self._path.name + ".new")
         file = -1
         try:
-            new_path.unlink(missing_ok=True)  # of a process that was killed, or a link that somebody else put there
+            new_path.unlink(missing_ok=True)  # remove a leftover of a killed process, or a symlink planted by another user
             file = open_privately(new_path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
             _write(file, data.ljust(end, b"\0"), 0)
             if not CAN_REMOVE_OPEN_FILES:
@@ -157,7 +175,7 @@ class DeliveryJournal:
         self._file, self._map, self._offset, self._end = file, mapped, len(data), end
 
     def _replace_while_closed(self, new_path: Path, offset: int, end: int) -> None:
-        """Close the journal, replace it and open it again. If it cannot be replaced, the old one stays in use. Raises OSError."""
+        """Close the journal, replace its file and reopen it. If that raises OSError, the old file stays in use."""
         position = self._offset, self._end
         if isinstance(self._map, mmap):
             self._map.close()
@@ -184,7 +202,7 @@ def _records(record: struct.Struct, data: bytes) -> Iterable[tuple[int, int]]:
 
 
 def _write(file: int, data: bytes, offset: int) -> None:
-    """Write all of the data, in as many calls as that takes. Raises OSError."""
+    """Write all of `data` at `offset`, continuing after partial writes. Raises OSError."""
     written = 0
     while written < len(data):
         written += write_at(file, data[written:], offset + written)

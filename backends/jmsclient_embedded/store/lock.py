@@ -1,8 +1,8 @@
 """Checks that a file is a store, and ensures that one process holds it at a time.
 
-There are two locks, and both end with the process, even on kill -9. SQLite's lock on the store is authoritative: it holds under
-any path to the file, whatever happens to the files beside it. The lock on FILE.lock identifies the holder and excludes versions
-that use only that lock.
+There are two locks, and both end with the process, even on kill -9. SQLite's lock on the store is authoritative: it holds under any
+path to the file, whatever happens to the files beside it. The lock on FILE.lock identifies the process that holds the store, and
+excludes library versions that use only that lock.
 """
 
 from __future__ import annotations
@@ -17,16 +17,23 @@ from jmsclient.system.files import CAN_REMOVE_OPEN_FILES, open_privately, read_a
 from jmsclient.system.locks import lock_exclusive
 from jmsclient.system.sqlite_files import DatabaseKind
 
-APPLICATION_ID = 0x4A4D5343  # "JMSC", SQLite's application_id of our stores
+APPLICATION_ID = 0x4A4D5343  # "JMSC", the SQLite application_id that identifies a store
 FORMAT = 4
-"""1 knew queues with three settings only; before 3 every message was an envelope; 4 notes which defaults a store was made with."""
+"""The current store format.
+
+Format 1 had only queues, with three settings. Before format 3, every message was stored as an envelope. Format 4 records the
+defaults with which the store was created.
+"""
 KIND = DatabaseKind(name="store", application_id=APPLICATION_ID, format=FORMAT)
 LOCK_TIMEOUT = 1.0
-"""Seconds that SQLite waits for whoever has the file open: nobody but a program that looks at it has it for a moment only."""
+"""The seconds that SQLite waits for a locked file.
+
+The wait is short, because only a tool that inspects the file releases it soon.
+"""
 
 
 def hold(connection: sqlite3.Connection, path: Path) -> None:
-    """Lock the store until this connection is closed, before anything of it is read. Raises StoreInUseError."""
+    """Lock the store exclusively until `connection` closes. Call this before any read. Raises StoreInUseError."""
     connection.execute("PRAGMA locking_mode = EXCLUSIVE")
     try:
         connection.execute("SELECT count(*) FROM sqlite_master").fetchone()
@@ -40,7 +47,7 @@ def hold(connection: sqlite3.Connection, path: Path) -> None:
 
 
 class StoreLock:
-    """FILE.lock, held from `take` to `release`."""
+    """The exclusive lock on FILE.lock, which is held from `take` to `release`."""
 
     def __init__(self, path: Path) -> None:
         self._store = path
@@ -48,7 +55,12 @@ class StoreLock:
         self._file = -1
 
     def take(self) -> None:
-        """Raises StoreInUseError naming the process that holds it, StoreError where the file cannot be made."""
+        """Acquire the lock and write this process's id to the lock file.
+
+        Raises:
+            StoreInUseError: Another process holds the lock. The message names that process.
+            StoreError: The lock file cannot be created.
+        """
         while True:
             try:
                 file = open_privately(self._path, os.O_RDWR | os.O_CREAT)
@@ -65,7 +77,7 @@ class StoreLock:
                 ) from error
             if self._is_current_file(file):
                 break
-            os.close(file)  # the last holder removed it between our open and our lock
+            os.close(file)  # the previous holder deleted the file between the open and the lock, so try again
         os.ftruncate(file, 0)
         write_at(file, f"{os.getpid()}\n".encode("ascii"), 0)
         self._file = file
@@ -77,7 +89,7 @@ class StoreLock:
             return False
 
     def release(self) -> None:
-        """Remove the file, then let go of it: whoever opened it meanwhile sees that it is gone and makes a new one."""
+        """Delete the lock file, then unlock it. A process that opened it in between detects the deletion and creates a new file."""
         if self._file < 0:
             return
         if CAN_REMOVE_OPEN_FILES:
@@ -86,11 +98,11 @@ class StoreLock:
             self.disown()
         else:
             self.disown()
-            with suppress(PermissionError):  # the next holder has opened it
+            with suppress(PermissionError):  # another process has already opened it
                 self._path.unlink(missing_ok=True)
 
     def disown(self) -> None:
-        """Close this process's copy of the file only: after a fork the parent still holds the lock."""
+        """Close only this process's descriptor of the lock file. After a fork, the parent still holds the lock."""
         if self._file >= 0:
             os.close(self._file)
             self._file = -1

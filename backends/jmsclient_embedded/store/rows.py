@@ -16,21 +16,26 @@ from jmsclient.message.envelope import decode, encode
 from jmsclient_embedded.settings import PRIORITIES
 
 Head: TypeAlias = tuple[str | None, int | None]
-"""(destination, priority): what all that a producer sends has in common, and therefore mostly the same object."""
+"""The (destination, priority) of a message. A producer's messages usually share one such tuple."""
 Columns: TypeAlias = tuple[str | bytes, str | None, float | None, Head]
-"""(content, id, timestamp, head). Plain: the body, text or bytes by kind. Otherwise the envelope, and nothing else."""
+"""The (content, id, timestamp, head) of a row.
+
+For a plain message, `content` is its text or bytes body. For any other message it is an envelope, and the other values are empty.
+"""
 
 _TEXT, _BYTES = MessageKind.TEXT, MessageKind.BYTES
-_MAX_TIMESTAMP = 1e300  # beyond it, and for NaN, SQLite has no number
+_MAX_TIMESTAMP = 1e300  # larger timestamps and NaN are stored in an envelope instead of a column
 _NO_HEAD: Head = (None, None)
 
 
 def columns(contents: Iterable[PlainContent]) -> list[Columns | None]:
-    """What is stored of each; None for one that is not persistent. Raises MessageFormatError where a body cannot be encoded. Hot
-    path: every stored message pays it.
+    """Return the row of each message, or None for a non-persistent message. This is a hot path.
 
-    Text beyond ASCII goes into an envelope: given to SQLite as it is, it would carry its UTF-8 along as long as it waits, and
-    not all of it has one (halves of surrogates)."""
+    Non-ASCII text goes into an envelope. Passing such a string to SQLite would cache its UTF-8 form for as long as the message is
+    queued, and lone surrogates have no UTF-8 form.
+
+    Raises MessageFormatError if a body cannot be encoded.
+    """
     rows: list[Columns | None] = []
     destination: str | None = None
     priority = -1
@@ -55,14 +60,14 @@ def columns(contents: Iterable[PlainContent]) -> list[Columns | None]:
             and type(timestamp) is float
             and -_MAX_TIMESTAMP < timestamp < _MAX_TIMESTAMP
         ):
-            rows.append((body, id_, timestamp, head))  # type: ignore[arg-type]  # text or bytes, says the condition
+            rows.append((body, id_, timestamp, head))  # type: ignore[arg-type]  # the condition ensures str or bytes
         else:
             rows.append(envelope(content))
     return rows
 
 
 class TextColumns(Sequence[Columns | None]):
-    """`columns` of texts that were sent at once, are plain, and wait as one object: made one by one only where somebody looks."""
+    """The rows of a batch of plain text messages. Individual rows are built only if the sequence is indexed."""
 
     __slots__ = ("_rows", "head", "texts")
 
@@ -84,12 +89,12 @@ class TextColumns(Sequence[Columns | None]):
         return self._rows[index]
 
     def numbered(self, first: int) -> Iterator[tuple[int, str, str, float]]:
-        """(sequence, body, id, timestamp) of each."""
+        """Iterate over the (sequence, body, id, timestamp) of each message, numbering from `first`."""
         return zip(count(first), self.texts.bodies, self.texts.ids, repeat(self.texts.timestamp))
 
 
 def text_columns(texts: Texts) -> Sequence[Columns | None]:
-    """`columns` of persistent texts."""
+    """Return the rows for a batch of persistent text messages, built lazily if possible."""
     head = _head(texts.destination, texts.priority)
     ascii_only = all(map(str.isascii, texts.bodies)) and all(map(str.isascii, texts.ids))
     if head is None or not texts.untouched or not ascii_only or not -_MAX_TIMESTAMP < texts.timestamp < _MAX_TIMESTAMP:
@@ -98,7 +103,7 @@ def text_columns(texts: Texts) -> Sequence[Columns | None]:
 
 
 def envelope(content: Content) -> Columns:
-    """Any message. Raises MessageFormatError where its body cannot be encoded."""
+    """Return a row that stores the whole message as an envelope. Raises MessageFormatError if the body cannot be encoded."""
     return encode(content), None, None, _NO_HEAD
 
 
@@ -109,7 +114,7 @@ def _head(destination: str | None, priority: int) -> Head | None:
 
 
 def read(content: object, id_: object, destination: object, priority: object, timestamp: object) -> Content:
-    """The content of a row. Raises MessageFormatError for columns that `columns` does not make."""
+    """Rebuild a message from its row. Raises MessageFormatError if the columns have unexpected types."""
     if id_ is None:
         if type(content) is not bytes:
             raise MessageFormatError(f"an envelope must be bytes, not {type(content).__name__}")
