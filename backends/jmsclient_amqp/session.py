@@ -156,8 +156,8 @@ class AmqpSession(TransportSession):
         if self._context.link_names.is_open(name):
             future.fail(IllegalStateError(f"subscription {name!r}: this connection has a consumer open on it"))
             return
-        awaited = self._context.track_attach(future, self, f"to delete the subscription {name!r}")
-        removal = SubscriptionRemoval(self._context, self, name, awaited)
+        tracked = self._context.track_attach(future, self, f"to delete the subscription {name!r}")
+        removal = SubscriptionRemoval(self._context, self, name, tracked)
         self.add_member(removal)
         removal.begin()
 
@@ -249,19 +249,19 @@ class AmqpSession(TransportSession):
         else:
             self._begin_future = future
 
-    def add_member(self, part: AmqpReceiver | SessionMember) -> None:
+    def add_member(self, member: AmqpReceiver | SessionMember) -> None:
         """Add a receiver, sender or other link, so that it is notified when the session ends."""
-        if isinstance(part, AmqpReceiver):
-            self._receivers[part] = None
+        if isinstance(member, AmqpReceiver):
+            self._receivers[member] = None
         else:
-            self._other_links[part] = None
+            self._other_links[member] = None
 
-    def remove_member(self, part: AmqpReceiver | SessionMember) -> None:
+    def remove_member(self, member: AmqpReceiver | SessionMember) -> None:
         """Remove a receiver, sender or other link that has ended."""
-        if isinstance(part, AmqpReceiver):
-            self._receivers.pop(part, None)
+        if isinstance(member, AmqpReceiver):
+            self._receivers.pop(member, None)
         else:
-            self._other_links.pop(part, None)
+            self._other_links.pop(member, None)
 
     def receives_from(self, address: str) -> bool:
         """Return whether a receiver of this session is open on the destination with this URI."""
@@ -270,9 +270,9 @@ class AmqpSession(TransportSession):
     def on_event(self) -> None:
         """Handle an event of the session or of its links. The links have already handled their own events."""
         if self._begin_future is not None and self.handle.remote_open:
-            beginning, self._begin_future = self._begin_future, None
-            self._context.untrack(beginning)
-            beginning.set_result(None)
+            begin_future, self._begin_future = self._begin_future, None
+            self._context.untrack(begin_future)
+            begin_future.set_result(None)
         if self._end_future is not None and not self.is_ended:
             self._end_when_drained()
         if self._released and not self._end_sent and not self.is_ended:
@@ -340,7 +340,7 @@ class AmqpSession(TransportSession):
             self._on_ended()
 
     def _on_ended(self) -> None:
-        senders = [part for part in self._other_links if isinstance(part, AmqpSender)]
+        senders = [member for member in self._other_links if isinstance(member, AmqpSender)]
         if self._end_future is None and self._product.refuses_by_ending_session and senders:
             self._begin_again(senders)
             return
@@ -351,7 +351,7 @@ class AmqpSession(TransportSession):
             self._error = session_ended(self.handle.condition, ours=self.handle.failed)
             self._context.fail_attaches(None if self.handle.failed else self.handle.condition, self._error, self)
         error = self._error or ConnectionLostError("the session has ended")
-        self._fail_links(error, connection_open=self._end_future is None)
+        self._fail_links(error, notify_sink=self._end_future is None)
         for future in (self._begin_future, self._end_future):
             if future is not None:
                 self._context.untrack(future)
@@ -376,15 +376,15 @@ class AmqpSession(TransportSession):
             if is_attaching[sender]:
                 sender.on_session_refused(condition)
 
-    def _fail_links(self, error: JmsClientError, *, connection_open: bool) -> None:
+    def _fail_links(self, error: JmsClientError, *, notify_sink: bool) -> None:
         for receiver in tuple(self._receivers):
-            receiver.lost(error, connection_open=connection_open)
-        for part in tuple(self._other_links):
-            part.lost(error)
+            receiver.lost(error, notify_sink=notify_sink)
+        for member in tuple(self._other_links):
+            member.lost(error)
         if self.transaction is not None:
             self.transaction.lost(error)
 
     def lost(self, error: JmsClientError) -> None:
         """Handle the end of the connection. The transport notifies its listener."""
         self.is_ended = True
-        self._fail_links(error, connection_open=False)
+        self._fail_links(error, notify_sink=False)

@@ -214,9 +214,9 @@ class AmqpTransport(Transport):
             if owner is not None:
                 owner.on_event()
         if self._open_future is not None and engine.remote_open and not engine.remote_closed:
-            opening, self._open_future = self._open_future, None
-            self.context.untrack(opening)
-            opening.set_result(None)
+            open_future, self._open_future = self._open_future, None
+            self.context.untrack(open_future)
+            open_future.set_result(None)
         for session in tuple(self._sessions):
             session.on_event()
         if engine.remote_closed:
@@ -310,8 +310,8 @@ class AmqpTransport(Transport):
         if self._own_session is None or self._own_session.is_ended:
             self._own_session = AmqpSession(self.context, self, transacted=False)
             self._begin(SignalSafeFuture(self._clock), self._own_session)
-        awaited = self.context.track_attach(future, self._own_session, f"to create a temporary {kind}")
-        node = TemporaryNode(self.context, self._own_session, kind, awaited)
+        tracked = self.context.track_attach(future, self._own_session, f"to create a temporary {kind}")
+        node = TemporaryNode(self.context, self._own_session, kind, tracked)
         self._own_session.add_member(node)
         self._temporary_nodes = [other for other in self._temporary_nodes if not other.deleted] + [node]
 

@@ -12,7 +12,11 @@ from jmsclient_amqp.products.addresses import DEAD_LETTER_EXCHANGE, AddressForma
 
 
 def exchange_route(
-    queues: DeclaredQueues, naming: AddressFormat, destination: Destination, messages: Sequence[Content], deadline: float | None
+    queues: DeclaredQueues,
+    address_format: AddressFormat,
+    destination: Destination,
+    messages: Sequence[Content],
+    deadline: float | None,
 ) -> Destination:
     """Resolve `/dlx/QUEUE`, and complete an exchange without a routing key with the messages' own key, as the broker would.
 
@@ -21,7 +25,7 @@ def exchange_route(
     """
     if destination.name.startswith(DEAD_LETTER_EXCHANGE):
         exchange, key = _dead_letter_exchange(queues, destination.name.removeprefix(DEAD_LETTER_EXCHANGE), deadline)
-    elif route := naming.exchange(destination):
+    elif route := address_format.exchange(destination):
         exchange, key = route
     else:
         return destination
@@ -34,7 +38,7 @@ def exchange_route(
         raise InvalidDestinationError(
             f"exchange {exchange!r} would route the copy with key {key!r} back to its own queue; use another exchange or key"
         )
-    return Queue(naming.exchange_address(exchange, key) if exchange else queue_path(key))
+    return Queue(address_format.exchange_address(exchange, key) if exchange else queue_path(key))
 
 
 def _dead_letter_exchange(queues: DeclaredQueues, name: str, deadline: float | None) -> tuple[str, str | None]:

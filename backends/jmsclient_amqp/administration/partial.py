@@ -149,7 +149,7 @@ def checked_verb(outcome: Outcome | str) -> Verb:
         raise ConfigurationError(f"outcome={outcome!r}: expected one of {', '.join(verb.value for verb in Verb)}") from None
 
 
-# -- results ----------------------------------------------------------------------------------------------------
+# -- results --------------------------------------------------------------------------------------------------------
 
 
 def becomes_true(condition: Callable[[], bool], timeout: float = 5.0) -> bool:

@@ -84,10 +84,12 @@ class QueueCheck:
 
 def _check_name(product: ProductProfile, destination: Destination) -> None:
     """Raise NotAQueueError if the broker reads this queue name as topics, or as an exchange that confirms unrouted messages."""
-    naming = product.address_format
-    if naming.exchange(destination) and not product.releases_unheard:
+    address_format = product.address_format
+    if address_format.exchange(destination) and not product.releases_unheard:
         raise NotAQueueError.of(destination)
-    if naming.topic_prefix and all(part.strip().startswith(naming.topic_prefix) for part in naming.address(destination).split(",")):
+    if address_format.topic_prefix and all(
+        part.strip().startswith(address_format.topic_prefix) for part in address_format.address(destination).split(",")
+    ):
         raise NotAQueueError.of(destination)
 
 

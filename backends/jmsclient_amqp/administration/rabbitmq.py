@@ -50,7 +50,7 @@ class RabbitMQAdministration(PartialAdministration):
     def __init__(self, context: AmqpContext, browser: Browser) -> None:
         assert isinstance(context.queues, DeclaredQueues), "a product that declares its queues"
         self._queues = context.queues
-        self._naming = context.product.address_format
+        self._address_format = context.product.address_format
         self._clock = context.clock
         self._forwarder = Forwarder(browser.open_session, context.clock)
 
@@ -63,7 +63,7 @@ class RabbitMQAdministration(PartialAdministration):
             raise UnsupportedFeatureError(
                 f"{queue.address}: on RabbitMQ a topic is a routing key and stores no messages; specify a queue"
             )
-        queue = Queue(self._naming.queue_name(queue))
+        queue = Queue(self._address_format.queue_name(queue))
         details = self._queues.get_queue(queue.name, self._deadline())
         if details is None:
             raise InvalidDestinationError(f"there is no queue {queue.address}")

@@ -215,8 +215,8 @@ class LinkSession(Protocol):
     def check_open(self) -> None:
         """Raises ConnectionLostError where the link or the session is gone, IllegalStateError where it was closed."""
 
-    def add_member(self, part: Any) -> None:
+    def add_member(self, member: Any) -> None:
         """A link opens in the session, and hears of its events and its end from now on (I/O thread)."""
 
-    def remove_member(self, part: Any) -> None:
+    def remove_member(self, member: Any) -> None:
         """A link is gone, and the session need not tell it anything any more (I/O thread)."""

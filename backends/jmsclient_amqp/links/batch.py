@@ -96,10 +96,10 @@ class SendBatch:
 
     def indices(self, *, confirmed: bool) -> list[int]:
         """Return the indices of the accepted messages or, if `confirmed` is False, of the written messages without an outcome."""
-        matches = (
-            (lambda outcome: outcome is not None and outcome.code == ACCEPTED) if confirmed else (lambda outcome: outcome is None)
-        )
-        return [index for index in range(self.written) if matches(self.outcomes[index])]
+        written = enumerate(self.outcomes[: self.written])
+        if confirmed:
+            return [index for index, outcome in written if outcome is not None and outcome.code == ACCEPTED]
+        return [index for index, outcome in written if outcome is None]
 
 
 class SentRun:

@@ -74,7 +74,7 @@ class AmqpReceiver(Receiver):
         self._post = context.loop.post
         self._transaction = session.transaction
         self._product = product = context.product
-        self._counts = product.counts
+        self._has_delivery_count = product.counts
         self._derives_count = product.first_acquirer  # whether the delivery count is derived from the first-acquirer flag
         self._keeps_returned = product.keeps_returned
         self._is_topic = isinstance(spec.destination, Topic)
@@ -193,7 +193,7 @@ class AmqpReceiver(Receiver):
             self._drain.request(future)
 
     def _on_drain_timeout(self) -> None:
-        """Abandon the link (IF-18). The sink releases its messages first, because only it knows which ones are unseen."""
+        """Abandon the link (IF-18). The sink releases its messages first, because only it knows which messages are unseen."""
         if self.link.phase is Phase.STOPPING:
             self._detach()
             return
@@ -248,22 +248,22 @@ class AmqpReceiver(Receiver):
         batch: list[Arrival] = []
         add, held, find, now = batch.append, self._held, self._context.layout_cache.find, self._context.clock.wall()
         product, topic, is_derived, new = self._product, self._is_topic, self._derives_count, Arrival.__new__
-        count_of = derived_count if is_derived else exact_count if self._counts else no_count
+        count_of = derived_count if is_derived else exact_count if self._has_delivery_count else no_count
         last: MessageLayout | None = None
         for first, messages, settled in runs:
             self._drain.received += len(messages)
             for number, raw in enumerate(messages, first):
                 try:
-                    facts = find(raw)
+                    layout = find(raw)
                 except MessageFormatError as error:
                     self.link.unreceivable().add_undecodable(number, raw, error, settled=settled)
                     self._replace_credit()
                     continue
-                if facts is not last:  # consecutive messages usually share the same layout and header
-                    sections, header, _ = last = facts
+                if layout is not last:  # consecutive messages usually share the same layout and header
+                    sections, header, _ = last = layout
                     if product.peek_lock:
                         header = header._replace(durable=True)
-                    count, persistent, expires_at = count_of(header), header.durable, facts.expires_at(now)
+                    count, persistent, expires_at = count_of(header), header.durable, layout.expires_at(now)
                     if is_derived and count > 1 and product.needs_queue_declaration:  # classic queues count too since RabbitMQ 4.3
                         count = max(count, exact_count(header))
                 arrival = new(Arrival)  # assigning the attributes takes half as long as calling the constructor
@@ -315,8 +315,8 @@ class AmqpReceiver(Receiver):
         unsettled = [arrival for arrival in arrivals if not arrival.settled]
         if not unsettled:
             return
-        # Post the settlement before marking the arrivals as settled. If an exception interrupts this in between, the caller settles
-        # them a second time, which is harmless.
+        # Post the settlement before marking the arrivals as settled. An exception between the two steps then leads at worst to
+        # a second settlement, which is harmless.
         if outcome.verb is Verb.ACCEPT:
             self._post(self._settle, unsettled, ACCEPT)
         else:
@@ -335,12 +335,9 @@ class AmqpReceiver(Receiver):
                 self._post(self._flush_accepts)
                 if self._loop.error is not None:
                     self._count_stale(1)
-                self._posted_generation = (
-                    # Record the generation only after posting. If a signal handler interrupts before this line, the next accept
-                    # posts again. If the I/O thread has already flushed, this generation is outdated, so the next accept also posts
-                    # again.
-                    generation
-                )
+                # Record the generation only after posting. If a signal handler interrupts before this line, the next accept posts
+                # again. If the I/O thread has already flushed, this generation is outdated, so the next accept also posts again.
+                self._posted_generation = generation
             arrival.settled = True
 
     def _flush_accepts(self, *_: Any) -> None:
@@ -575,12 +572,12 @@ class AmqpReceiver(Receiver):
         if self.needs_detach and self.link.phase not in (Phase.DETACHING, Phase.CLOSED):
             self._detach()
 
-    def lost(self, error: JmsClientError, *, connection_open: bool = False) -> None:
+    def lost(self, error: JmsClientError, *, notify_sink: bool = False) -> None:
         """Handle the end of the session or connection.
 
-        If the connection is still open, the transport's listener is not called, so this method notifies the sink.
+        `notify_sink` is set if the broker ended only the session, because the transport's listener is not called in that case.
         """
-        notify = connection_open and self.link.phase is Phase.OPEN and not self._closed
+        notify = notify_sink and self.link.phase is Phase.OPEN and not self._closed
         self._held.clear()
         self._end(error)
         if notify:

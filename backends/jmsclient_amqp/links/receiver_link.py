@@ -133,9 +133,8 @@ class ReceiverLink:
         self.phase = Phase.REATTACHING
 
     def _create_endpoint(self, name: str) -> None:
-        spec = (
-            replace(self._spec, kind="queue") if self._product.needs_queue_declaration else self._spec
-        )  # on RabbitMQ 4, a subscription is a queue
+        # On RabbitMQ 4, a subscription is a queue.
+        spec = replace(self._spec, kind="queue") if self._product.needs_queue_declaration else self._spec
         source = source_of(
             spec,
             self.address,

@@ -64,10 +64,10 @@ class AmqpSender(Sender):
         self._loop = context.loop
         self._clock = context.clock
         self._destination = destination
-        self._naming = context.product.address_format
-        self._address = self._target = self._naming.address(destination)
+        self._address_format = context.product.address_format
+        self._address = self._target = self._address_format.address(destination)
         self._description = f"a sender to {destination.address}"
-        self._released_means_unrouted = isinstance(destination, Topic) and context.product.releases_unheard
+        self._ignores_released = isinstance(destination, Topic) and context.product.releases_unheard
         self._transaction = session.transaction
         self._closed = False
         self._max_bytes = 0
@@ -144,7 +144,7 @@ class AmqpSender(Sender):
 
         The broker has refused the link by ending the previous session.
         """
-        other_address = self._naming.existing_queue_address(self._destination) if is_type_mismatch(condition) else None
+        other_address = self._address_format.existing_queue_address(self._destination) if is_type_mismatch(condition) else None
         if other_address is not None and other_address != self._target:
             self._target = other_address
             self._create_link()
@@ -197,7 +197,9 @@ class AmqpSender(Sender):
         ids = [message.message_id or self._assign_id(message) for message in messages]
         size = sum([message.size for message in messages]) + len(messages) * MESSAGE_OVERHEAD_BYTES
         try:
-            encoded = encode_all(messages, self._address, self._naming, rabbitmq="rabbitmq" in self._context.product.name_prefixes)
+            encoded = encode_all(
+                messages, self._address, self._address_format, rabbitmq="rabbitmq" in self._context.product.name_prefixes
+            )
         except (AttributeError, OverflowError, TypeError, ValueError, struct.error) as error:
             text = f"{self._destination.address}: a header has a value that AMQP cannot carry ({error}); nothing was sent"
             raise MessageFormatError(text) from error
@@ -233,7 +235,7 @@ class AmqpSender(Sender):
         if batch.error is None and batch.remaining == 0 and not batch.failures:
             return batch.receipts or [Receipt(message_id) for message_id in batch.ids]
         batch.blocked = batch.blocked or self._in_alarm
-        exchange = self._naming.exchange(self._destination) is not None
+        exchange = self._address_format.exchange(self._destination) is not None
         raise send_error(batch, self._destination.address, confirm_timeout, exchange=exchange)
 
     @property
@@ -351,8 +353,8 @@ class AmqpSender(Sender):
         if self._attaching is not None:
             self._check_attach(self._attaching)
             return
-        for decided in link.take_outcomes():
-            self._on_disposition(decided)
+        for outcome_run in link.take_outcomes():
+            self._on_disposition(outcome_run)
         if self._queued:
             self._send_queued()
         if not self._queued:
@@ -360,10 +362,10 @@ class AmqpSender(Sender):
         if link.remote_closed:
             self._end(link_lost(self._description, link.condition, ours=link.failed))
 
-    def _on_disposition(self, decided: OutcomeRun) -> None:
+    def _on_disposition(self, outcome_run: OutcomeRun) -> None:
         """Record the broker's outcome for a range of deliveries, which are nearly always the oldest unsettled deliveries."""
-        first, count, outcome = decided
-        if self._released_means_unrouted and outcome.code == RELEASED:
+        first, count, outcome = outcome_run
+        if self._ignores_released and outcome.code == RELEASED:
             outcome = ACCEPTED_OUTCOME  # the topic has no subscribers, which is not an error
         for run in self._sent:
             if run.number >= first + count:

@@ -70,7 +70,7 @@ def _filters(spec: ReceiverSpec, offset: bytes | None) -> bytes | None:
 
 def requested_filters(spec: ReceiverSpec) -> frozenset[str]:
     """Return the names of the filters that the broker must echo in its attach."""
-    return frozenset(name for name, wanted in ((SELECTOR, spec.selector), (NO_LOCAL, spec.no_local)) if wanted)
+    return frozenset(name for name, requested in ((SELECTOR, spec.selector), (NO_LOCAL, spec.no_local)) if requested)
 
 
 def target_of(destination: Destination, address: str, *, durable_queue: bool = False) -> Target:

@@ -44,16 +44,16 @@ def probe_delivery_counts(harness: ProbeHarness, earlier: EarlierResults) -> Obs
     numbers = [header.delivery_count or 0 for header in headers]
     flags = [header.first_acquirer for header in headers]
     failures, released = numbers[:3], numbers[3]
-    flagged = failures == [0, 0, 0] and flags == [True, False, False, False]
+    uses_flag = failures == [0, 0, 0] and flags == [True, False, False, False]
     exact = failures == [0, 1, 2] and released == 2
-    kind = "exact" if exact else "derived" if flagged else "none"
+    kind = "exact" if exact else "derived" if uses_flag else "none"
     text = f"count {', '.join(map(str, failures))} after 0, 1 and 2 failures, then {released} after an unprocessed release"
     flag = f"first acquirer {', '.join(map(str, flags))}"
     return {
         "modified": Observation(refused is None, "taken" if refused is None else f"refused: {refused.reason}"),
         "delivery_count": Observation(kind, text),
-        "counts": Observation(exact or flagged, text),
-        "first_acquirer": Observation(flagged, flag),
+        "counts": Observation(exact or uses_flag, text),
+        "first_acquirer": Observation(uses_flag, flag),
         "release_without_count": Observation(exact, text if exact else f"{text}; {flag}"),
     }
 
@@ -70,16 +70,16 @@ def probe_connection_loss(harness: ProbeHarness, earlier: EarlierResults) -> Obs
     raised = []
     for _ in range(3):
         harness.send()
-        other = harness.connect()
+        transport = harness.connect()
         try:
-            (message,) = ProbeReceiver(harness, other, harness.spec()).take(1)
+            (message,) = ProbeReceiver(harness, transport, harness.spec()).take(1)
             before = _redelivery_state(header_of(message), earlier)
         finally:
-            other.context.loop.break_socket()
+            transport.context.loop.break_socket()
         with harness.open_receiver() as receiver:
             (message,) = receiver.take(1)
             raised.append(_redelivery_state(header_of(message), earlier) != before)
             receiver.settle([message], ACCEPT)
-        other.close(harness.deadline())
+        transport.close(harness.deadline())
     value = "unspecified" if len(set(raised)) > 1 else "raised" if raised[0] else "not_raised"
     return {"count_after_loss": Observation(value, f"raised in {sum(raised)} of {len(raised)} attempts")}

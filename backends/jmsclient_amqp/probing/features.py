@@ -17,15 +17,15 @@ def probe_browsing(harness: ProbeHarness, earlier: EarlierResults) -> Observatio
     sent = harness.send(2)
     try:
         with harness.open_receiver(kind="browse") as receiver:
-            shown = receiver.take(2, LONG_WAIT)
-            receiver.settle(shown, ACCEPT)  # this removes the messages if the broker treats the browser as a consumer
+            browsed = receiver.take(2, LONG_WAIT)
+            receiver.settle(browsed, ACCEPT)  # this removes the messages if the broker treats the browser as a consumer
     except _REFUSAL_ERRORS as error:
         return {"browse": Observation(False, f"refused: {summarize_error(error)}")}
     with harness.open_receiver() as receiver:
         remaining = receiver.take(2, LONG_WAIT)
         receiver.settle(remaining, ACCEPT)
-    works = len(shown) == len(remaining) == len(sent)
-    return {"browse": Observation(works, f"{len(shown)} of 2 messages shown, {len(remaining)} left on the queue")}
+    works = len(browsed) == len(remaining) == len(sent)
+    return {"browse": Observation(works, f"{len(browsed)} of 2 messages shown, {len(remaining)} left on the queue")}
 
 
 def probe_selectors(harness: ProbeHarness, earlier: EarlierResults) -> Observations:
@@ -80,8 +80,8 @@ def probe_transactions(harness: ProbeHarness, earlier: EarlierResults) -> Observ
         session.rollback(redelivery_delay=0.0, deadline=harness.deadline())
         committed = harness.send(session=session)
         with harness.open_receiver() as receiver:
-            early = receiver.take(1, SHORT_WAIT / 4)
-            receiver.settle(early, RELEASE)
+            uncommitted = receiver.take(1, SHORT_WAIT / 4)
+            receiver.settle(uncommitted, RELEASE)
         session.commit(harness.deadline())
         session.close(harness.deadline())
         with harness.open_receiver(transacted=True) as receiver:
@@ -91,5 +91,5 @@ def probe_transactions(harness: ProbeHarness, earlier: EarlierResults) -> Observ
     except JmsClientError as error:
         harness.reconnect()  # some brokers refuse transactions by closing the connection
         return {"transactions": Observation(False, f"refused: {summarize_error(error)}")}
-    works = not early and [arrival.content.body() for arrival in arrivals] == committed == consume_bodies(harness, 1)
+    works = not uncommitted and [arrival.content.body() for arrival in arrivals] == committed == consume_bodies(harness, 1)
     return {"transactions": Observation(works, "rollback and commit worked" if works else "a rollback or a commit had no effect")}

@@ -62,7 +62,7 @@ def _fields(endpoint: Endpoint) -> dict[str, Any]:
     return {name: getattr(endpoint, name) for name in endpoint.__dataclass_fields__}
 
 
-# -- the probe's queue ------------------------------------------------------------------------------------------
+# -- the probe's queue ----------------------------------------------------------------------------------------------
 
 
 def _prepare_queue(harness: ProbeHarness, request: ProbeRequest) -> None:
@@ -122,7 +122,7 @@ def _clean_up(harness: ProbeHarness) -> None:
             harness.leftovers.append(f"{queue}: {error}")
 
 
-# -- results ----------------------------------------------------------------------------------------------------
+# -- results --------------------------------------------------------------------------------------------------------
 
 
 def _run_scenario(harness: ProbeHarness, scenario: Scenario, earlier: dict[str, Value]) -> Observations:

@@ -193,7 +193,7 @@ class ScriptedBackend(Backend):
             error: Passed to each `TransportListener.lost`. Default: a ConnectionLostError.
         """
         for transport in self._transports:
-            transport.die(error or ConnectionLostError("the link to the scripted backend was cut"))
+            transport.lose_connection(error or ConnectionLostError("the link to the scripted backend was cut"))
 
     def close_receivers(self, error: Exception | None = None, destination: str | Destination | None = None) -> None:
         """Close receivers from the broker's side.

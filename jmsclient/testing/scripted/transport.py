@@ -144,7 +144,7 @@ class ScriptedTransport(Transport):
 
     # -- fault injection --------------------------------------------------------------------------------------------
 
-    def die(self, error: Exception) -> None:
+    def lose_connection(self, error: Exception) -> None:
         """Simulate the loss of the connection. The transport's thread notifies the listener once."""
         with self.state.lock:
             if self.dead is not None:

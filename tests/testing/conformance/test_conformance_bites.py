@@ -238,7 +238,10 @@ FAULTS: dict[str, tuple[Callable[[Patch], None], str]] = {
         replacing(ScriptedReceiver, "detach", close_only_in_name),
         "close_while_messages_stream_in_loses_none",
     ),
-    "told twice": (replacing(ScriptedTransport, "die", tell_twice), "a_lost_link_is_told_once_and_its_messages_come_back"),
+    "told twice": (
+        replacing(ScriptedTransport, "lose_connection", tell_twice),
+        "a_lost_link_is_told_once_and_its_messages_come_back",
+    ),
     "alive after loss": (replacing(ScriptedTransport, "check_alive", do_nothing), "a_lost_link_is_dead_for_good"),
     "receipts mixed up": (replacing(ScriptedSender, "send", confirm_backwards), "sends_are_confirmed_in_order"),
     "dead letter lost": (replacing(ScriptedState, "_reject", dead_letters_vanish), "a_dead_letter_does_what_reject_says"),

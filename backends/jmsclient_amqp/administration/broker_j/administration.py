@@ -273,7 +273,6 @@ class BrokerJAdministration(PartialAdministration):
             return
         if self._control.statistic(parsed.name, "consumerCount"):
             raise IllegalStateError(f"delete_destination: {parsed.address} has consumers; close them first")
-        self._control.call_queue(
-            parsed.name, "clearQueue"
-        )  # Clear the queue first, or its messages would be dead-lettered. Delayed messages are dead-lettered anyway.
+        # Clear the queue first, or its messages would be dead-lettered. Delayed messages are dead-lettered anyway.
+        self._control.call_queue(parsed.name, "clearQueue")
         self._control.call_queue(parsed.name, "DELETE")

@@ -118,12 +118,12 @@ class BrokerJQueues:
     def holders(self, name: str | None) -> list[MessageHolder]:
         """Return the connections that hold messages of the named queue, or of any queue if `name` is None."""
         names = self.names() if name is None else [name]
-        busy = [queue for queue in names if self._unacknowledged(queue, missing_ok=name is None)]
-        if not busy:
+        queues_with_unacked = [queue for queue in names if self._unacknowledged(queue, missing_ok=name is None)]
+        if not queues_with_unacked:
             return []
         consumers, connections = self._consumers(), self.connections()
         holders: list[MessageHolder] = []
-        for queue in busy:
+        for queue in queues_with_unacked:
             holding = [
                 consumers.get(entry.get("deliveredToConsumerId", ""))
                 for entry in self.list_entries(queue)

@@ -187,9 +187,8 @@ class DeclaredQueues:
         reply = self.declare(name, settings, deadline)
         if reply.status != 409:
             return reply.body  # type: ignore[no-any-return]
-        return self.get_queue(name, deadline) or self._create(
-            name, settings, deadline
-        )  # Another client declared the queue first, with different settings.
+        # Another client declared the queue first, with different settings.
+        return self.get_queue(name, deadline) or self._create(name, settings, deadline)
 
     def declare(self, name: str, settings: Mapping[str, Any], deadline: float | None) -> RabbitMqReply:
         """Declare a queue. The status is 201 if it was created, 200 if it already existed, and 409 if its settings differ."""
