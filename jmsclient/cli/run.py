@@ -96,8 +96,8 @@ def _run_serving_parent(worker: Worker, assignment: Assignment) -> int:
     if config_of(worker).settings()["http"] is None:
         return _run_in_process(worker)
     from jmsclient.supervisor.console import console_socket
-    from jmsclient.web.process_vitals import serve_health_to_parent
-    from jmsclient.web.vitals import WorkerHealthSource
+    from jmsclient.web.health_source import WorkerHealthSource
+    from jmsclient.web.supervisor_health import serve_health_to_parent
 
     with serve_health_to_parent(WorkerHealthSource(worker), assignment), console_socket(worker, assignment):
         return _run_in_process(worker)

@@ -36,10 +36,10 @@ def serve_http(worker: Worker, supervisor: Supervisor | None = None) -> Iterator
         from jmsclient.supervisor.console import ChildStatuses
         from jmsclient.web.application import application
         from jmsclient.web.console import ConsoleApplication
-        from jmsclient.web.process_vitals import SupervisorHealthSource
+        from jmsclient.web.health_source import WorkerHealthSource
         from jmsclient.web.server import HttpServer
+        from jmsclient.web.supervisor_health import SupervisorHealthSource
         from jmsclient.web.tokens import tokens_from
-        from jmsclient.web.vitals import WorkerHealthSource
     tokens = tokens_from(settings).or_terminal_token(os.environ.pop(TERMINAL_TOKEN, None))
     metrics_tokens = tokens_from(settings, "metrics_tokens")
     health_source = WorkerHealthSource(worker) if supervisor is None else SupervisorHealthSource(supervisor)

@@ -14,7 +14,7 @@ from typing import Any
 
 from jmsclient.concurrency.queries import start_query
 from jmsclient.errors import JmsClientError, StoreError
-from jmsclient.operations.console.seen_process import ProcessSnapshot, process_state
+from jmsclient.operations.console.process_snapshot import ProcessSnapshot, process_state
 from jmsclient.supervisor.assignment import Assignment
 from jmsclient.supervisor.control import remember_request
 from jmsclient.supervisor.slot import ProcessSlot

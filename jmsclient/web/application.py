@@ -15,8 +15,8 @@ from starlette.routing import Mount, Route
 
 from jmsclient.exporters.scraping import CONTENT_TYPE_LATEST
 from jmsclient.web.console import ConsoleApplication
+from jmsclient.web.health_source import HealthSource
 from jmsclient.web.tokens import AccessTokens
-from jmsclient.web.vitals import HealthSource
 
 HEADERS = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
 

@@ -19,9 +19,9 @@ from tests.support.shop import TOKEN, Shop
 @pytest.fixture
 def open_shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., Shop]]:
     """Makes shops whose consoles have new figures at once, and take a busy machine for no fault."""
-    monkeypatch.setattr("jmsclient.operations.console.polled.MIN_TTL", 0.0)
-    monkeypatch.setattr("jmsclient.operations.console.polled.TTL_PER_CPU_SECOND", 0)
-    monkeypatch.setattr("jmsclient.operations.console.polled.RESPONSE_TIMEOUT", 60.0)
+    monkeypatch.setattr("jmsclient.operations.console.polled_query.MIN_TTL", 0.0)
+    monkeypatch.setattr("jmsclient.operations.console.polled_query.TTL_PER_CPU_SECOND", 0)
+    monkeypatch.setattr("jmsclient.operations.console.polled_query.RESPONSE_TIMEOUT", 60.0)
     monkeypatch.setattr("jmsclient.operations.console.dead_letter_index.SCAN_TIMEOUT", 30.0)
     monkeypatch.setattr("jmsclient.worker.heartbeat.STOP_TIMEOUT", 30.0)
     with ExitStack() as stack:

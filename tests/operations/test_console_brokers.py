@@ -68,7 +68,7 @@ def test_a_broker_that_is_away_is_named_and_top_needs_no_console(
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("jmsclient.operations.console.polled.RESPONSE_TIMEOUT", 3.0)
+    monkeypatch.setattr("jmsclient.operations.console.polled_query.RESPONSE_TIMEOUT", 3.0)
     with Proxy(artemis_url) as proxy:
         shop = open_shop(proxy.url, queue=f"live.{uuid4().hex}", history=redis_url)
         shop.once("now", lambda now: now["destinations"]["items"])

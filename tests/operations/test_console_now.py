@@ -45,7 +45,7 @@ def test_all_workers_of_a_history_are_shown_and_steered_and_one_that_stops_leave
 
 @pytest.mark.rule("OP-10")
 def test_a_silent_worker_is_named_and_so_is_an_act_that_has_not_reached_it(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("jmsclient.operations.console.seen_process.MIN_HEARTBEAT_TIMEOUT", 0.0)
+    monkeypatch.setattr("jmsclient.operations.console.process_snapshot.MIN_HEARTBEAT_TIMEOUT", 0.0)
     status = status_of(current_run(shop.worker)) | {"run": "far", "owner": "far:7"}
     shop.history.notices.post(HEARTBEATS, "far", json.dumps({"status": status, "interval": 0.0, "answers": {}}), 600)
     shop.history.notices.post(HEARTBEATS, "rubbish", "[", 600)
@@ -133,7 +133,7 @@ def test_a_silent_history_is_named_and_hides_nothing_else(shop: Shop, monkeypatc
         shop.go_on.wait()
         raise HistoryUnavailableError("connection refused")
 
-    monkeypatch.setattr("jmsclient.operations.console.polled.RESPONSE_TIMEOUT", 0.1)
+    monkeypatch.setattr("jmsclient.operations.console.polled_query.RESPONSE_TIMEOUT", 0.1)
     monkeypatch.setattr(shop.worker.triggers["book"].declaration.history, "in_doubt", silent)
     assert shop.problem("The history is not responding")["text"].startswith("No response for")
     now = shop.once("now", lambda now: asked and now["destinations"]["items"] and now["triggers"])

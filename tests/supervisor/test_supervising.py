@@ -17,7 +17,7 @@ from jmsclient.supervisor.child import ChildCommand
 from jmsclient.supervisor.control import forward_to_children
 from jmsclient.supervisor.plan import attach_urls, distribute_triggers
 from jmsclient.supervisor.slot import ProcessSlot
-from jmsclient.web import process_vitals
+from jmsclient.web import supervisor_health
 
 
 @pytest.mark.rule("OP-5")
@@ -84,15 +84,15 @@ def test_a_child_that_cannot_be_started_is_suspended_for_later() -> None:
 
 @pytest.mark.rule("OP-7")
 def test_a_silent_child_is_not_passed_over(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(process_vitals, "CACHE_TTL", -1.0)
+    monkeypatch.setattr(supervisor_health, "CACHE_TTL", -1.0)
     slot = slot_of("true")
     slot.supervise(0.0)
     slot.child.join()  # the slot has not looked since, so it has a child that does not answer
     with pytest.raises(StoreError, match="suspend has not reached process 1"):
         forward_to_children([slot], {"do": "suspend", "triggers": [], "by": "ada"})
-    vitals = process_vitals.SupervisorHealthSource(SimpleNamespace(slots=[slot], stopping=False))
+    vitals = supervisor_health.SupervisorHealthSource(SimpleNamespace(slots=[slot], stopping=False))
     assert (asyncio.run(vitals.liveness()), asyncio.run(vitals.readiness())) == ("alive", "starting")
-    monkeypatch.setattr(process_vitals, "UNRESPONSIVE_TIMEOUT", 0.0)
+    monkeypatch.setattr(supervisor_health, "UNRESPONSIVE_TIMEOUT", 0.0)
     assert asyncio.run(vitals.liveness()) == "stands"
 
 

@@ -9,7 +9,7 @@ import pytest
 import jmsclient
 from jmsclient.errors import ConfigurationError, ConnectionLostError, RequestTimeoutError
 from jmsclient.transport.reconnect import failures
-from jmsclient.web.vitals import WorkerHealthSource
+from jmsclient.web.health_source import WorkerHealthSource
 from tests.support.brokers.proxy import Proxy
 
 

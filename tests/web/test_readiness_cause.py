@@ -5,7 +5,7 @@ from uuid import uuid4
 
 import jmsclient
 from jmsclient.history import open_history
-from jmsclient.web.vitals import WorkerHealthSource
+from jmsclient.web.health_source import WorkerHealthSource
 from jmsclient.worker import health
 
 

@@ -16,7 +16,7 @@ from jmsclient.history.contract import DocumentHistory
 from jmsclient.history.outbox import OutboxStore
 from jmsclient.history.registry import open_history, without_secrets
 from jmsclient.jms.connection import Connection, core_of
-from jmsclient.operations.console.seen_process import ProcessSnapshot
+from jmsclient.operations.console.process_snapshot import ProcessSnapshot
 from jmsclient.worker import Worker
 from jmsclient.worker.status import OperatorRequest, apply_request, status_of
 from jmsclient.worker.worker import config_of, current_run

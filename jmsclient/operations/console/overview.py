@@ -16,10 +16,10 @@ from jmsclient.history.outbox import APPLICATION
 from jmsclient.operations.console.dead_letter_index import DeadLetterIndex
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.destinations import DestinationMetrics
-from jmsclient.operations.console.polled import PolledQuery
+from jmsclient.operations.console.polled_query import PolledQuery
 from jmsclient.operations.console.problems import Problem, find_problems, headline_of
+from jmsclient.operations.console.process_snapshot import ProcessSnapshot
 from jmsclient.operations.console.processes import WorkerProcesses
-from jmsclient.operations.console.seen_process import ProcessSnapshot
 from jmsclient.operations.console.text import Json
 from jmsclient.operations.console.triggers import TriggerMetrics
 

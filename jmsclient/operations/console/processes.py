@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from jmsclient.errors import IllegalStateError, JmsClientError
 from jmsclient.history.notices import NoticeBoard
 from jmsclient.operations.console.deployment import Deployment
-from jmsclient.operations.console.seen_process import ProcessSnapshot, process_state
+from jmsclient.operations.console.process_snapshot import ProcessSnapshot, process_state
 from jmsclient.worker.heartbeat import HEARTBEATS, REQUESTS, WATCHED, HeartbeatRecord, PostedRequest
 from jmsclient.worker.status import OperatorRequest
 

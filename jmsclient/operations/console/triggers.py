@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 
-from jmsclient.operations.console.seen_process import ProcessSnapshot
+from jmsclient.operations.console.process_snapshot import ProcessSnapshot
 from jmsclient.operations.console.text import Json, as_text, short_name
 from jmsclient.worker.status import TriggerStatus
 

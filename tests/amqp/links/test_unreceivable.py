@@ -8,7 +8,7 @@ import pytest
 import jmsclient
 from jmsclient.destination import Topic
 from jmsclient.errors import InvalidSelectorError, MessageFormatError, RequestTimeoutError
-from jmsclient.web.vitals import WorkerHealthSource
+from jmsclient.web.health_source import WorkerHealthSource
 from jmsclient_amqp.primitives import NULL, binary, described, encode_list, text
 from tests.support.amqp.peer import ATTACH, DETACH, DISPOSITION, attach
 from tests.support.amqp.sections import content, properties

@@ -24,7 +24,7 @@ from jmsclient.supervisor.assignment import Assignment
 from jmsclient.supervisor.child import ChildProcess
 from jmsclient.supervisor.parent import Supervisor
 from jmsclient.supervisor.slot import ProcessSlot
-from jmsclient.web.vitals import SCRAPE_TIMEOUT, HealthSource
+from jmsclient.web.health_source import SCRAPE_TIMEOUT, HealthSource
 from jmsclient.worker.control_socket import ControlSocket, call
 
 QUERY_TIMEOUTS = {"liveness": 0.8, "readiness": 1.5, "metrics": SCRAPE_TIMEOUT}
