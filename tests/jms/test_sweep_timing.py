@@ -18,7 +18,7 @@ def test_a_limit_of_30_seconds_is_not_exceeded(timed, clock, put, monkeypatch, o
 
     def manual_sweep(*arguments):
         sweep = BufferSweeper(*arguments)
-        sweep._background = SimpleNamespace(at=lambda *check: planned.append(check))
+        sweep._background = SimpleNamespace(post_at=lambda *check: planned.append(check))
         return sweep
 
     def advance(seconds):
