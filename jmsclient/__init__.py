@@ -59,7 +59,7 @@ from jmsclient.options import (
     WorkerOptions,
 )
 from jmsclient.prefetch.buffer import BufferCounters
-from jmsclient.prefetch.intake import CloseReport
+from jmsclient.prefetch.close_report import CloseReport
 from jmsclient.system.gil import warn_if_gil_disabled as _warn_if_gil_disabled
 from jmsclient.transport.administration import (
     Administration,

@@ -24,7 +24,7 @@ from jmsclient.errors import MessageFormatError
 from jmsclient.jms.core.closing import PER_CALL, CloseLimit, Timeout
 from jmsclient.jms.receiving.consumer_core import ConsumerCore
 from jmsclient.jms.receiving.consumer_reader import B
-from jmsclient.prefetch.intake import CloseReport
+from jmsclient.prefetch.close_report import CloseReport
 
 MessageCheck = Callable[[Message], object]
 

@@ -14,7 +14,7 @@ from jmsclient.jms.receiving.consumer_core import ConsumerCore
 from jmsclient.jms.receiving.consumer_reader import B, BlockingReader
 from jmsclient.jms.receiving.listener_delivery import MessageListener
 from jmsclient.message import Message
-from jmsclient.prefetch.intake import CloseReport
+from jmsclient.prefetch.close_report import CloseReport
 
 
 @forward_deprecated_members

@@ -13,7 +13,6 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from operator import attrgetter
 from typing import Literal
 
@@ -22,23 +21,11 @@ from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
 from jmsclient.errors import ConnectionLostError, JmsClientError, UnsupportedFeatureError
 from jmsclient.events import emit
 from jmsclient.prefetch.buffer import Buffer, BufferCounters
+from jmsclient.prefetch.close_report import CloseReport
 from jmsclient.prefetch.losses import LossCallback, LossReporter, report_interrupted
 from jmsclient.prefetch.settlement import group_by_receiver, settle_all
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import ACCEPT, EXPIRE, RELEASE, Arrival, Outcome, Receiver, Verb
-
-
-@dataclass(frozen=True, slots=True)
-class CloseReport:
-    """What happened to a consumer's buffered messages when it closed."""
-
-    delivered: int = 0
-    """Messages delivered to the listener during the close."""
-    released: int = 0
-    """Messages returned to the broker."""
-    discarded: int = 0
-    """Messages lost because they were already acknowledged."""
-
 
 _settled = attrgetter("settled")
 
@@ -67,7 +54,7 @@ class Intake:
         on_discard: Called with a reason and the ids of lost messages. The reason is "expired", "unread" (taken, and still buffered
             at the close) or "failed" (taken, and the listener raised).
         on_lost: Called with the kept messages of a lost connection, if the broker may count them as delivered.
-        on_batch: Called with each batch before it is buffered.
+        on_batch: Called with each batch before it is buffered. This callback and `on_lost` run on the backend's thread.
     """
 
     def __init__(
@@ -111,9 +98,7 @@ class Intake:
         self._on_closed = on_closed
         self.losses = LossReporter(on_discard)
         self._on_lost = on_lost
-        """The callback for the kept messages of a lost connection. It runs on the backend's thread."""
         self._on_batch = on_batch
-        """The callback for each batch that is about to be buffered. It runs on the backend's thread."""
         self._receiver: Receiver | None = None
         self._current_receiver: Receiver | None = None  # The receiver on the current connection, or None during an outage.
         self._reconnects = False  # whether `_receiver` survives a reconnect
@@ -251,13 +236,10 @@ class Intake:
         return released
 
     def purge(self, age: float, *, releasable: bool) -> list[tuple[Arrival, float, bool]]:
-        """Remove the messages that have been buffered for at least `age` seconds (RA-11).
+        """Remove the messages buffered for at least `age` seconds. Return each with its age and whether it was kept (RA-11).
 
         Taken messages are dropped. Kept messages are released only if `releasable`, which means that the broker does not count a
         release as a delivery. The buffer is not refilled until the next receive.
-
-        Returns:
-            For each removed message: the message, its age in seconds, and whether it was kept.
         """
         now = self._clock.monotonic()
         with self._lock:
@@ -304,14 +286,9 @@ class Intake:
     def drain(self, deadline: float | None) -> WaitSteps[bool]:
         """Receive the messages in transit and cancel the remaining demand (IF-18). Only one thread at a time may call this.
 
-        Afterwards, even after an error, the window is requested again unless the intake is stopped or idle.
-
-        Returns:
-            False if the broker cannot drain. The demand then stays outstanding.
-
-        Raises:
-            RequestTimeoutError: The broker did not respond by the deadline.
-            ConnectionLostError: The connection was lost, and the receiver does not reconnect.
+        Afterwards, even after an error, the window is requested again unless the intake is stopped or idle. Return False if the
+        broker cannot drain, in which case the demand stays outstanding. Raises RequestTimeoutError at the deadline, and
+        ConnectionLostError if the connection was lost and the receiver does not reconnect.
         """
         receiver = self._current_receiver
         if receiver is None or self.ended:
@@ -555,12 +532,8 @@ class Intake:
     def close(self, deadline: float | None, *, discard_taken: bool = True, keep_receiver: bool = False) -> CloseReport:
         """Drain until `deadline`, release the kept messages, discard the taken ones and close the receiver. Idempotent.
 
-        If the drain fails, this emits an event and continues.
-
-        Args:
-            deadline: The monotonic time at which to stop waiting for the broker.
-            discard_taken: If False, taken messages stay buffered.
-            keep_receiver: Leave the receiver open, because the session still has messages to settle on it (IF-27).
+        If the drain fails, this emits an event and continues. Without `discard_taken`, taken messages stay buffered. With
+        `keep_receiver`, the receiver stays open so that the session can still settle messages on it (IF-27).
         """
         self._running = False
         try:

@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from jmsclient.errors import ConnectionLostError, RequestTimeoutError
-from jmsclient.prefetch.intake import CloseReport, Intake
+from jmsclient.prefetch.close_report import CloseReport
+from jmsclient.prefetch.intake import Intake
 from jmsclient.testing.manual_clock import ManualClock
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Arrival
 

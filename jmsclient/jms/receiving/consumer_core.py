@@ -25,7 +25,8 @@ from jmsclient.jms.receiving.consumer_reader import ConsumerReader
 from jmsclient.jms.receiving.listener_delivery import ListenerDelivery, MessageListener
 from jmsclient.jms.receiving.listener_redelivery import ListenerRedelivery
 from jmsclient.message import Message
-from jmsclient.prefetch.intake import CloseReport, Intake
+from jmsclient.prefetch.close_report import CloseReport
+from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import Arrival, Receiver, ReceiverSpec
 
 
