@@ -10,12 +10,12 @@ local call = redis.call
 local clock = call('TIME')
 local now = tonumber(clock[1]) * 1000000 + tonumber(clock[2])
 
-local function text(number) return string.format('%.0f', number) end
+local function integer_text(number) return string.format('%.0f', number) end
 local function key_of(record) return string.match(record, '^[^\n]*') end
-local function name(kind, destination) return KEYS[1] .. ':' .. kind .. ':' .. (destination or ARGV[2]) end
+local function queue_key(kind, destination) return KEYS[1] .. ':' .. kind .. ':' .. (destination or ARGV[2]) end
 
-local waiting, refused, held, state = name('waiting'), name('refused'), name('held'), name('state')
-local held_index = name('index')
+local waiting, refused, held, state = queue_key('waiting'), queue_key('refused'), queue_key('held'), queue_key('state')
+local held_index = queue_key('index')
 
 local function record_at(set, position) return call('ZREVRANGEBYSCORE', set, position, position)[1] end
 
@@ -27,15 +27,16 @@ end
 local function hash_of(record)
   local key, hash = key_of(record), 0.0
   for index = 1, #key do hash = (hash * 131 + string.byte(key, index)) % 35184372088777 end
-  return text(hash)
+  return integer_text(hash)
 end
 
--- Older releases hold and release messages without the index. That changes their number, or else the newest one.
+-- Return whether the index covers all held messages. Older releases hold and release messages without updating the index, which
+-- changes either the number of held messages or the newest held message.
 local function index_is_complete()
   if call('ZCARD', held_index) ~= call('ZCARD', held) then return false end
   local newest = call('ZRANGE', held, -1, -1, 'WITHSCORES')
   if not newest[1] then return true end
-  return call('ZADD', held_index, 'NX', hash_of(newest[1]), text(tonumber(newest[2]))) == 0  -- ZSCORE may be forbidden
+  return call('ZADD', held_index, 'NX', hash_of(newest[1]), integer_text(tonumber(newest[2]))) == 0  -- ZSCORE may be forbidden
 end
 
 local function drop_if_empty()
@@ -45,40 +46,41 @@ end
 local operations = {}
 
 function operations.backlog()
-  local found = {}
+  local result = {}
   for index, destination in ipairs(call('SMEMBERS', KEYS[1])) do
-    local function size(kind) return call('ZCARD', name(kind, destination)) end
-    local oldest = call('ZRANGE', name('waiting', destination), 0, 0, 'WITHSCORES')[2]
-    found[index] = {destination, size('waiting'), size('refused'), size('held'), now - tonumber(oldest or now)}
+    local function size(kind) return call('ZCARD', queue_key(kind, destination)) end
+    local oldest = call('ZRANGE', queue_key('waiting', destination), 0, 0, 'WITHSCORES')[2]
+    result[index] = {destination, size('waiting'), size('refused'), size('held'), now - tonumber(oldest or now)}
   end
-  return found
+  return result
 end
 
--- Arguments: owner, lease in microseconds, most messages, most bytes. Returns records and positions in turn.
+-- Arguments: owner, lease in microseconds, maximum messages, maximum bytes. Returns alternating records and positions.
 function operations.take()
   local lease = call('HMGET', state, 'owner', 'until')
   if lease[1] and lease[1] ~= ARGV[3] and tonumber(lease[2]) > now then return false end
-  call('HDEL', state, 'owner')  -- a full server lets a script write only after a deletion, and the relay frees memory
-  call('HSET', state, 'owner', ARGV[3], 'until', text(now + tonumber(ARGV[4])))
+  -- A server that is out of memory lets a script write only after a deletion. The relay must run, because it frees memory.
+  call('HDEL', state, 'owner')
+  call('HSET', state, 'owner', ARGV[3], 'until', integer_text(now + tonumber(ARGV[4])))
   local any_refused = call('EXISTS', refused) == 1
   if not index_is_complete() then call('DEL', held_index) end
-  local found, taken, messages, bytes = {}, 0, tonumber(ARGV[5]), tonumber(ARGV[6])
+  local result, taken, messages, bytes = {}, 0, tonumber(ARGV[5]), tonumber(ARGV[6])
   repeat
     local page = call('ZRANGE', waiting, taken, taken + 31, 'WITHSCORES')
     for index = 1, #page, 2 do
       local record, position = page[index], page[index + 1]
       if any_refused and call('HGET', state, 'k' .. key_of(record)) then
         move(waiting, held, position, record)
-        call('ZADD', held_index, hash_of(record), text(tonumber(position)))
+        call('ZADD', held_index, hash_of(record), integer_text(tonumber(position)))
       else
         taken = taken + 1
-        found[2 * taken - 1], found[2 * taken] = record, position
+        result[2 * taken - 1], result[2 * taken] = record, position
       end
       messages, bytes = messages - 1, bytes - #record
-      if messages <= 0 or bytes <= 0 then return found end
+      if messages <= 0 or bytes <= 0 then return result end
     end
   until #page == 0
-  return found
+  return result
 end
 
 -- Arguments: owner, the number of sent ranges, their first and last positions, then refused positions and their reasons.
@@ -98,17 +100,17 @@ function operations.settle()
   drop_if_empty()
 end
 
--- Argument: most messages.
+-- Argument: the maximum number of messages.
 function operations.refused()
-  local found, page = {}, call('ZRANGE', refused, 0, tonumber(ARGV[3]) - 1, 'WITHSCORES')
+  local result, page = {}, call('ZRANGE', refused, 0, tonumber(ARGV[3]) - 1, 'WITHSCORES')
   for index = 1, #page, 2 do
-    local position = text(tonumber(page[index + 1]))
-    found[#found + 1] = {page[index], position, call('HGET', state, 'r' .. position) or ''}
+    local position = integer_text(tonumber(page[index + 1]))
+    result[#result + 1] = {page[index], position, call('HGET', state, 'r' .. position) or ''}
   end
-  return found
+  return result
 end
 
--- Lets at least the held messages with the key of `record` wait again. `take` holds those whose key is still blocked.
+-- Requeue the held messages that have the key of `record`, and possibly others. `take` holds them again if still blocked.
 local function release(record)
   if index_is_complete() and call('EXISTS', refused) == 1 then
     for _, position in ipairs(call('ZREVRANGEBYSCORE', held_index, hash_of(record), hash_of(record))) do
@@ -123,7 +125,7 @@ local function release(record)
   end
 end
 
--- Arguments: position, 1 to retry.
+-- Arguments: the position, and 1 to retry the message or 0 to delete it.
 function operations.resolve()
   local record = record_at(refused, ARGV[3])
   if not record then return end

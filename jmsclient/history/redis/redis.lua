@@ -1,72 +1,97 @@
--- The transitions of jmsclient/history/entries.py for a group of commands, in one atomic call; the same tests hold both.
+-- Applies history commands in one atomic call. It mirrors jmsclient/history/entries.py, and both must pass the same tests.
 --
--- KEYS: the set of triggers with parked messages; the mark; then for each trigger of the group the index of its parked messages (a
---   sorted set by time, in which the time of a decided one is negative); then the entries, one hash each.
--- ARGV: the number of triggers; the server's run id; 0 if unconfirmed, else 1 + the replicas that will confirm this call; then
---   what commands have in common: the number of settings, then for each how many arguments it has, its verb, which trigger,
---   history_ttl in ms, and what follows; then the commands, in the order of their entries, by runs that share a setting: which
---   setting, how many commands, their tokens.
---   claim: lease, take_over, owner, body hash, decided, 1 where a lost store is no hindrance, 1 for a brief answer, the failed run of a
---     dead letter
---   complete: outcome
---   release: state or '', lease, reason    renew: lease    park: reason, delivery count, owner, envelope    decide: decision, by    forget: by    abandon: lease
---   join: what the lines of its place begin with, its line, how many are needed, how long it waits for them, its frame, the failed run of a dead letter
---   Leases are microseconds from now, '' for none given. What may be absent is '' for absent, else '=' and the value.
--- Answers: {the server's time in microseconds, 1 for a missing mark and 2 for a changed one, when something was last lost}, then for each command {done, lease
---   lost, fencing token, attempt, token, entry} and for a claim 1 where the store is cautious. What happens to almost every
---   message is a number: done, by its own token, in its first attempt, over nothing that is shown; the number is the fencing token,
---   below zero where the store is cautious. 0 is the brief answer to a claim: completed before.
+-- KEYS
+--   1     the set of the indexes that contain parked messages
+--   2     the loss mark
+--   then  the index of parked messages of each trigger in the call: a sorted set by time, which is negated for decided messages
+--   then  the entry of each command, a hash
 --
--- The mark (TR-53), a hash without time to live: r the run id, l when something was lost, c the last replicated call. A claim is cautious
---   for its history_ttl after that. With confirming replicas also: n the most replicas seen, k the replication id while all of
---   them confirm, u the time of the last call that they did not confirm.
+-- ARGV
+--   1     the number of triggers
+--   2     the server's run id
+--   3     0 if the call is not confirmed, otherwise 1 + the number of replicas that will confirm it
+--   4     the number of templates; a template holds the values that several commands share
+--   then  each template: its length, verb, trigger number, history_ttl in milliseconds, and the verb's arguments
+--   then  the commands in the order of their entries, as runs: a template number, the number of commands, and their tokens
 --
--- Fields of an entry: s state, t token, f fencing token (none: c), l lease until (completed: none), a attempt (none: 1), c created
---   (started), u updated (none: c), o outcome (none, and completed: done), r reason, w who (owner), h body hash, n copies, v version,
---   y left by; b and such a letter: what a claim was made over; e envelope, d delivery count, p parked at; k decision, q who
---   decided, z when. Times in microseconds of this server. No l: locked as long as the key lives. The time to live of the key is the
---   history_ttl; one with an envelope has none. What need not be there is not: each field of a new entry costs the server.
+-- Arguments of each verb (see `script_arguments` in encoding.py and the classes in commands.py)
+--   claim     lease, take_over, owner, body hash, decided, may claim after data loss, short reply, a dead letter's run token
+--   complete  outcome
+--   release   new state or '', lease, reason
+--   renew     lease
+--   abandon   lease
+--   park      reason, delivery count, owner, envelope
+--   decide    decision, by
+--   forget    by
+--   join      the slot's prefix, the member's line, members needed, time to wait for them, frame, a dead letter's run token
+-- A lease is a duration in microseconds, or '' for no limit. An optional value is '' if absent, otherwise '=' and the value.
+--
+-- Result
+--   The first item is {the server's time, the loss mark's state (0 unchanged, 1 missing, 2 changed), the time of the last loss}.
+--   One response per command follows: {done, lease lost, fencing token, attempt, token, previous entry}. A claim appends 1 if the
+--   store is cautious. The usual response is just the fencing token, as a number. It means: done, with the command's own token, in
+--   attempt 1, without a previous entry. It is negative if the store is cautious. 0 is the short reply for a completed message.
+--
+-- Fields of the loss mark (TR-53), a hash that never expires
+--   r  the server's run id
+--   l  the time of the last data loss; claims are cautious until their history_ttl has passed since then
+--   The remaining fields matter only if replicas confirm writes:
+--   c  the time of the last call that was sent for confirmation by replicas
+--   u  the time of the last call that was not
+--   n  the highest number of replicas seen
+--   k  the replication id, while all replicas confirm
+--
+-- Fields of an entry. Times are in microseconds on this server's clock. Defaults are omitted, because each field costs server time.
+--   s  state                             o  outcome (default if completed: done)    e  envelope of the parked copy
+--   t  token                             r  reason                                  d  its delivery count
+--   f  fencing token (default: c)        w  owner                                   p  parked at
+--   l  lease until                       h  body hash                               k  decision
+--   a  attempt (default: 1)              n  copies                                  q  decided by
+--   c  started at                        v  version                                 z  decided at
+--   u  updated at (default: c)           y  token of the last release or park
+--   A field with the prefix b belongs to the previous entry, which the current claim replaced.
+--   Without l, an unfinished entry is locked until its key expires. The key expires after history_ttl, unless it has an envelope.
 
 local VERSION = '1'
 local call = redis.call
 local clock = call('TIME')
 local now = tonumber(clock[1]) * 1000000 + tonumber(clock[2])
 
-local function text(number) return string.format('%.0f', number) end
+local function integer_text(number) return string.format('%.0f', number) end
 
-local NOW = text(now)
-local RUN = ARGV[2]
+local NOW = integer_text(now)
+local RUN_ID = ARGV[2]
 
 local CONFIRMING_REPLICAS = tonumber(ARGV[3]) - 1
-local LONGEST_FAILOVER = 300 * 1000000
+local MAX_FAILOVER_TIME = 300 * 1000000
 
 local function info(section)
-  local found = redis.pcall('INFO', section)
-  return type(found) == 'string' and found or ''
+  local output = redis.pcall('INFO', section)
+  return type(output) == 'string' and output or ''
 end
 
--- Whether this server has every confirmed write of the master that wrote the mark. It must have been promoted from that master's
--- replication stream, and have been running when the mark was last written: otherwise it may have loaded an old snapshot.
+-- Return whether this server has every confirmed write of the master that wrote the mark. It must have been promoted from that
+-- master's replication stream, and have been running when the mark was last written. Otherwise it may have loaded an old snapshot.
 local function has_confirmed_writes(replication_id)
   if not replication_id or replication_id ~= string.match(info('replication'), 'master_replid2:(%x+)') then return false end
   local times = call('HMGET', KEYS[2], 'c', 'u')
   local written, unconfirmed = tonumber(times[1] or 0), tonumber(times[2] or 0)
   local started = (tonumber(clock[1]) - tonumber(string.match(info('server'), 'uptime_in_seconds:(%d+)') or 0) + 1) * 1000000
-  return written >= started and written - unconfirmed > LONGEST_FAILOVER
+  return written >= started and written - unconfirmed > MAX_FAILOVER_TIME
 end
 
 -- A server without a mark, or with the mark of another run, may have lost entries.
 local mark = call('HMGET', KEYS[2], 'r', 'l', 'k', 'n')
 local lost_at = tonumber(mark[2] or '')
-local found = (not lost_at and 1) or (mark[1] ~= RUN and 2) or 0
-if found == 2 and has_confirmed_writes(mark[3]) then
-  call('HSET', KEYS[2], 'r', RUN)
-  found = 0
-elseif found > 0 then
-  call('HSET', KEYS[2], 'r', RUN, 'l', NOW)
+local mark_change = (not lost_at and 1) or (mark[1] ~= RUN_ID and 2) or 0
+if mark_change == 2 and has_confirmed_writes(mark[3]) then
+  call('HSET', KEYS[2], 'r', RUN_ID)
+  mark_change = 0
+elseif mark_change > 0 then
+  call('HSET', KEYS[2], 'r', RUN_ID, 'l', NOW)
   lost_at = now
 end
--- A confirmed call always writes, so that the WAIT after it also covers what it read.
+-- A confirmed call always writes, so that the following WAIT also covers the entries that the call only read.
 if CONFIRMING_REPLICAS > 0 then
   local replication = info('replication')
   local replicas = math.max(tonumber(mark[4] or 0), tonumber(string.match(replication, 'connected_slaves:(%d+)') or 0))
@@ -76,52 +101,54 @@ elseif CONFIRMING_REPLICAS == 0 or mark[3] then
   call('HSET', KEYS[2], 'u', NOW)
 end
 
+-- Decode an optional argument. Return false if it is absent.
 local function optional(value)
   if value == '' then return false end
   return string.sub(value, 2)
 end
 
-local lease_fields = {['']=''}  -- a group's leases are mostly one
+local lease_fields = {['']=''}  -- a cache, because most commands of a call have the same lease
 
 local function lease_field(lease)
   local field = lease_fields[lease]
   if not field then
-    field = text(now + tonumber(lease))
+    field = integer_text(now + tonumber(lease))
     lease_fields[lease] = field
   end
   return field
 end
 
-local function put(fields, name, value)
+-- Append a name and its value to the arguments for HSET, unless the value is absent.
+local function add_field(fields, name, value)
   if value then
     fields[#fields + 1] = name
     fields[#fields + 1] = value
   end
 end
 
--- What happens to few messages, made when the first of a group needs it: to make these functions costs more than a claim.
-local function make_others()
-  local others = {}
+-- Create the verbs that few messages need. This happens on demand, because creating the functions costs more than a claim.
+local function create_slow_verbs()
+  local slow_verbs = {}
 
   local FIELDS = {'s', 't', 'f', 'l', 'a', 'c', 'u', 'o', 'r', 'w', 'h', 'n', 'v', 'y', 'bs', 'k', 'q', 'z', 'p'}
-  local OLD = {'s', 't', 'f', 'l', 'a', 'c', 'u', 'o', 'r', 'w', 'h', 'n', 'k', 'q', 'z'}
-  local OLD_FIELDS = {}
-  for i, name in ipairs(OLD) do OLD_FIELDS[i] = 'b' .. name end
+  local SAVED_FIELDS = {'s', 't', 'f', 'l', 'a', 'c', 'u', 'o', 'r', 'w', 'h', 'n', 'k', 'q', 'z'}
+  local BACKUP_FIELDS = {}
+  for i, name in ipairs(SAVED_FIELDS) do BACKUP_FIELDS[i] = 'b' .. name end
 
-  -- The key lives for the history_ttl; for the sake of an envelope, until it is completed (p: parked at).
-  local function live(key, entry, ttl)
+  -- Make the key expire after `ttl` milliseconds, unless the entry has a parked copy.
+  local function set_expiry(key, entry, ttl)
     if entry and entry.p then call('PERSIST', key) else call('PEXPIRE', key, ttl) end
   end
 
   local function locked_until(key, lease)
     local number = tonumber(lease or '')
     if number then return number end
-    local left = call('PTTL', key)
-    if left < 0 then return 2 ^ 53 end
-    return now + left * 1000
+    local remaining = call('PTTL', key)
+    if remaining < 0 then return 2 ^ 53 end
+    return now + remaining * 1000
   end
 
-  -- An entry as it is kept, or nil. What is no entry of ours counts as one of an unknown version: it is never overwritten.
+  -- Read an entry, or return nil. A value of another type counts as an entry of an unknown version, so it is never overwritten.
   local function load(key)
     local values = redis.pcall('HMGET', key, unpack(FIELDS))
     if values.err then return {s = 'unknown', v = '0', locked = 0} end
@@ -137,72 +164,75 @@ local function make_others()
     return entry
   end
 
-  local function seen(entry)
+  -- Return an entry's fields in the order of ENTRY_FIELDS in encoding.py, or false if there is no entry.
+  local function entry_reply(entry)
     if not entry then return false end
-    return {entry.s, entry.t or '', entry.f or '0', text(entry.locked), entry.a or '1', entry.c or NOW, entry.u or NOW,
+    return {entry.s, entry.t or '', entry.f or '0', integer_text(entry.locked), entry.a or '1', entry.c or NOW, entry.u or NOW,
       entry.o or false, entry.r or false, entry.w or false, entry.h or false, entry.n or '0', entry.v or '0',
       entry.k or false, entry.q or false, entry.z or NOW}
   end
 
-  local function before_of(key, entry)
+  local function load_previous(key, entry)
     if not entry.bs then return nil end
-    local values = call('HMGET', key, unpack(OLD_FIELDS))
-    local old = {v = VERSION}
-    for i, name in ipairs(OLD) do old[name] = values[i] end
-    old.locked = locked_until(key, old.l)
-    return old
+    local values = call('HMGET', key, unpack(BACKUP_FIELDS))
+    local previous = {v = VERSION}
+    for i, name in ipairs(SAVED_FIELDS) do previous[name] = values[i] end
+    previous.locked = locked_until(key, previous.l)
+    return previous
   end
 
-  local function fence(entry)
+  local function next_fencing_token(entry)
     local last = entry and tonumber(entry.f)
-    return last and last >= now and text(last + 1) or NOW
+    return last and last >= now and integer_text(last + 1) or NOW
   end
 
-  local function begun(token, entry, attempt, lease)
-    return {'s', 'processing', 't', token, 'f', fence(entry), 'l', lease, 'a', attempt, 'c', NOW, 'u', NOW, 'v', VERSION}
+  local function claim_fields(token, entry, attempt, lease)
+    return {'s', 'processing', 't', token, 'f', next_fencing_token(entry), 'l', lease, 'a', attempt,
+      'c', NOW, 'u', NOW, 'v', VERSION}
   end
 
-  -- Written anew where the entry was absent: evicted, expired, lost.
-  -- A lease not given lasts as long as the key; one that is kept for its envelope would be locked for ever.
-  local function lease_of(entry, given, ttl)
-    if given == '' and entry and entry.p then return text(now + tonumber(ttl) * 1000) end
-    return lease_field(given)
+  -- Return the value of the lease field. A lease without a limit ends with the key, but the key of a parked copy never expires,
+  -- so that lease gets `ttl` as its limit.
+  local function lease_of(entry, duration, ttl)
+    if duration == '' and entry and entry.p then return integer_text(now + tonumber(ttl) * 1000) end
+    return lease_field(duration)
   end
 
-  -- All of an entry but its envelope.
+  -- Delete all fields of an entry except its parked copy.
   local function clear(key, entry)
     if not entry.p then return call('DEL', key) end
     for _, name in ipairs(FIELDS) do
       if name ~= 'p' then call('HDEL', key, name) end
     end
-    call('HDEL', key, unpack(OLD_FIELDS))
+    call('HDEL', key, unpack(BACKUP_FIELDS))
   end
 
-  local function ensure(key, entry, token)
-    if not entry then call('HSET', key, unpack(begun(token, nil, '1', NOW))) end
+  -- Return the entry. Recreate it with this token if it was evicted, expired or lost.
+  local function ensure_entry(key, entry, token)
+    if not entry then call('HSET', key, unpack(claim_fields(token, nil, '1', NOW))) end
     return entry or {f = NOW, a = '1', t = token}
   end
 
-  local function settle_claim(key, entry)
-    if entry.bs then call('HDEL', key, unpack(OLD_FIELDS)) end
+  local function drop_previous(key, entry)
+    if entry.bs then call('HDEL', key, unpack(BACKUP_FIELDS)) end
   end
 
-  local function unlist(key, index)
+  local function unpark(key, index)
     call('HDEL', key, 'e', 'd', 'p')
     call('ZREM', index, key)
     if call('EXISTS', index) == 0 then call('SREM', KEYS[1], index) end
   end
 
-  local function foreign(entry, token)
+  local function held_by_another(entry, token)
     return entry and (entry.t ~= token or entry.v ~= VERSION)
   end
 
-  local function owned(entry, before)
+  local function owned_reply(entry, before)
     return {1, 0, tonumber(entry.f), tonumber(entry.a), entry.t, before}
   end
 
-  local function refused(entry, lost)
-    return {0, lost and 1 or 0, 0, 1, '', seen(entry)}
+  local function refused_reply(entry, lost)
+    return {0, lost and 1 or 0, 0, 1, '', entry_reply(entry)}
   end
 
   local function may_claim(entry, token, take_over, hash, decided)
@@ -212,7 +242,7 @@ local function make_others()
     return take_over and entry.s == 'processing' and entry.locked <= now
   end
 
-  -- What a failed run left, of which this is the dead letter.
+  -- Return whether the entry was left by the failed run that a dead letter names (TR-70).
   local function is_left_by(entry, run)
     if not run or entry.v ~= VERSION then return false end
     if run == '' then return entry.s == 'completed' and entry.o == 'failed' end
@@ -221,143 +251,144 @@ local function make_others()
     return entry.s == 'failed' or (entry.s == 'processing' and entry.locked <= now)
   end
 
-  function others.claim_over(key, token, setting)
+  function slow_verbs.claim_existing(key, token, template)
     local entry = load(key)
-    local given, owner, hash, decided = setting[1], optional(setting[3]), optional(setting[4]), setting[5] == '1'
-    local lease = lease_of(entry, given, setting.ttl)
+    local duration, owner, hash, decided = template[1], optional(template[3]), optional(template[4]), template[5] == '1'
+    local lease = lease_of(entry, duration, template.ttl)
     if entry.v == VERSION and entry.s == 'processing' and entry.t == token then
-      local answer = owned(entry, seen(before_of(key, entry)))
+      local response = owned_reply(entry, entry_reply(load_previous(key, entry)))
       call('HSET', key, 'l', lease, 'u', NOW)
-      live(key, entry, setting.ttl)
-      return answer
+      set_expiry(key, entry, template.ttl)
+      return response
     end
-    local put_back = is_left_by(entry, optional(setting[8]))
-    if not put_back and not may_claim(entry, token, setting[2] == '1', hash, decided) then return refused(entry) end
-    local attempt = put_back and 1 or tonumber(entry.a) + 1
-    local fields = begun(token, entry, attempt, lease)
-    put(fields, 'w', owner)
-    put(fields, 'h', hash or (not put_back and entry.h))
-    for _, name in ipairs(OLD) do put(fields, 'b' .. name, entry[name]) end
-    for _, name in ipairs({'k', 'q', 'z'}) do put(fields, name, entry[name]) end
+    local is_requeued = is_left_by(entry, optional(template[8]))
+    if not is_requeued and not may_claim(entry, token, template[2] == '1', hash, decided) then return refused_reply(entry) end
+    local attempt = is_requeued and 1 or tonumber(entry.a) + 1
+    local fields = claim_fields(token, entry, attempt, lease)
+    add_field(fields, 'w', owner)
+    add_field(fields, 'h', hash or (not is_requeued and entry.h))
+    for _, name in ipairs(SAVED_FIELDS) do add_field(fields, 'b' .. name, entry[name]) end
+    for _, name in ipairs({'k', 'q', 'z'}) do add_field(fields, name, entry[name]) end
     clear(key, entry)
     call('HSET', key, unpack(fields))
-    live(key, entry, setting.ttl)
-    return {1, 0, tonumber(fields[6]), attempt, token, seen(entry)}
+    set_expiry(key, entry, template.ttl)
+    return {1, 0, tonumber(fields[6]), attempt, token, entry_reply(entry)}
   end
 
-  function others.complete(key, token, setting)
-    local outcome, entry = setting[1], load(key)
-    if foreign(entry, token) then return refused(entry, true) end
-    if entry and (entry.s == 'completed' or entry.s == 'joined') then return owned(entry, false) end
-    local kept = ensure(key, entry, token)
+  function slow_verbs.complete(key, token, template)
+    local outcome, entry = template[1], load(key)
+    if held_by_another(entry, token) then return refused_reply(entry, true) end
+    if entry and (entry.s == 'completed' or entry.s == 'joined') then return owned_reply(entry, false) end
+    local current = ensure_entry(key, entry, token)
     call('HSET', key, 's', outcome == 'joined' and 'joined' or 'completed', 'o', outcome, 'l', NOW, 'u', NOW)
-    settle_claim(key, kept)
-    if kept.p then unlist(key, setting.index) end
-    call('PEXPIRE', key, setting.ttl)
-    return owned(kept, false)
+    drop_previous(key, current)
+    if current.p then unpark(key, template.index) end
+    call('PEXPIRE', key, template.ttl)
+    return owned_reply(current, false)
   end
 
   local function undo(key, entry, token, ttl)
-    local before = seen(entry)
-    local old = entry and before_of(key, entry)
+    local before = entry_reply(entry)
+    local previous = entry and load_previous(key, entry)
     if entry then clear(key, entry) end
-    if old then
+    if previous then
       local fields = {'v', VERSION, 'y', token}
-      for _, name in ipairs(OLD) do put(fields, name, name == 'u' and NOW or old[name]) end
+      for _, name in ipairs(SAVED_FIELDS) do add_field(fields, name, name == 'u' and NOW or previous[name]) end
       call('HSET', key, unpack(fields))
-      live(key, entry, ttl)
+      set_expiry(key, entry, ttl)
     end
     return {1, 0, 0, 1, token, before}
   end
 
-  function others.release(key, token, setting)
-    local to, given, reason, ttl = setting[1], setting[2], optional(setting[3]), setting.ttl
+  function slow_verbs.release(key, token, template)
+    local to, duration, reason, ttl = template[1], template[2], optional(template[3]), template.ttl
     local entry = load(key)
-    local lease = lease_of(entry, given, ttl)
-    if to == '' and entry and entry.y == token and entry.v == VERSION then return {1, 0, 0, 1, token, seen(entry)} end
-    if foreign(entry, token) then return refused(entry, true) end
-    local open = not entry or entry.s == 'processing' or (to ~= '' and (entry.s == 'retrying' or entry.s == 'failed'))
-    if not open then return refused(entry) end
+    local lease = lease_of(entry, duration, ttl)
+    if to == '' and entry and entry.y == token and entry.v == VERSION then return {1, 0, 0, 1, token, entry_reply(entry)} end
+    if held_by_another(entry, token) then return refused_reply(entry, true) end
+    local is_releasable = not entry or entry.s == 'processing' or (to ~= '' and (entry.s == 'retrying' or entry.s == 'failed'))
+    if not is_releasable then return refused_reply(entry) end
     if to == '' then return undo(key, entry, token, ttl) end
-    local before = seen(entry)
-    local kept = ensure(key, entry, token)
-    settle_claim(key, kept)
+    local before = entry_reply(entry)
+    local current = ensure_entry(key, entry, token)
+    drop_previous(key, current)
     if not reason then call('HDEL', key, 'r') end
     local fields = {'s', to, 'l', lease, 'u', NOW}
-    put(fields, 'r', reason)
+    add_field(fields, 'r', reason)
     call('HSET', key, unpack(fields))
-    live(key, entry, ttl)
-    return owned(kept, before)
+    set_expiry(key, entry, ttl)
+    return owned_reply(current, before)
   end
 
-  function others.renew(key, token, setting)
-    local given, ttl = setting[1], setting.ttl
+  function slow_verbs.renew(key, token, template)
+    local duration, ttl = template[1], template.ttl
     local entry = load(key)
-    local lease = lease_of(entry, given, ttl)
-    if foreign(entry, token) then return refused(entry, true) end
-    if entry and entry.s ~= 'processing' and entry.s ~= 'retrying' then return refused(entry) end
-    local before = seen(entry)
-    local kept = ensure(key, entry, token)
+    local lease = lease_of(entry, duration, ttl)
+    if held_by_another(entry, token) then return refused_reply(entry, true) end
+    if entry and entry.s ~= 'processing' and entry.s ~= 'retrying' then return refused_reply(entry) end
+    local before = entry_reply(entry)
+    local current = ensure_entry(key, entry, token)
     call('HSET', key, 'l', lease, 'u', NOW)
-    live(key, entry, ttl)
-    return owned(kept, before)
+    set_expiry(key, entry, ttl)
+    return owned_reply(current, before)
   end
 
   local function may_park(entry, token, reason)
     if not entry then return true end
     if entry.v ~= VERSION then return false end
     if entry.s == 'in_doubt' or entry.s == 'failed' then return true end
-    local over = entry.t == token or entry.locked <= now or reason == 'in_progress'
-    return (entry.s == 'processing' or entry.s == 'retrying') and over
+    local is_free = entry.t == token or entry.locked <= now or reason == 'in_progress'
+    return (entry.s == 'processing' or entry.s == 'retrying') and is_free
   end
 
-  function others.park(key, token, setting)
-    local reason, count, owner, envelope, index = setting[1], setting[2], optional(setting[3]), setting[4], setting.index
+  function slow_verbs.park(key, token, template)
+    local reason, count, owner, envelope, index = template[1], template[2], optional(template[3]), template[4], template.index
     local entry = load(key)
-    if not may_park(entry, token, reason) then return refused(entry) end
-    local before = seen(entry)
-    local kept = ensure(key, entry, token)
-    local late = kept.s == 'in_doubt' and kept.k == 'join' and kept.locked <= now
-    if late then
+    if not may_park(entry, token, reason) then return refused_reply(entry) end
+    local before = entry_reply(entry)
+    local current = ensure_entry(key, entry, token)
+    local is_expired_join = current.s == 'in_doubt' and current.k == 'join' and current.locked <= now
+    if is_expired_join then
       call('HDEL', key, 'k', 'q', 'z')
       call('HSET', key, 'r', reason, 'l', NOW, 'u', NOW, 'y', token)
-      call('ZADD', index, kept.p, key)
-    elseif kept.s ~= 'in_doubt' then
-      settle_claim(key, kept)
+      call('ZADD', index, current.p, key)
+    elseif current.s ~= 'in_doubt' then
+      drop_previous(key, current)
       call('HDEL', key, 'k', 'q', 'z')
       local fields = {'s', 'in_doubt', 'r', reason, 'l', NOW, 'u', NOW, 'y', token, 'e', envelope, 'd', count, 'p', NOW}
-      if not entry then put(fields, 'w', owner) end
+      if not entry then add_field(fields, 'w', owner) end
       call('HSET', key, unpack(fields))
       call('PERSIST', key)
       call('ZADD', index, NOW, key)
       call('SADD', KEYS[1], index)
-    elseif kept.y ~= token then
-      call('HSET', key, 'y', token, 'u', NOW, 'n', tonumber(kept.n or '0') + 1)
+    elseif current.y ~= token then
+      call('HSET', key, 'y', token, 'u', NOW, 'n', tonumber(current.n or '0') + 1)
     end
-    return {1, 0, 0, tonumber(kept.a), kept.t, before}
+    return {1, 0, 0, tonumber(current.a), current.t, before}
   end
 
-  -- A set: h its members' lines, e their copies, k join while it waits.
-  function others.join(key, token, setting)
-    local place, line, needed, expires, frame = setting[1], setting[2], tonumber(setting[3]), tonumber(setting[4]), setting[5]
-    local index = setting.index
+  -- In the entry of a join set, h lists the members, e holds their envelopes, and k is 'join' until the set is complete.
+  function slow_verbs.join(key, token, template)
+    local slot_prefix, line, frame = template[1], template[2], template[5]
+    local needed, expires = tonumber(template[3]), tonumber(template[4])
+    local index = template.index
     local entry = load(key)
-    local before = seen(entry)
-    if entry and entry.s == 'completed' and is_left_by(entry, optional(setting[6])) then
+    local before = entry_reply(entry)
+    if entry and entry.s == 'completed' and is_left_by(entry, optional(template[6])) then
       call('DEL', key)
       entry = nil
     end
     local members = entry and entry.h or '\n'
-    if entry and entry.v ~= VERSION then return refused(entry) end
-    if string.find(members, line, 1, true) then return {1, 0, 0, tonumber(entry.a), entry.t, seen(entry)} end
-    local waits = not entry or (entry.s == 'in_doubt' and entry.k == 'join' and entry.locked > now)
-    if not waits or string.find(members, place, 1, true) then return refused(entry) end
+    if entry and entry.v ~= VERSION then return refused_reply(entry) end
+    if string.find(members, line, 1, true) then return {1, 0, 0, tonumber(entry.a), entry.t, entry_reply(entry)} end
+    local is_open = not entry or (entry.s == 'in_doubt' and entry.k == 'join' and entry.locked > now)
+    if not is_open or string.find(members, slot_prefix, 1, true) then return refused_reply(entry) end
     members = members .. string.sub(line, 2)
-    local _, ends = string.gsub(members, '\n', '')
-    local complete = ends - 1 >= needed
-    local due = text(complete and now or (entry and entry.locked or now + expires))
+    local _, newlines = string.gsub(members, '\n', '')
+    local complete = newlines - 1 >= needed
+    local due = integer_text(complete and now or (entry and entry.locked or now + expires))
     if not entry then
-      call('HSET', key, unpack(begun(token, nil, '0', due)))
+      call('HSET', key, unpack(claim_fields(token, nil, '0', due)))
       call('HSET', key, 's', 'in_doubt', 'p', NOW, 'd', '-1')
       call('SADD', KEYS[1], index)
     end
@@ -369,64 +400,69 @@ local function make_others()
     return {1, 0, 0, entry and tonumber(entry.a) or 0, entry and entry.t or token, before}
   end
 
-  function others.abandon(key, token, setting)
+  function slow_verbs.abandon(key, token, template)
     local entry = load(key)
-    if not entry or foreign(entry, token) or (entry.s ~= 'processing' and entry.s ~= 'retrying') then return refused(entry) end
-    local over = now + tonumber(setting[1])
-    if entry.locked > over then call('HSET', key, 'l', text(over)) end
-    return {1, 0, 0, tonumber(entry.a), entry.t, seen(entry)}
+    if not entry or held_by_another(entry, token) or (entry.s ~= 'processing' and entry.s ~= 'retrying') then
+      return refused_reply(entry)
+    end
+    local deadline = now + tonumber(template[1])
+    if entry.locked > deadline then call('HSET', key, 'l', integer_text(deadline)) end
+    return {1, 0, 0, tonumber(entry.a), entry.t, entry_reply(entry)}
   end
 
-  function others.forget(key, token, setting)
+  function slow_verbs.forget(key, token, template)
     local entry = load(key)
-    if not entry or entry.v ~= VERSION or entry.s ~= 'completed' then return refused(entry) end
+    if not entry or entry.v ~= VERSION or entry.s ~= 'completed' then return refused_reply(entry) end
     call('HDEL', key, 'o', 'h')
-    call('HSET', key, 's', 'retrying', 'a', '0', 'r', 'forgotten', 'l', NOW, 'u', NOW, 'k', 'new', 'q', setting[1], 'z', NOW)
-    call('PEXPIRE', key, setting.ttl)
-    return {1, 0, 0, 0, entry.t, seen(entry)}
+    call('HSET', key, 's', 'retrying', 'a', '0', 'r', 'forgotten', 'l', NOW, 'u', NOW, 'k', 'new', 'q', template[1], 'z', NOW)
+    call('PEXPIRE', key, template.ttl)
+    return {1, 0, 0, 0, entry.t, entry_reply(entry)}
   end
 
-  function others.decide(key, token, setting)
-    local decision, by, index = setting[1], setting[2], setting.index
+  function slow_verbs.decide(key, token, template)
+    local decision, by, index = template[1], template[2], template.index
     local entry = load(key)
     local decidable = entry and entry.v == VERSION
       and (entry.s == 'in_doubt' or (entry.s == 'processing' and entry.p and entry.locked <= now))
-    if not decidable then return refused(entry) end
-    settle_claim(key, entry)
+    if not decidable then return refused_reply(entry) end
+    drop_previous(key, entry)
     call('HSET', key, 's', 'in_doubt', 'l', NOW, 'k', decision, 'q', by, 'z', NOW)
     call('ZADD', index, '-' .. entry.p, key)
-    return {1, 0, 0, tonumber(entry.a), entry.t, seen(entry)}
+    return {1, 0, 0, tonumber(entry.a), entry.t, entry_reply(entry)}
   end
 
-  return others
+  return slow_verbs
 end
 
-local others
-local function other()
-  others = others or make_others()
-  return others
+local slow_verbs
+local function get_slow_verbs()
+  slow_verbs = slow_verbs or create_slow_verbs()
+  return slow_verbs
 end
 
-local verbs = {}  -- of a key, a token and a setting: index, ttl, cautious and the verb's own arguments by number
+-- The verbs for the common cases. Each takes a key, a token and a template. A template has `index`, `ttl`, `cautious`, and the
+-- verb's arguments by position.
+local verbs = {}
 
--- What the entry of a first claim begins with; the token is put in its place.
-local function first(setting)
-  local fields = {'s', 'processing', 't', '', 'l', lease_field(setting[1]), 'c', NOW, 'v', VERSION}
-  put(fields, 'w', optional(setting[3]))
-  put(fields, 'h', optional(setting[4]))
-  setting.first = fields
+-- Build the fields of a first claim and cache them in the template. The caller fills in the token.
+local function first_claim_fields(template)
+  local fields = {'s', 'processing', 't', '', 'l', lease_field(template[1]), 'c', NOW, 'v', VERSION}
+  add_field(fields, 'w', optional(template[3]))
+  add_field(fields, 'h', optional(template[4]))
+  template.fields = fields
   return fields
 end
 
--- The answer to the claim of what is completed: a duplicate should not cost what a new message does.
-local function completed_before(key)
-  local values = call('HMGET', key, 's', 't', 'f', 'l', 'a', 'c', 'u', 'o', 'r', 'w', 'h', 'n', 'v', 'k', 'q', 'z')  -- as `seen`
+-- Return the response to a claim of a completed entry. This avoids the slow verbs, so that duplicates stay cheap.
+local function completed_reply(key)
+  -- The fields are in the order of `entry_reply`.
+  local values = call('HMGET', key, 's', 't', 'f', 'l', 'a', 'c', 'u', 'o', 'r', 'w', 'h', 'n', 'v', 'k', 'q', 'z')
   values[3], values[4], values[5] = values[3] or values[6], '0', values[5] or '1'
   values[7], values[8], values[12], values[16] = values[7] or values[6], values[8] or 'done', values[12] or '0', values[16] or NOW
   return {0, 0, 0, 1, '', values}
 end
 
--- The keys that are known not to exist. Nearly all messages are new, and one EXISTS for a run saves reading each of them.
+-- The keys that are known not to exist. Nearly all messages are new, so one EXISTS for a run of claims saves a read per key.
 local absent, NO_ENTRY = {}, {}
 
 local function find_absent(from, to)
@@ -435,97 +471,99 @@ local function find_absent(from, to)
   for number = from, to do absent[KEYS[number]] = NO_ENTRY end
 end
 
-function verbs.claim(key, token, setting)
-  local answer
+function verbs.claim(key, token, template)
+  local response
   local values = absent[key] or redis.pcall('HMGET', key, 's', 'v')
   absent[key] = nil  -- the run may hold a second copy of the message
-  if values[1] == 'completed' and values[2] == VERSION and setting[8] == '' then
-    if setting[7] == '1' then return 0 end
-    answer = completed_before(key)
+  if values[1] == 'completed' and values[2] == VERSION and template[8] == '' then
+    if template[7] == '1' then return 0 end
+    response = completed_reply(key)
   elseif values.err or values[1] then
-    answer = other().claim_over(key, token, setting)
-  elseif setting[5] == '1' or (setting.cautious and setting[6] ~= '1') then
-    answer = {0, 0, 0, 1, '', false}
+    response = get_slow_verbs().claim_existing(key, token, template)
+  elseif template[5] == '1' or (template.cautious and template[6] ~= '1') then
+    response = {0, 0, 0, 1, '', false}
   else
-    local fields = setting.first or first(setting)
+    local fields = template.fields or first_claim_fields(template)
     fields[4] = token
     call('HSET', key, unpack(fields))
-    call('PEXPIRE', key, setting.ttl)
-    return setting.cautious and -now or now
+    call('PEXPIRE', key, template.ttl)
+    return template.cautious and -now or now
   end
-  answer[7] = setting.cautious and 1 or 0
-  return answer
+  response[7] = template.cautious and 1 or 0
+  return response
 end
 
-function verbs.complete(key, token, setting)
-  -- Only a first claim leaves no fencing token, so such an entry has no attempt count, earlier state or envelope either.
+function verbs.complete(key, token, template)
+  -- Only a first claim omits the fencing token, so such an entry also has no attempt count, previous entry or envelope.
   local values = redis.pcall('HMGET', key, 't', 's', 'v', 'c', 'f')
   if values[1] ~= token or values[2] ~= 'processing' or values[3] ~= VERSION or values[5] then
-    return other().complete(key, token, setting)
+    return get_slow_verbs().complete(key, token, template)
   end
-  local outcome = setting[1]
+  local outcome = template[1]
   if outcome == 'done' then
     call('HSET', key, 's', 'completed', 'u', NOW)
   else
     call('HSET', key, 's', outcome == 'joined' and 'joined' or 'completed', 'o', outcome, 'l', NOW, 'u', NOW)
   end
-  call('PEXPIRE', key, setting.ttl)
+  call('PEXPIRE', key, template.ttl)
   return tonumber(values[4])
 end
 
 local last_positions = {}
 
--- A completion with outgoing messages, which precede its token (see `_with_outgoing` and outbox.lua). They are written first: if
--- the script fails in between, the repeated call adds only those that are missing.
-function verbs.complete_outbox(key, packed, setting)
-  local messages, at = {}, 1
-  while string.byte(packed, at) ~= 32 do
-    local destination, length, start = string.match(packed, '^(%S+) (%d+) ()', at)
-    at = start + tonumber(length)
-    messages[#messages + 1] = {destination, string.sub(packed, start, at - 1)}
+-- Complete an entry and store its outgoing messages, which precede the token in `packed` (see `_pack_completion` and outbox.lua).
+-- The messages are written first. If the script fails before the completion, a repeated call adds only the missing messages.
+function verbs.complete_outbox(key, packed, template)
+  local messages, offset = {}, 1
+  while string.byte(packed, offset) ~= 32 do
+    local destination, length, start = string.match(packed, '^(%S+) (%d+) ()', offset)
+    offset = start + tonumber(length)
+    messages[#messages + 1] = {destination, string.sub(packed, start, offset - 1)}
   end
-  local token, values = string.sub(packed, at + 1), redis.pcall('HMGET', key, 's', 't', 'v')
-  local open = values[2] == token and values[3] == VERSION and values[1] ~= 'completed' and values[1] ~= 'joined'
-  if open or not (values.err or values[1]) then
-    setting.outbox = setting.outbox or string.gsub(setting.index, ':parked:', ':outbox:', 1)
+  local token, values = string.sub(packed, offset + 1), redis.pcall('HMGET', key, 's', 't', 'v')
+  local is_unfinished = values[2] == token and values[3] == VERSION and values[1] ~= 'completed' and values[1] ~= 'joined'
+  if is_unfinished or not (values.err or values[1]) then
+    template.outbox = template.outbox or string.gsub(template.index, ':parked:', ':outbox:', 1)
     for _, message in ipairs(messages) do
-      local queue = setting.outbox .. ':waiting:' .. message[1]
-      if not last_positions[queue] then  -- positions follow the clock, because a failover could set a counter back
-        call('SADD', setting.outbox, message[1])
+      local queue = template.outbox .. ':waiting:' .. message[1]
+      -- Positions follow the clock, because a failover could set a counter back.
+      if not last_positions[queue] then
+        call('SADD', template.outbox, message[1])
         last_positions[queue] = math.max(now, tonumber(call('ZRANGE', queue, -1, -1, 'WITHSCORES')[2] or 0))
       end
       last_positions[queue] = last_positions[queue] + 1
-      call('ZADD', queue, 'NX', text(last_positions[queue]), message[2])
+      call('ZADD', queue, 'NX', integer_text(last_positions[queue]), message[2])
     end
   end
-  return verbs.complete(key, token, setting)
+  return verbs.complete(key, token, template)
 end
 
-local triggers = tonumber(ARGV[1])
-local entries = 2 + triggers
+-- Parse the templates, and then apply the commands.
+local trigger_count = tonumber(ARGV[1])
+local entries_offset = 2 + trigger_count
 local cursor = 4
-local settings = {}
+local templates = {}
 for number = 1, tonumber(ARGV[cursor]) do
-  local ends = cursor + 1 + tonumber(ARGV[cursor + 1])
-  local setting = {unpack(ARGV, cursor + 5, ends)}
+  local last = cursor + 1 + tonumber(ARGV[cursor + 1])
+  local template = {unpack(ARGV, cursor + 5, last)}
   local verb = ARGV[cursor + 2]
-  setting.verb = verbs[verb] or other()[verb]
-  setting.index = KEYS[2 + tonumber(ARGV[cursor + 3])]
-  setting.ttl = ARGV[cursor + 4]
-  setting.cautious = now < lost_at + tonumber(setting.ttl) * 1000
-  settings[number] = setting
-  cursor = ends
+  template.verb = verbs[verb] or get_slow_verbs()[verb]
+  template.index = KEYS[2 + tonumber(ARGV[cursor + 3])]
+  template.ttl = ARGV[cursor + 4]
+  template.cautious = now < lost_at + tonumber(template.ttl) * 1000
+  templates[number] = template
+  cursor = last
 end
-local answers = {{NOW, found, found > 0 and NOW or mark[2]}}
-local answered = 1
+local responses = {{NOW, mark_change, mark_change > 0 and NOW or mark[2]}}
+local response_count = 1
 while cursor < #ARGV do
-  local setting = settings[tonumber(ARGV[cursor + 1])]
-  local verb, ends = setting.verb, cursor + 2 + tonumber(ARGV[cursor + 2])
-  if verb == verbs.claim then find_absent(entries + answered, entries + answered + ends - cursor - 3) end
-  for token = cursor + 3, ends do
-    answers[answered + 1] = verb(KEYS[entries + answered], ARGV[token], setting)
-    answered = answered + 1
+  local template = templates[tonumber(ARGV[cursor + 1])]
+  local verb, last = template.verb, cursor + 2 + tonumber(ARGV[cursor + 2])
+  if verb == verbs.claim then find_absent(entries_offset + response_count, entries_offset + response_count + last - cursor - 3) end
+  for position = cursor + 3, last do
+    responses[response_count + 1] = verb(KEYS[entries_offset + response_count], ARGV[position], template)
+    response_count = response_count + 1
   end
-  cursor = ends
+  cursor = last
 end
-return answers
+return responses
