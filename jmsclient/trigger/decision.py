@@ -1,6 +1,8 @@
-"""New, Duplicate, In Doubt: the decision about one delivery. Pure; the store has worked out whether a lease is alive.
+"""Classifies a delivery as New, Duplicate or In Doubt.
 
-The table is in rules.md ("Trigger: the decision", TR-28 to TR-34); `classify` is its code, in the table's order.
+The functions do no I/O and read no clock, because the store has already determined whether a lease is alive.
+
+Rules: TR-28 to TR-34. `classify` implements the tables in TR-30.
 """
 
 from __future__ import annotations
@@ -41,7 +43,7 @@ class InDoubt:
 
 @dataclass(frozen=True, slots=True)
 class InProgress:
-    """Another delivery of the message is running. Its lease has `until` seconds left."""
+    """The decision to wait, because another delivery of the message is running. That run's lease ends in `until` seconds."""
 
     until: float
     status: ClassVar[Status | None] = None

@@ -1,4 +1,4 @@
-"""What a handler is given beside the body (`Delivery`), and what a resolver is asked (`ResolverRequest`)."""
+"""The context objects that application code receives: `Delivery` for handlers and `ResolverRequest` for resolvers."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ SEND_AFTER_RETURN = f"send: {HANDLER_RETURNED}; an on_commit callback can send o
 
 @forward_deprecated_members
 class Delivery:
-    """The context of a message in a handler, which requests it by annotation. Valid until the handler returns."""
+    """The context of the message being handled, passed to a parameter with this annotation. Valid until the handler returns."""
 
     __slots__ = (
         "_pending",
@@ -94,10 +94,15 @@ class Delivery:
         """The handler's `HistoryTransaction`, or None."""
         self.handler_session: Session | AsyncSession | None = None
         self.after_commit: tuple[int, Callable[[PendingMessage], None]] | None = None
-        """While a `HistoryTransaction` commits (not for applications): its thread, and what takes the sends of its callbacks."""
+        """The committing thread's id and the function that accepts sends from commit callbacks (not for applications).
+
+        Set only while a `HistoryTransaction` commits.
+        """
         self._pending: list[PendingMessage | None] = []
-        """What was sent before the handler returned, then None, which its return appends: one order of sends and return that
-        all threads agree on, without a lock."""
+        """The queued sends, followed by a None that `mark_returned` appends.
+
+        Appending is atomic, so all threads agree without a lock on which sends came before the handler's return.
+        """
         self._returned = False
         self._reply_rule = reply_rule
 
@@ -113,8 +118,10 @@ class Delivery:
         delivery_count: int = 1,
         attempt: int = 1,
     ) -> Self:
-        """A delivery to call a handler with in a test, without a worker. What the handler asks to have sent goes nowhere, and is in
-        `sent`. `body` may be a Message."""
+        """Create a delivery for calling a handler in a test, without a worker.
+
+        `body` may be a `Message`. The handler's outgoing messages are not sent, but collected in `sent`.
+        """
         message = (
             with_overrides(body, properties, correlation_id, reply_to, None)
             if isinstance(body, Message)
@@ -139,13 +146,15 @@ class Delivery:
 
     @property
     def sent(self) -> list[PendingMessage]:
-        """What the handler has asked to have sent so far, in order: each has its `destination` and its `message`."""
+        """The messages that the handler has queued so far, in order. Each has a `destination` and a `message`."""
         return [pending for pending in self._pending if pending is not None]
 
     @property
     def session(self) -> Session | None:
-        """The session of a transacted trigger's handler, unless that takes an `aio.Session`. Raises IllegalStateError when the
-        handler has returned."""
+        """The session of a transacted handler, or None if the trigger is not transacted or the handler takes an `aio.Session`.
+
+        Raises IllegalStateError after the handler has returned.
+        """
         if self._returned and self.handler_session is not None:
             raise IllegalStateError(f"session: {HANDLER_RETURNED}")
         return self.handler_session if isinstance(self.handler_session, Session) else None
@@ -167,9 +176,11 @@ class Delivery:
         self.failure = error
 
     def mark_returned(self) -> list[PendingMessage]:
-        """The handler has returned or raised (not for applications): what it asked to have sent before. From now on it may ask for
-        nothing more."""
-        self._returned = True  # first: whoever comes behind the None sees it
+        """Record that the handler has ended, and return the sends that it queued (not for applications).
+
+        Later sends are refused.
+        """
+        self._returned = True  # set first, so that a send that is appended after the None sees the flag
         queued = self._pending
         queued.append(None)
         sends: list[PendingMessage] = []
@@ -190,7 +201,7 @@ class Delivery:
         properties: Mapping[str, PropertyValue] | None = None,
         correlation_id: str | None = None,
         reply_to: str | Destination | None = None,
-        type: str | None = None,  # noqa: A002  the JMS header is called so
+        type: str | None = None,  # noqa: A002  # named after the JMS header
         content_type: str | None = None,
         content_encoding: str | None = None,
         persistent: bool | None = None,
@@ -240,7 +251,7 @@ class Delivery:
         if message is body:
             message = _snapshot(message)
         target = parse_destination(destination)
-        if not priority is time_to_live is delivery_delay is None:  # checked here, while the handler can still be told
+        if not priority is time_to_live is delivery_delay is None:  # validate now, so that the handler gets the error
             SendOptions(target, priority=priority, time_to_live=time_to_live, delivery_delay=delivery_delay or 0.0)
         pending = PendingMessage(
             destination=target,
@@ -275,14 +286,14 @@ class Delivery:
         self.send(destination, body, **arguments)
 
     def _late_sender(self) -> Callable[[PendingMessage], None]:
-        """Return what takes a send after the handler's return. Raises IllegalStateError outside a commit callback."""
+        """Return the function that accepts a commit callback's sends. Raises IllegalStateError outside a commit callback."""
         thread, send = self.after_commit or (None, None)
         if send is None or thread != get_ident():
             raise IllegalStateError(SEND_AFTER_RETURN)
         return send
 
     def _was_queued_after_return(self, pending: PendingMessage) -> bool:
-        """The handler returned while this was sent, and before it."""
+        """Return whether this send lost a race with the handler's return, and will therefore not be sent."""
         if not self._returned:
             return False
         return next(queued for queued in self._pending if queued is None or queued is pending) is None

@@ -1,7 +1,7 @@
-"""A receiver of a trigger with its window, and the pipeline that works it off. A trigger has one lane; a transacted one has a
-lane, and with it a session and a transaction, for each of its handlers (TR-62).
+"""A lane: one receiver of a trigger, its buffer, and the pipeline that processes its messages.
 
-A lane opens what it needs and closes that again. It knows nothing of other lanes, nor of the trigger's states.
+A trigger has one lane per destination. A transacted trigger has one lane per concurrent handler, each with its own session and
+transaction (TR-62). A lane opens and closes its own session and receiver.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ CLOSE_TIMEOUT = 5.0
 
 
 class Lane:
-    """Open once it is created, which raises what the transport raises. Call `start` and later `join`, or else `discard`."""
+    """A session, a receiver and their pipeline. After creating a lane, call `start` and later `join`, or else `discard`."""
 
     def __init__(
         self,
@@ -62,8 +62,11 @@ class Lane:
         is_first: bool,
         pool_role: Literal["first", "spare"] | None,
     ) -> None:
-        """The first lane of a trigger (`is_first`) looks for decided copies, and asks the monitor. For `pool_role`, see
-        `ReceiverSpec`."""
+        """Open the session and the receiver. Errors of the transport propagate.
+
+        Only a trigger's first lane (`is_first`) polls for decided copies and calls the monitor. For `pool_role`, see
+        `ReceiverSpec`.
+        """
         self._clock = clock
         self._group = lane_group
         self._close_error: JmsClientError | None = None
@@ -91,7 +94,8 @@ class Lane:
         intake = Intake(
             window=declaration.window,
             window_bytes=options.buffer_bytes,
-            refill=options.read_ahead_refill if capabilities.prefetch_by_default else 100,  # no spare messages: refill at once
+            # Without prefetch the buffer has no spare messages, so refill at once.
+            refill=options.read_ahead_refill if capabilities.prefetch_by_default else 100,
             counts_unsettled=True,
             clock=clock,
             on_arrival=wakeup.wake,
@@ -161,13 +165,15 @@ class Lane:
         self.leave()
 
     def leave(self) -> None:
-        """Close a stopped lane while the other lanes of its trigger go on."""
+        """Close a stopped lane while the trigger's other lanes keep running."""
         self.join()
         self.pipeline.leave_group()
 
     def close_session(self) -> None:
-        """What is unsettled goes back to the provider. Idempotent. What keeps it from closing well, such as a full disk, is kept in
-        `error`: everything else has to be closed all the same."""
+        """Close the session, which releases unsettled messages. Idempotent.
+
+        A failure, such as a full disk, is stored in `error` instead of being raised, so that the caller can close everything else.
+        """
         try:
             if self._transaction is not None:
                 self._transaction.close()
@@ -178,16 +184,16 @@ class Lane:
 
     @property
     def buffer(self) -> BufferCounters:
-        """The counters of its buffer at this moment (RA-26)."""
+        """A snapshot of the lane's buffer counters (RA-26)."""
         return self._intake.counters
 
     @property
     def error(self) -> BaseException | None:
-        """What ended its pipeline without being told to, or kept its session from closing."""
+        """The error that ended the pipeline or prevented the session from closing, or None."""
         return self.pipeline.error or self._close_error
 
     def join(self) -> TriggerReport:
-        """Wait until the pipeline has stopped, and close what was opened."""
+        """Wait until the pipeline has stopped, close the session, and return the pipeline's report."""
         report = self.pipeline.join()
         self.close_session()
         return report
@@ -197,7 +203,7 @@ def _check_timeout(declaration: Declaration) -> None:
     """Refuse a timeout that could leave the history locked, because no thread can end another's SQLite transaction."""
     if declaration.timeout is None or declaration.history is None or not declaration.same_transaction:
         return
-    with suppress(HistoryUnavailableError):  # the trigger starts suspended, and a database that is down is no SQLite file
+    with suppress(HistoryUnavailableError):  # a database that is down is not a SQLite file, and the trigger will start suspended
         if declaration.history.has_single_writer():
             raise ConfigurationError(
                 f"trigger {declaration.name!r}: timeout= cannot be used with a HistoryTransaction on SQLite, because a handler "
@@ -230,7 +236,7 @@ def _log_buffered(trigger: str, batch: Sequence[Arrival]) -> None:
 
 
 def _log_read_ahead(declaration: Declaration, read_ahead: ReadAhead) -> None:
-    """Whether it is used, and why not: aloud only to whoever asked for it."""
+    """Log the read ahead decision: at INFO level if read ahead was requested, otherwise at DEBUG level."""
     was_requested = (
         read_ahead.status is not ReadAheadStatus.NO or declaration.destination.read_ahead_allowed is ReadAheadAllowed.YES
     )
@@ -242,7 +248,11 @@ def _log_read_ahead(declaration: Declaration, read_ahead: ReadAhead) -> None:
 def _decide_read_ahead(
     declaration: Declaration, default: DefaultReadAhead, options: ConsumerOptions, *, capable: bool
 ) -> ReadAheadDecision:
-    """A trigger without duplicate detection counts as a DUPS_OK consumer; with it, it never takes ahead (TR-28, TR-64)."""
+    """Decide whether the trigger uses read ahead (TR-28, TR-64).
+
+    A trigger without duplicate detection counts as a DUPS_OK consumer. Duplicate detection inhibits read ahead, unless
+    non-persistent messages bypass the history.
+    """
     decision = decide(
         declaration.destination.read_ahead_allowed,
         default,
@@ -258,7 +268,7 @@ def _decide_read_ahead(
 
 
 def _check_retention(declaration: Declaration, receiver: Receiver) -> None:
-    """Warn of a history that forgets too early (TR-54), now that the provider has told its redelivery delay."""
+    """Warn if `history_ttl` is too short (TR-54). The check needs the open receiver, which reports the redelivery delay."""
     if declaration.history is not None:
         warn_of_short_history_ttl(
             declaration.name,

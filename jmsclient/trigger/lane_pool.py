@@ -1,8 +1,8 @@
 """The lanes that consume one destination of a trigger.
 
-On a JMS provider each lane of a transacted trigger costs a session and several threads, and holds one message at a time. There the
-pool is *elastic*: it keeps one lane more than were recently occupied at once. A thread opens and closes the spare lanes, and exists
-only while there are any.
+On a JMS provider each lane of a transacted trigger costs a session and several threads, and holds one message at a time. For such a
+provider the pool is *elastic*: it keeps one lane more than the recent peak of occupied lanes. A thread opens and closes the spare
+lanes, and exists only while there are any.
 
 Rules: TR-62.
 """
@@ -33,7 +33,7 @@ OpenLane = Callable[[int, LaneGroup], Lane]
 
 
 class LanePool:
-    """Has at most one lane for each of `numbers`, and always the first. Thread-safe."""
+    """Opens and closes the lanes of one destination, at most one per entry in `numbers`. The first stays open. Thread-safe."""
 
     def __init__(
         self, trigger: str, numbers: Sequence[int], open_lane: OpenLane, group: LaneGroup, clock: Clock, *, is_elastic: bool
@@ -45,13 +45,13 @@ class LanePool:
         self._clock = clock
         self._is_elastic = is_elastic
         self._wakeup = clock.wakeup()
-        self._lock = threading.RLock()  # guards the rest; re-entrant for signal handlers
+        self._lock = threading.RLock()  # guards the fields below; re-entrant for signal handlers
         self._lanes: dict[int, Lane] = {}  # replaced whole, so that it can be read without the lock
         self._stopping: set[int] = set()
         self._closed_buffers: Counter[str] = Counter()
         self._thread: threading.Thread | None = None
         self._peak = 0
-        """The most lanes that were occupied at once since the last check."""
+        """The highest number of lanes that were occupied at once since the last check."""
         self._is_suspended = group.begins_suspended_by is not None or group.begins_exhausted
         self._is_frozen = False
 
@@ -67,7 +67,7 @@ class LanePool:
 
     @property
     def buffer(self) -> Counter[str]:
-        """The fields of `BufferCounters`, summed over all lanes so far."""
+        """The fields of `BufferCounters`, summed over the open and the closed lanes."""
         with self._lock:
             total, lanes = self._closed_buffers.copy(), self.lanes
         for lane in lanes:
@@ -75,14 +75,17 @@ class LanePool:
         return total
 
     def open(self) -> None:
-        """Open and start the permanent lanes. Raises what the transport raises; `lanes` then has those to close."""
+        """Open and start the permanent lanes. If the transport raises, the caller must close those already in `lanes`."""
         for number in self._numbers[: 1 if self._is_elastic else None]:
             lane = self._open_lane(number, self._group)
             self._lanes = {**self._lanes, number: lane}
             lane.start()
 
     def set_suspended(self, is_suspended: bool, request: Callable[[Pipeline], None]) -> None:
-        """Suspend or resume each pipeline with `request`. No lane is added during a suspension, because it would miss that."""
+        """Suspend or resume each pipeline with `request`.
+
+        No lane is added during a suspension, because it would miss the request.
+        """
         with self._lock:
             self._is_suspended = is_suspended
             self._request_all(request)
@@ -108,7 +111,7 @@ class LanePool:
                 return
             if self._thread is None:
                 thread = threading.Thread(target=self._run, name=f"jmsclient-{self._trigger}-lanes", daemon=True)
-                with suppress(RuntimeError):  # at the system's limit, the open lanes do the work
+                with suppress(RuntimeError):  # if the system refuses another thread, the open lanes do the work
                     thread.start()
                     self._thread = thread
         self._wakeup.wake()
@@ -151,7 +154,7 @@ class LanePool:
                     self._peak = max(self._peak, self._count_occupied())
                     return True
             lane.discard()
-        except (JmsClientError, RuntimeError) as error:  # RuntimeError: no further thread
+        except (JmsClientError, RuntimeError) as error:  # RuntimeError: the system refused another thread
             if not self._is_frozen:
                 text = f"trigger {self._trigger!r} cannot add a handler to its {len(self._lanes)}, and tries again later: {error}"
                 emit("trigger", "concurrency_limited", text, level=logging.WARNING, trigger=self._trigger)
@@ -169,7 +172,7 @@ class LanePool:
 
     def _remove_ended(self) -> None:
         for number in tuple(self._stopping):
-            others = self._lanes.copy()  # only this thread changes them now
+            others = self._lanes.copy()  # only this thread changes `_lanes` now
             lane = others.pop(number)
             with self._lock:
                 if self._is_frozen or lane.pipeline.alive or lane.error is not None:

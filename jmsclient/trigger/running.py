@@ -1,7 +1,9 @@
-"""A trigger as its worker runs it: its lanes, its states, its counters (TR-59, TR-61, TR-65).
+"""A running trigger: its lanes, its state and its counters.
 
-Enabled: it takes messages, unless it is suspended for a reason or its pipeline failed. Suspended: it fetches nothing. Disabled: it
-has no receiver. Every change is an event with reason and actor; none outlives a restart.
+An enabled trigger takes messages, unless its pipeline has failed. A suspended trigger fetches no messages. A disabled trigger has
+no receiver. Each change of state emits an event with a reason and an actor, and none survives a restart.
+
+Rules: TR-59, TR-61, TR-65.
 """
 
 from __future__ import annotations
@@ -59,9 +61,18 @@ class RunningTrigger:
         on_recovered: Callable[[], None] | None = None,
         state: TriggerState = "enabled",
     ) -> None:
-        """`on_failed` is called when a pipeline ended without being told to, `on_recovered` when the monitor said True (None: the
-        trigger resumes). The trigger begins in `state`, which an operator has given to the process that this one replaces.
-        `is_elastic` says whether lanes open on demand."""
+        """Open the trigger's lanes.
+
+        Args:
+            declaration: The trigger's settings.
+            publisher: Sends the trigger's outgoing messages.
+            open_lane: Opens the lane with a given number.
+            clock: The source of time.
+            is_elastic: Returns whether lanes open on demand.
+            on_failed: Called when a pipeline ends unexpectedly.
+            on_recovered: Called when the monitor returns True. By default the trigger resumes.
+            state: The initial state, which an operator may have set in the process that this one replaces.
+        """
         self.declaration = declaration
         self._publisher = publisher
         self._open_lane = open_lane
@@ -69,7 +80,7 @@ class RunningTrigger:
         self._is_elastic = is_elastic
         self._counters = [Counters() for _ in lane_declarations(declaration)]
         self._swept_at_start = self._swept_at_reset = self._swept
-        self._state_lock = threading.Lock()  # guards what lanes there are; held while a trigger is disabled or enabled
+        self._state_lock = threading.Lock()  # guards the set of lanes; held while the trigger is being disabled or enabled
         self._disabled = False
         self._on_failed = on_failed
         self._on_recovered = on_recovered or partial(self.resume, "monitor")
@@ -79,11 +90,11 @@ class RunningTrigger:
         self._lane_group = self._new_lane_group()
         self._ending = False
         self._repeat_stop: Callable[[], None] = lambda: None
-        """Repeats the last `stop`, which a disable or enable at the same moment would else undo."""
+        """Repeats the last `stop`, which a concurrent `disable` or `enable` would otherwise undo."""
         self._detached_lanes: tuple[Lane, ...] = ()
         self._pools: tuple[LanePool, ...] = ()
         self._closed_buffers: dict[str, int] = {}
-        """What the buffers had counted that were closed when the trigger was disabled."""
+        """The counters of the buffers that were closed when the trigger was disabled."""
         try:
             self._open(None if state == "enabled" else "operator")
         except BaseException:
@@ -107,8 +118,12 @@ class RunningTrigger:
         default_read_ahead: DefaultReadAhead = DefaultReadAhead.UNKNOWN,
         state: TriggerState = "enabled",
     ) -> RunningTrigger:
-        """Open the receiver and start the pipeline. Raises ConfigurationError where TR-45 has nowhere to put a failed message,
-        UnsupportedFeatureError where a transacted trigger's provider has no transactions, and what the transport raises."""
+        """Open the trigger's receivers and start its pipelines. Errors of the transport propagate.
+
+        Raises:
+            ConfigurationError: Failed messages are to be dead-lettered, but there is no destination for them (TR-45).
+            UnsupportedFeatureError: The trigger is transacted, but the broker has no transactions.
+        """
         if declaration.transacted and not transport.capabilities.transactions:
             raise UnsupportedFeatureError(
                 f"trigger {declaration.name!r}: transacted=True, but this broker does not support transactions"
@@ -164,7 +179,7 @@ class RunningTrigger:
         check_destinations(declaration, transport, clock)
         return running
 
-    # -- what it is ---------------------------------------------------------------------------------------------------
+    # -- status -------------------------------------------------------------------------------------------------------
 
     @property
     def _lanes(self) -> tuple[Lane, ...]:
@@ -172,12 +187,12 @@ class RunningTrigger:
 
     @property
     def pipeline(self) -> Pipeline:
-        """The engine that runs now, or ran last; of a transacted trigger the first of several."""
+        """The pipeline of the first lane. For a disabled trigger, the pipeline that ran last."""
         return self._lanes[0].pipeline
 
     @property
     def pipelines(self) -> list[Pipeline]:
-        """The pipelines that run now: a disabled trigger has none."""
+        """The running pipelines. A disabled trigger has none."""
         return [lane.pipeline for lane in self._lanes if lane.pipeline.alive]
 
     @property
@@ -194,22 +209,22 @@ class RunningTrigger:
 
     @property
     def running(self) -> bool:
-        """True where the trigger takes messages now."""
+        """Whether the trigger is currently taking messages."""
         return self.state == "enabled" and self.error is None and all(pool.is_running for pool in self._pools)
 
     @property
     def calls(self) -> int:
-        """Calls of its handler and its resolver that run now."""
+        """The number of running handler and resolver calls."""
         return sum(lane.pipeline.calls for lane in self._all_lanes())
 
     @property
     def active_messages(self) -> int:
-        """Messages that it has taken and not finished."""
+        """The number of messages that have left the buffer and are not finished."""
         return sum(lane.pipeline.active_messages for lane in self._all_lanes())
 
     @property
     def reason(self) -> str | None:
-        """Why the trigger is not consuming, or None if it is."""
+        """The reason why the trigger is not consuming, or None if it is."""
         if self._disabled:
             return "disabled"
         error = self.error
@@ -236,7 +251,7 @@ class RunningTrigger:
         return dict(totals)
 
     def running_for(self, min_seconds: float) -> list[tuple[WorkItem, float]]:
-        """See `Pipeline.running_for` (not for applications)."""
+        """Return the messages whose handler has run for at least `min_seconds`, with their running times (not for applications)."""
         return [run for lane in self._all_lanes() for run in lane.pipeline.running_for(min_seconds)]
 
     def long_runs(self, min_seconds: float) -> list[tuple[WorkItem, float, str]]:
@@ -273,7 +288,7 @@ class RunningTrigger:
         history = self.declaration.history
         return 0 if history is None else history.swept
 
-    # -- changing it --------------------------------------------------------------------------------------------------
+    # -- control ------------------------------------------------------------------------------------------------------
 
     def suspend(self, actor: str = "application") -> None:
         """Stop fetching until `resume` or a restart. Buffered messages still run. Does not block.
@@ -294,12 +309,12 @@ class RunningTrigger:
             pool.set_suspended(False, lambda pipeline: pipeline.resume(actor))
 
     def _set_completed(self) -> None:
-        """A set of the trigger's join may be complete; the first lane runs it."""
+        """Make the first lane poll for decided copies, because a join set may have become complete."""
         for lane in self._lanes[:1]:
             lane.pipeline.poll_decided()
 
     def _on_retries_exhausted(self, reason: str) -> None:
-        """Retries were used up in one lane: that holds for all of them."""
+        """Suspend all lanes, because one lane has exhausted its retries."""
         for pool in self._pools:
             pool.set_suspended(True, lambda pipeline: pipeline.suspend_exhausted(reason))
 
@@ -371,8 +386,11 @@ class RunningTrigger:
                 self._emit("enabled", f"is enabled by {actor}", actor)
 
     def free(self, tokens: Collection[str], actor: str) -> None:
-        """For the console (not for applications): give up the runs with these tokens, whose handlers hang. Their leases are not
-        renewed any more, their messages go back, and the trigger goes on with new handlers (OP-11). Raises as `enable` does."""
+        """Give up the hanging runs with these tokens, for the console (not for applications).
+
+        Their leases are no longer renewed, their messages are released, and the trigger continues with new handlers (OP-11). Raises
+        the same errors as `enable`.
+        """
         hanging = [item for item, _ in self.running_for(0.0) if item.token in tokens]
         for item in hanging:
             item.freed = True
@@ -381,7 +399,7 @@ class RunningTrigger:
             self._enable(actor, suspended=self._lane_group.suspended)
 
     def _open(self, suspended_by: str | None, *, exhausted: bool = False) -> None:
-        """Open all lanes, or none."""
+        """Open all lanes. If one fails to open, close the others and re-raise."""
         declaration, numbers = self.declaration, range(len(self._counters))
         size = declaration.concurrency if declaration.transacted else 1
         self._lane_group = replace(self._new_lane_group(), begins_suspended_by=suspended_by, begins_exhausted=exhausted)
@@ -422,17 +440,17 @@ class RunningTrigger:
         trigger = self.declaration.name
         emit("trigger", name, f"trigger {trigger!r} {text}", trigger=trigger, reason=name, actor=actor)
 
-    # -- its end ------------------------------------------------------------------------------------------------------
+    # -- shutdown -----------------------------------------------------------------------------------------------------
 
     def stop(self, deadline: float | None, *, default_grace: bool = False) -> None:
-        """Begin to stop every lane: see `Pipeline.stop`."""
+        """Begin to stop every lane. For the arguments, see `Pipeline.stop`."""
         self._repeat_stop = partial(self.stop, deadline, default_grace=default_grace)
         self._freeze()
         for lane in self._all_lanes():
             lane.pipeline.stop(deadline, default_grace=default_grace)
 
     def join(self) -> TriggerReport:
-        """Wait until all of it has stopped, and close what it opened."""
+        """Wait until all lanes have stopped, close their sessions, and return the combined report."""
         with self._state_lock:
             self._ending = True
             self._freeze()
@@ -441,12 +459,12 @@ class RunningTrigger:
         return report
 
     def _all_lanes(self) -> list[Lane]:
-        """The lanes that run, and those that a disable left behind with a handler; once each."""
+        """Return the current lanes, and any earlier lanes whose handlers outlasted a `disable`."""
         return list(dict.fromkeys((*self._detached_lanes, *self._lanes)))
 
     @property
     def in_handler(self) -> bool:
-        """True in one of the trigger's handlers, which would wait for itself."""
+        """Whether the current thread runs this trigger's handlers, so that waiting for the trigger would deadlock."""
         return any(lane.pipeline.owns_current_thread for lane in self._all_lanes())
 
     @property
@@ -456,7 +474,7 @@ class RunningTrigger:
 
 
 def _log_order_scope(name: str, order_by: str) -> None:
-    """Say for whom the order of a key holds: no broker knows of any but that of message groups (TR-71)."""
+    """Log that `order_by` holds only within this worker, because brokers keep order only for message groups (TR-71)."""
     unless = (
         ", unless the broker gives each group to one consumer, as Artemis and ActiveMQ Classic do" if order_by == GROUP_ID else ""
     )
@@ -468,7 +486,7 @@ def _log_order_scope(name: str, order_by: str) -> None:
 
 
 def lane_declarations(declaration: Declaration) -> list[Declaration]:
-    """What each lane is to be: one for each destination of a join, and for each handler of a transacted trigger."""
+    """Return a declaration for each lane: one per destination, and for a transacted trigger one per destination and handler."""
     join = declaration.join
     destinations = [declaration.destination] if join is None else list(join.destinations)
     lane_count = declaration.concurrency if declaration.transacted else 1

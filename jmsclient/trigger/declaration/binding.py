@@ -25,7 +25,11 @@ Argument = Callable[[Message, Delivery], Any]
 
 
 def bind_handler(function: Callable[..., Any], *, batch: int, join: JoinSpec | None, transacted: bool) -> Call:
-    """How a trigger that is declared so calls its handler. Raises ConfigurationError for one that cannot be called like that."""
+    """Return the callable through which a trigger with these settings calls its handler.
+
+    Raises:
+        ConfigurationError: The handler's signature does not suit the settings.
+    """
     if join is None or not join.collects_sets:
         return (bind if batch == 1 else BatchCall)(function, transacted=transacted)
     if join.kind == "xor":
@@ -36,8 +40,13 @@ def bind_handler(function: Callable[..., Any], *, batch: int, join: JoinSpec | N
 
 
 def bind(function: Callable[..., Any], *, transacted: bool = False) -> Callable[[Message, Delivery], Any]:
-    """A call of `function` from a message and its delivery; of an `async def` it returns what is to be awaited. Raises
-    ConfigurationError for a parameter it cannot fill, and for a generator."""
+    """Return a function that calls the handler with arguments built from a message and its delivery.
+
+    For an `async def` handler, the returned function returns the awaitable.
+
+    Raises:
+        ConfigurationError: A parameter cannot be filled, or the handler is a generator.
+    """
     arguments = _plan_arguments(function, lambda hint: hint, transacted=transacted)
     checked = _with_result_check(function)
 
@@ -49,15 +58,17 @@ def bind(function: Callable[..., Any], *, transacted: bool = False) -> Callable[
     if not any(argument in (_delivery_argument, _transaction_argument, _session_argument) for argument in arguments):
         no_delivery: Any = None
         return CallWithMessage(function, lambda message: function(*[argument(message, no_delivery) for argument in arguments]))
-    if arguments[1:] == [_delivery_argument]:  # the usual signature needs no list of arguments
+    if arguments[1:] == [_delivery_argument]:  # shortcut for the common signature (body, delivery)
         body = arguments[0]
         return lambda message, delivery: checked(body(message, delivery), delivery)
     return call
 
 
 class CallWithMessage:
-    """A call of `handler` that needs nothing but the message: `function` takes that, and no Delivery need be made. What it returned
-    is for `check`."""
+    """Calls a handler that takes only the message or its body, so that the executor need not create a `Delivery`.
+
+    Code that calls `function(message)` directly must pass the result to `check`.
+    """
 
     __slots__ = ("_handler", "_is_awaited", "function")
 
@@ -72,13 +83,13 @@ class CallWithMessage:
         return result
 
     def check(self, result: Any) -> None:
-        """Raises ConfigurationError where nothing of the handler has run."""
+        """Raise ConfigurationError if a plain handler returned a coroutine or generator instead of doing its work."""
         if result is not None and not self._is_awaited:
             reject_lazy_result(self._handler, result)
 
 
 def is_async(function: Callable[..., Any]) -> bool:
-    """True for a function that returns something to be awaited."""
+    """Return whether the function, or the object's `__call__` method, is an `async def`."""
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(getattr(function, "__call__", None))  # noqa: B004
 
 
@@ -114,8 +125,7 @@ def bind_key_function(setting: str, function: Any) -> Callable[[Message], Any]:
 
 
 def _with_result_check(function: Callable[..., Any]) -> Callable[..., Any]:
-    """`function` itself; a plain one raises ConfigurationError where it returned a coroutine or a generator, for then nothing
-    of it has run."""
+    """Wrap a plain function so that it raises ConfigurationError if it returns a coroutine or generator. Leave async ones as is."""
     if is_async(function) or wraps_async(function):
         return function
 
@@ -129,9 +139,12 @@ def _with_result_check(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def reject_lazy_result(function: Callable[..., Any], result: Any) -> None:
-    """A plain function returned a coroutine or a generator: nothing of it has run, so its message must not be completed."""
+    """Raise ConfigurationError if a plain handler returned an awaitable or a generator.
+
+    The code in such a result has not run, so the message must not be completed.
+    """
     if isinstance(result, Coroutine | Generator):
-        result.close()  # nobody will await it, and the interpreter need not say so
+        result.close()  # avoids Python's "never awaited" warning
     elif not isinstance(result, Awaitable | AsyncGenerator):
         return
     raise ConfigurationError(
@@ -141,10 +154,10 @@ def reject_lazy_result(function: Callable[..., Any], result: Any) -> None:
 
 
 class BatchCall:
-    """A call of `function` with lists: each of its parameters takes `list[…]` of what `bind` knows (TR-48)."""
+    """Calls a batch handler. Each parameter is a `list` of a type that `bind` supports, with one element per message (TR-48)."""
 
     def __init__(self, function: Callable[..., Any], *, transacted: bool = False) -> None:
-        """Raises ConfigurationError as `bind` does."""
+        """Plan the arguments. Raises ConfigurationError if the handler's signature is unsuitable."""
         self._function = _with_result_check(function)
         self._arguments = _plan_arguments(function, _list_element_type, transacted=transacted)
         self._takes_body = any(
@@ -152,7 +165,7 @@ class BatchCall:
         )
 
     def row(self, message: Message, delivery: Delivery) -> tuple[Any, ...]:
-        """The arguments of one message. Raises MessageFormatError where its body does not fit."""
+        """Return the arguments for one message. Raises MessageFormatError if its body cannot be converted."""
         if not self._takes_body:
             _ = message.body  # in the handler, a body that cannot be parsed would fail the whole batch
         return tuple(argument(message, delivery) for argument in self._arguments)
@@ -164,15 +177,17 @@ class BatchCall:
 
 
 Call: TypeAlias = Callable[[Message, Delivery], Any] | BatchCall
-"""A call for one message, or for several."""
+"""A bound handler, which takes either one message or a batch."""
 
 
 class SetCall:
-    """A call of `function` for the complete set of an AND join: its parameters take `list[…]`, one element a destination, or the
-    one Delivery (TR-63)."""
+    """Calls the handler of an AND join with a complete set (TR-63).
+
+    Each parameter is either the set's single `Delivery` or a `list` with one element per destination.
+    """
 
     def __init__(self, function: Callable[..., Any]) -> None:
-        """Raises ConfigurationError as `bind` does."""
+        """Plan the arguments. Raises ConfigurationError if the handler's signature is unsuitable."""
         self._function = _with_result_check(function)
         self._arguments = _plan_arguments(function, _set_element_type, transacted=False)
 
@@ -183,19 +198,22 @@ class SetCall:
 
 
 def _set_element_type(hint: Any) -> Any:
-    """A set has one Delivery, and of all else one for each of its messages."""
+    """Return the per-message type of a join handler's annotation. `Delivery` is not a list, because a set has only one."""
     return hint if hint is Delivery else _list_element_type(hint)
 
 
 def _list_element_type(hint: Any) -> Any:
-    """What is in the list; None where it is no list of one type. A batch has one Session."""
+    """Return `T` for the annotation `list[T]`, or else None. A session type is returned as is, because a batch has one session."""
     if hint is Session or hint is AsyncSession:
         return hint
     return get_args(hint)[0] if get_origin(hint) is list and len(get_args(hint)) == 1 else None
 
 
 def _plan_arguments(function: Callable[..., Any], element_type: Callable[[Any], Any], *, transacted: bool) -> list[Argument]:
-    """How each parameter is filled; `element_type` gives from a parameter's annotation what one message is to become."""
+    """Return one function per parameter, which builds that argument from a message and its delivery.
+
+    `element_type` maps a parameter's annotation to the type that each message is converted to.
+    """
     if not callable(function) or inspect.isclass(function):
         raise ConfigurationError(
             f"handler {_name(function)}: expected a function or a callable object, not a "
@@ -211,7 +229,7 @@ def _plan_arguments(function: Callable[..., Any], element_type: Callable[[Any], 
         raise ConfigurationError(f"handler {_name(function)}: its annotations cannot be resolved: {error}") from error
     try:
         parameters = inspect.signature(function).parameters.values()
-    except ValueError as error:  # some of those written in C
+    except ValueError as error:  # some functions written in C have no signature
         raise ConfigurationError(f"handler {_name(function)}: {error}; wrap it in a function with annotations") from error
     arguments: list[Argument] = []
     body_count = 0
@@ -237,7 +255,7 @@ def _plan_arguments(function: Callable[..., Any], element_type: Callable[[Any], 
 
 
 def _annotated_function(function: Callable[..., Any]) -> Any:
-    """What bears the annotations: the function inside a partial, the `__call__` of an object."""
+    """Return the function that carries the annotations, looking inside a `partial` or a callable object."""
     while isinstance(function, functools.partial):
         function = function.func
     return function if inspect.isroutine(function) else getattr(function, "__call__", function)  # noqa: B004
@@ -261,12 +279,12 @@ def _transaction_argument(_: Message, delivery: Delivery) -> HistoryTransaction 
 
 @functools.lru_cache(maxsize=1024)
 def takes_transaction(function: Callable[..., Any]) -> bool:
-    """True for a handler that asks for the history's transaction (TR-36)."""
+    """Return whether the handler has a `HistoryTransaction` parameter (TR-36)."""
     return HistoryTransaction in get_type_hints(_annotated_function(function)).values()
 
 
 def takes_async_session(function: Callable[..., Any]) -> bool:
-    """True for a handler that asks for its transaction as an `aio.Session`."""
+    """Return whether the handler has an `aio.Session` parameter."""
     return AsyncSession in get_type_hints(_annotated_function(function)).values()
 
 

@@ -34,15 +34,20 @@ TEXT_PARSERS: dict[Any, Callable[[str], Any]] = {
     Decimal: Decimal,
     UUID: UUID,
 }
-"""Types that JSON and a MAP can hold as text only, and how it is read."""
+"""The parsers of the types that JSON and MAP messages can only carry as text."""
 
 
 COLLECTION_TYPES = (tuple, set, frozenset)
 
 
 class _ValidationError(Exception):
-    """A value does not fit, `text` says why; `path` is where it is, from the outside, and is put together on the way there.
-    `inside`: the value is of the right kind, but for something in it."""
+    """A value does not match its annotation.
+
+    Attributes:
+        text: The description of the mismatch.
+        path: The field names and indexes that lead to the value. Each enclosing converter prepends its own step.
+        nested: Whether the value has the right type and only its content is invalid.
+    """
 
     def __init__(self, text: str, *, nested: bool = False) -> None:
         super().__init__(text)
@@ -52,8 +57,11 @@ class _ValidationError(Exception):
 
 
 def converter(hint: Any) -> Convert | None:
-    """From a body to a value of the annotated type; None where it is no type that a body can become. Raises ConfigurationError for
-    a dataclass whose own annotations cannot be resolved."""
+    """Return a function that converts a body to the annotated type, or None if the type is not supported.
+
+    Raises:
+        ConfigurationError: The annotations of a dataclass cannot be resolved.
+    """
     hint = _resolve_alias(hint)
     if hint in (str, bytes, dict):
         return lambda body: _to_builtin(body, hint)
@@ -77,7 +85,7 @@ def converter(hint: Any) -> Convert | None:
 
 
 def _resolve_alias(hint: Any) -> Any:
-    """Look through a `type` statement and `Annotated`."""
+    """Return the type behind a `type` statement or `Annotated`."""
     hint = getattr(hint, "__value__", hint)
     return get_args(hint)[0] if get_origin(hint) is Annotated else hint
 
@@ -88,7 +96,7 @@ def _is_subclass(hint: Any, library: str, base: str) -> bool:
 
 
 def _union_converter(members: tuple[Any, ...]) -> Convert | None:
-    """Convert to the first member that fits. None stands for a missing body or JSON null, never for an invalid one."""
+    """Return a converter that tries the union's members in order. An invalid body is an error even if the union includes None."""
     if NoneType in members:
         convert_others = converter(reduce(or_, [member for member in members if member is not NoneType]))
         return None if convert_others is None else lambda body: None if body in (None, "null", b"null") else convert_others(body)
@@ -122,7 +130,7 @@ def body_argument(convert: Convert) -> Callable[[Message, object], Any]:
 
 
 def _to_builtin(body: Any, target: type, parse_float: Convert | None = None) -> Any:
-    """str, bytes or dict; a dict is also read from a text that holds a JSON object."""
+    """Convert a body to str, bytes or dict. Text that contains a JSON object also converts to a dict."""
     if isinstance(body, target):
         return body
     if target is bytes and isinstance(body, str):
@@ -143,9 +151,10 @@ def _to_builtin(body: Any, target: type, parse_float: Convert | None = None) -> 
 def _library_converter(
     from_values: Convert, from_json: Convert, error_type: type[Exception], describe: Callable[[Any], str]
 ) -> Convert:
-    """Validate with a library, in the mode that suits the body and then in the other one.
+    """Return a converter that validates with pydantic or msgspec.
 
-    A strict model reads dates from JSON only, and some fields accept Python values only.
+    The converter first tries the mode that suits the body (JSON or Python values), and then the other mode. A strict model reads
+    dates only from JSON, while some fields accept only Python values.
     """
 
     def convert_body(body: Any) -> Any:
@@ -168,16 +177,16 @@ def _library_converter(
 
 
 def _describe_without_values(error: Any) -> str:
-    """What pydantic found, without what it found it in."""
+    """Format a pydantic validation error without the input values, which must stay out of logs."""
     problems = error.errors(include_url=False, include_context=False, include_input=False)
     return "; ".join(f"field {'.'.join(map(str, problem['loc']))!r}: {problem['msg']}" for problem in problems)
 
 
-# -- dataclasses, and what is in them -----------------------------------------------------------------------------------
+# -- dataclasses and their fields ---------------------------------------------------------------------------------------
 
 
 class _JsonNumber(float):
-    """A float that remembers its digits, so that a Decimal field gets them all."""
+    """A float that keeps its original JSON text, so that a Decimal field loses no precision."""
 
     def __init__(self, digits: str) -> None:
         self.digits = digits
@@ -192,7 +201,7 @@ def _with_plain_floats(value: Any) -> Any:
 
 
 def _body_converter(hint: Any) -> Convert:
-    """Convert a whole body. Errors name the field that does not fit."""
+    """Return a converter for a whole body, whose errors name the invalid field."""
     cache: dict[Any, Convert] = {}
     convert = _value_converter(hint, cache)
     parse_float = _JsonNumber if Decimal in cache else None
@@ -209,12 +218,12 @@ def _body_converter(hint: Any) -> Convert:
 
 
 def _format_path(path: list[str | int]) -> str:
-    """Such as `lines[2].price`."""
+    """Format a field path, as in `lines[2].price`."""
     return "".join(f"[{step}]" if isinstance(step, int) else f".{step}" for step in path).removeprefix(".")
 
 
 def _value_converter(hint: Any, cache: dict[Any, Convert]) -> Convert:
-    """How a value becomes what `hint` says; `cache` are the dataclasses that are known already, for they may be in themselves."""
+    """Return a converter to the annotated type. `cache` holds the converters created so far, which allows recursive types."""
     origin, type_args = get_origin(hint), get_args(hint)
     if dataclasses.is_dataclass(hint) and isinstance(hint, type):
         return cache.get(hint) or _dataclass_converter(hint, cache)
@@ -237,7 +246,7 @@ def _value_converter(hint: Any, cache: dict[Any, Convert]) -> Convert:
     if isinstance(hint, type) and hint in TEXT_PARSERS:
         return cache.setdefault(hint, _text_converter(hint, TEXT_PARSERS[hint]))
     if hint is Any or not isinstance(hint, type):
-        hint = object  # what cannot be looked into is not checked
+        hint = object  # unsupported annotations accept any value
     check = _instance_converter(hint)
     if hint in (str, int, bool):
         return check
@@ -278,7 +287,7 @@ def _dataclass_converter(target: Any, cache: dict[Any, Convert]) -> Convert:
 
 
 def _typed_dict_converter(target: Any, cache: dict[Any, Convert]) -> Convert:
-    """A dictionary with these keys, and no others."""
+    """Return a converter for a TypedDict. The converter rejects missing and unknown keys."""
     converters: dict[str, Convert] = {}
     qualifiers = {name: get_origin(hint) for name, hint in get_type_hints(target, include_extras=True).items()}
     required = {
@@ -303,7 +312,7 @@ def _typed_dict_converter(target: Any, cache: dict[Any, Convert]) -> Convert:
 
 
 def _collection_converter(kind: Any, type_args: tuple[Any, ...], cache: dict[Any, Convert]) -> Convert:
-    """A tuple or a set, which JSON and a MAP can hold as a list only."""
+    """Return a converter from a list to a tuple or set, because JSON and MAP messages only have lists."""
     is_fixed_length = kind is tuple and type_args != () and type_args[-1] is not Ellipsis
     converters = [_value_converter(element, cache) for element in type_args if element is not Ellipsis] or [
         _value_converter(Any, cache)
@@ -333,7 +342,7 @@ def _convert_element(step: str | int, convert: Convert, value: Any) -> Any:
 
 
 def _container_converter(kind: type, pairs: Callable[[Any], Any], build: Convert, convert_element: Convert) -> Convert:
-    """Each value of a list or of a dictionary."""
+    """Return a converter that converts each value of a list or dictionary."""
 
     def convert(value: Any) -> Any:
         if not isinstance(value, kind):
@@ -370,7 +379,7 @@ def _text_converter(target: type, parse: Callable[[str], Any]) -> Convert:
         try:
             return parse(value)
         except (ValueError, ArithmeticError):
-            raise _ValidationError(f"is not a valid {target.__name__}") from None  # its text has the value in it
+            raise _ValidationError(f"is not a valid {target.__name__}") from None  # the original error would reveal the value
 
     return convert
 

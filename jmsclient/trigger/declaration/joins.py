@@ -22,14 +22,14 @@ from jmsclient.options import check_choice, check_seconds
 from jmsclient.system.fork import call_contained
 
 SET_SOURCE = "activation"
-"""Where the id of a set comes from."""
+"""The id source of a join set's history entry."""
 JoinKind = Literal["and", "or", "xor"]
 Activation = str | Callable[[Message], str | None]
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class JoinSpec:
-    """A join as declared; `activation` names a property, or gives the activation id of a message."""
+    """The settings of a join. `activation` is a property name, or a function that returns a message's activation id."""
 
     kind: JoinKind
     destinations: tuple[Destination, ...]
@@ -46,35 +46,35 @@ class JoinSpec:
 
     @property
     def collects_sets(self) -> bool:
-        """Messages are gathered in sets before anything runs."""
+        """Whether the join collects messages in sets before the handler runs, as AND and XOR do."""
         return self.kind != "or"
 
     def activation_of(self, message: Message) -> str | None:
-        """The activation id; None for none. Raises what the application's function raises."""
+        """Return the message's activation id, or None if it has none. Errors of the application's function propagate."""
         value = call_contained(self.activation, message) if callable(self.activation) else message.properties.get(self.activation)
         return str(value) if value is not None and str(value).strip() else None
 
 
 def members(entry: Entry | None) -> list[str]:
-    """The places of a set that are taken, in the order in which their messages joined."""
+    """Return the occupied slots of a join set, in the order in which their messages joined."""
     lines = (entry.body_hash if entry is not None else None) or b""
     return [unquote(line.split(b" ")[0].decode()) for line in lines.splitlines() if line]
 
 
 class SetContent(Content):
-    """A set as if it were one message: its id is the activation's, its members are messages."""
+    """Presents a join set as one message, whose id is the activation id and whose body is the list of the members' bodies."""
 
     __slots__ = ("activation", "kind", "members", "message_id")
 
     def __init__(self, activation: str, copy: bytes) -> None:
-        """Raises MessageFormatError."""
+        """Decode the stored members. Raises MessageFormatError if they are unreadable."""
         self.activation = activation
         self.message_id = activation
         self.kind = MessageKind.STREAM
         self.members: list[EnvelopeContent] = [decode(frame) for frame in split_frames(copy)]
 
     def header(self, name: str) -> Any:
-        return None if name == "content_type" else self.members[0].header(name)  # which is of a body
+        return None if name == "content_type" else self.members[0].header(name)  # a content type describes only a member's body
 
     def properties(self) -> Mapping[str, PropertyValue]:
         return {}
@@ -84,7 +84,7 @@ class SetContent(Content):
 
 
 def messages(message: Message) -> Sequence[Message]:
-    """The message by itself, or those of the set that it stands for."""
+    """Return the members if the message represents a join set, or else the message alone."""
     content = message.content
     if not isinstance(content, SetContent):
         return (message,)
@@ -111,8 +111,10 @@ def with_source(envelope: bytes, source: Destination, join: JoinSpec) -> bytes:
 
 
 def set_in_order(message: Message, entry: Entry | None, join: JoinSpec) -> list[Message]:
-    """The messages of the set that `message` stands for, in the order in which the join's destinations were declared; fewer where
-    somebody decided to run an incomplete one."""
+    """Return the members of the join set that `message` represents, in the declared order of the join's destinations.
+
+    Some members are missing if an operator decided to run an incomplete set.
+    """
     order = {destination.address: number for number, destination in enumerate(join.destinations)}
     slots = zip(members(entry), messages(message), strict=True)
     return [member for _, member in sorted(slots, key=lambda pair: order.get(pair[0], len(order)))]

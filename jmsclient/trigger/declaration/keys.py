@@ -53,7 +53,11 @@ def is_expression(order_by: object) -> bool:
 
 
 def may_compute_key(arrival: Arrival, max_deliveries: int) -> bool:
-    """Return False if even the delivery that exceeded `max_deliveries` did not end: computing the key may be what kills workers."""
+    """Return whether it is safe to compute the message's key.
+
+    A message is normally dead-lettered on the first delivery beyond `max_deliveries`. If it arrives yet again, computing its key
+    may be the cause of the worker crashes.
+    """
     return arrival.delivery_count <= max_deliveries + 1
 
 
@@ -66,7 +70,7 @@ def order_key_function(source: object, max_deliveries: int) -> OrderKeyFunction:
     if not is_expression(source):
         return partial(_property_key, source)
     computed = partial(_computed_key, key_function("order_by", source), max_deliveries)
-    # A property may be called "type" or "body.id" too.
+    # A property may also be named "type" or "body.id", and then takes precedence over the expression.
     return lambda arrival: computed(arrival) if (key := _property_key(source, arrival)) is None else key
 
 
@@ -86,7 +90,7 @@ def _computed_key(function: KeyFunction, max_deliveries: int, arrival: Arrival) 
                 arrival.order_key = key if len(key) <= _MAX_ORDER_KEY_LENGTH else stored_id(key)
             except MessageLimitError as error:
                 arrival.exceeded_limit = str(error)  # the traceback would keep the parsed body alive
-            except Exception:  # noqa: BLE001  the event `no_order_key` reports it
+            except Exception:  # noqa: BLE001  # reported later by the event `no_order_key`
                 return None
     return arrival.order_key
 
@@ -147,7 +151,7 @@ def _compile(setting: str, expression: str) -> KeyFunction:
     def search(values: dict[str, object]) -> str:
         try:
             return _as_text(compiled.search(values), label)
-        except JMESPathTypeError as error:  # its text contains values from the message
+        except JMESPathTypeError as error:  # the error's text contains values from the message
             raise MessageFormatError(f"{label}: {error.function_name}() got a missing or wrong value") from None
 
     def extract(message: Message) -> str:

@@ -42,12 +42,12 @@ from jmsclient.trigger.middleware import Middleware, is_async_hook
 GROUP_ID = "JMSXGroupID"
 _HEADER = re.compile("JMS(?!X|_)")
 HISTORY_TTL = 86400.0
-"""Seconds that a history knows a message, where nobody said how many."""
+"""The default number of seconds for which a history remembers a message."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Declaration:
-    """A trigger as declared; `name` is its id in the history."""
+    """The validated settings of a trigger. `name` identifies the trigger in the history."""
 
     name: str
     destination: Destination
@@ -81,16 +81,16 @@ class Declaration:
     transacted: bool = False
     outbox: bool = False
     relay: Relay | None = None
-    """Sends the trigger's outbox. The worker sets it once it is connected."""
+    """The relay that sends the trigger's outbox. The worker sets this field after it has connected."""
     join: JoinSpec | None = None
     options: TriggerOptions = field(default_factory=TriggerOptions)
     destination_settings: DestinationSettings = field(default_factory=DestinationSettings)
     buffers: Mapping[Destination, ConsumerOptions] = field(default_factory=dict)
     """The buffer sizes by physical destination."""
     loop: ApplicationLoop | None = None
-    """Where `async def` functions run inside `async with worker`; None: each lane has a loop of its own."""
+    """The application's event loop, inside `async with worker`. With None, each lane runs `async def` functions on its own loop."""
     parallel_lanes: int = 1
-    """How many lanes handle messages of the destination at once, where this is what one of them is to be."""
+    """The number of lanes that consume the destination in parallel, if this declaration describes one of these lanes."""
 
     def __post_init__(self) -> None:
         if not self.name:
@@ -149,7 +149,7 @@ class Declaration:
             parse_rate(self.rate_limit)
 
     def _check_functions(self) -> None:
-        """Functions that are called long after the start, when something is wrong already, must not be wrong themselves."""
+        """Validate the application's callbacks now, because some are first called much later, during a failure."""
         if self.id_from is not None:
             key_function("id_from", self.id_from)
             if self.history is None and self.resolver is None:
@@ -170,7 +170,7 @@ class Declaration:
                 )
 
     def _check_order(self) -> None:
-        """An order by key is asked for only where there can be one (TR-71)."""
+        """Reject an `order_by` that is invalid or conflicts with other settings (TR-71)."""
         order_by = self.order_by
         if order_by is None or order_by is False:
             return
@@ -206,7 +206,7 @@ class Declaration:
             raise ConfigurationError(f"{subject} cannot run handlers without the history; use history_unavailable='suspend'")
 
     def _check_join(self) -> None:
-        """A join that gathers messages needs a history that outlives the process (TR-63)."""
+        """Check that an AND or XOR join has a durable history, and is neither transacted nor batched (TR-63)."""
         if self.join is None or not self.join.collects_sets:
             return
         if not self.durable:
@@ -218,7 +218,7 @@ class Declaration:
             raise ConfigurationError(f"trigger {self.name!r}: a join of kind {self.join.kind!r} cannot be transacted or a batch")
 
     def _check_topic(self) -> None:
-        """Each handler of a transacted trigger has a receiver of its own, and each receiver of a topic gets every message."""
+        """Reject concurrent transacted handlers on a topic, because each has its own receiver and would get every message."""
         destinations = (self.destination,) if self.join is None else self.join.destinations
         if self.transacted and self.concurrency > 1 and any(isinstance(destination, Topic) for destination in destinations):
             raise ConfigurationError(
@@ -227,7 +227,7 @@ class Declaration:
             )
 
     def _check_transaction(self) -> None:
-        """A handler that asks for its history's transaction has to be given one (TR-36)."""
+        """Check that the trigger can provide a `HistoryTransaction` if its handler takes one (TR-36)."""
         if not takes_transaction(self.function):
             return
         if self.history is None or not self.history.transactional:
@@ -242,44 +242,44 @@ class Declaration:
 
     @property
     def same_transaction(self) -> bool:
-        """The history commits with the handler's effects (TR-36)."""
+        """Whether the history entry commits in the same transaction as the handler's database changes (TR-36)."""
         return self.history is not None and self.history.transactional and takes_transaction(self.function)
 
     @property
     def needs_history(self) -> bool:
-        """No message is run while the history does not answer (TR-49)."""
+        """Whether the trigger refuses to run messages while the history is unavailable (TR-49)."""
         return self.history_unavailable in ("suspend", "in_doubt")
 
     @property
     def runs_abandoned(self) -> bool:
-        """An abandoned message is New: it left no effects, or the trigger takes that risk (TR-36)."""
+        """Whether a message whose run was abandoned counts as New, because the run had no effect or `abandoned="retry"` (TR-36)."""
         return self.options.abandoned == "retry" or self.same_transaction
 
     @property
     def durable(self) -> bool:
-        """A history that outlives the process is there to park in."""
+        """Whether the trigger has a history that survives a restart, and can therefore park messages."""
         return self.history is not None and self.history.durable
 
     @property
     def policy(self) -> InDoubtPolicy:
-        """What is done with an In Doubt message (TR-34)."""
+        """The effective policy for In Doubt messages (TR-34)."""
         return self.in_doubt or ("park" if self.durable else "dead_letter")
 
     @property
     def capacity(self) -> int:
-        """Messages that its handlers can have at once."""
+        """The number of messages that the handlers can process at once."""
         return self.concurrency * max(self.batch, self.micro_batch)
 
     @property
     def window(self) -> int:
-        """Messages held at once, buffered and running together (IF-17), at most."""
+        """The maximum number of messages that the trigger holds at once, buffered or running (IF-17)."""
         if self.order_key is None:
             return self.prefetch or max(10, 2 * self.capacity)
-        return self.prefetch or max(100, 10 * self.capacity)  # some wait for others of their key, which keeps no handler busy
+        return self.prefetch or max(100, 10 * self.capacity)  # larger, because messages that wait for their key occupy no handler
 
     @property
     def serial(self) -> bool:
-        """The trigger runs one message at a time, in order (TR-62)."""
+        """Whether the trigger runs one message at a time, in order (TR-62)."""
         return self.concurrency == self.micro_batch == self.parallel_lanes == 1 and self.ordered and self.order_key is None
 
     @property
@@ -295,12 +295,12 @@ class Declaration:
 
 
 def _check_call(setting: str, function: Any, description: str, arguments: tuple[str, ...]) -> None:
-    """Raises ConfigurationError where `function` is no function, or cannot be called with these arguments."""
+    """Raise ConfigurationError unless `function` can be called with these arguments."""
     if not callable(function):
         raise ConfigurationError(f"{setting}={function!r}: expected a function")
     try:
         signature = inspect.signature(function)
-    except ValueError:  # some of those written in C do not say
+    except ValueError:  # some functions written in C have no signature
         return
     try:
         signature.bind(*arguments)

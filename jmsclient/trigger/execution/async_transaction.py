@@ -30,7 +30,7 @@ T = TypeVar("T")
 
 
 class HandlerSessionState(SessionState):
-    """The open transaction belongs to the handler that runs, and to all the tasks that this handler has begun."""
+    """The state of a handler's `aio.Session`. The running handler and all tasks that it starts may use the open transaction."""
 
     def __init__(self, lane_session: LaneSession, calls: ProviderCalls) -> None:
         super().__init__(lane_session.core, calls, calls)
@@ -51,18 +51,18 @@ class HandlerSessionState(SessionState):
 
 
 class AsyncHandlerSession(Session):
-    """What a handler is given by the annotation `aio.Session`; see `HandlerSession`."""
+    """The argument of a handler's `aio.Session` parameter, and the async counterpart of `HandlerSession`."""
 
     def __init__(self, state: HandlerSessionState) -> None:
         super().__init__(state)
         self._handler_state = state
 
     async def commit(self) -> None:
-        """Raises IllegalStateError: the trigger commits."""
+        """Raise IllegalStateError, because the trigger commits."""
         raise IllegalStateError(f"commit: {DONE_BY_TRIGGER}")
 
     async def rollback(self) -> None:
-        """Have everything undone when the handler has returned, and its message delivered again."""
+        """Request a rollback and a redelivery of the message, which happen after the handler returns."""
         self._handler_state.check_owner()
         self._handler_state.lane_session.request_rollback()
 
@@ -71,14 +71,18 @@ class AsyncHandlerSession(Session):
 
 
 class AsyncHandlerTransaction(HandlerTransaction):
-    """See the module. `grant_access` and `returned` are called on the handler's loop, `commit` and `failed` off it."""
+    """A `HandlerTransaction` that also waits for the handler's pending async sends.
+
+    Call `grant_access` and `on_handler_return` on the handler's event loop. Call `commit` and `failed` on another thread, because
+    they block.
+    """
 
     _state: HandlerSessionState | None = None
     _pending_sends: Sequence[Sending] = ()
 
     def grant_access(self, *, current_thread_only: bool) -> AsyncHandlerSession:
         super().grant_access(current_thread_only=current_thread_only)
-        if self._state is None:  # only now is the loop known
+        if self._state is None:  # created late, because it needs the running event loop
             calls = ProviderCalls(ThreadPool("jmsclient-aio-call"))
             self._state = HandlerSessionState(self.lane_session, calls)
         self._state.in_use = True
@@ -90,16 +94,16 @@ class AsyncHandlerTransaction(HandlerTransaction):
         self._pending_sends = self._state.begin_sends()
 
     def is_in_session_call(self) -> bool:
-        """Once the handler has ended, its call waits only for the sends that it left under way."""
+        """Return whether the handler has ended, in which case the call is only waiting for its pending sends."""
         return self._state is not None and not self._state.in_use
 
     def wait_for_sends(self) -> None:
-        state = self._state  # each call has a time limit of its own, for as long as its loop runs
+        state = self._state  # no deadline here, because each send times out by itself while its event loop runs
         while state is not None and not state.ordered.last_completion.done() and state.calls.loop.is_running():
             concurrent.futures.wait([state.ordered.last_completion], timeout=1.0)
 
     def commit(self, items: Sequence[WorkItem]) -> None:
-        """A send that fails after the handler has returned counts as if the handler had raised its error."""
+        """Wait for pending sends, then commit. Raises the error of a failed send, as if the handler had raised it."""
         self.wait_for_sends()
         for sending in self._pending_sends:
             if sending.fate is not SendFate.CONFIRMED and not self.lane_session.rollback_requested:

@@ -31,7 +31,10 @@ class WorkBatch:
             item.call = call
 
     def split(self) -> list[WorkItem | WorkBatch]:
-        """Give each message that failed alone a record of its own. Return these and the rest, in the order of the messages."""
+        """Split off each message that failed individually, with its own call record.
+
+        Return those messages and the batch of the remaining ones, in message order.
+        """
         errors = self.call.message_errors
         if not errors:
             return [self]
@@ -51,7 +54,7 @@ class WorkBatch:
 
 HandlerJob = WorkItem | WorkBatch
 Job = HandlerJob | ResolverCall
-"""What one call of a handler or resolver is about."""
+"""The unit of work for one call of a handler or resolver."""
 
 
 class MessageArguments:
@@ -76,7 +79,7 @@ class MessageArguments:
 
 
 class BatchArguments:
-    """The arguments of a batch call. `items` are the messages that have not failed alone."""
+    """The arguments of a batch call. `items` excludes the messages that have failed individually."""
 
     def __init__(self, batch: WorkBatch, deliveries: Iterable[Delivery], function: BatchCall) -> None:
         self._errors: dict[str, BaseException] = {}
@@ -86,7 +89,7 @@ class BatchArguments:
         for item, delivery in zip(batch.items, deliveries, strict=True):
             try:
                 rows.append(function.row(item.message, delivery))
-            except BaseException as error:  # noqa: BLE001  the result of this message alone
+            except BaseException as error:  # noqa: BLE001  # fails only this message
                 self._errors[item.token] = error
             else:
                 self._members.append((item, delivery))

@@ -48,10 +48,11 @@ class HandlerLogFilter(logging.Filter):
 
 
 class LogContext:
-    """Makes a handler or resolver call known to `HandlerLogFilter`.
+    """Stores the current handler or resolver call in a context variable, for `HandlerLogFilter`.
 
-    It wraps the middleware chain instead of joining it, because `jmsclient run` always enables it and the chain would slow every
-    message down."""
+    This class wraps the middleware chain instead of being part of it, because `jmsclient run` always enables it and the chain would
+    slow down every message.
+    """
 
     def __init__(self, trigger: str, execute: Callable[[Job], None], execute_async: Callable[[Job], Awaitable[None]]) -> None:
         self._trigger = trigger
@@ -66,7 +67,7 @@ class LogContext:
             _CALL.reset(token)
 
     async def execute_async(self, job: Job) -> None:
-        """Make the call in a task of its own, whose context ends with it."""
+        """Run the job. The variable needs no reset, because each job has its own task and context."""
         _CALL.set((self._trigger, job))
         await self._execute_async(job)
 
@@ -102,7 +103,7 @@ def _fields(trigger: str, job: Job) -> tuple[str, str, int]:
 
 
 def _message_id(item: WorkItem) -> str:
-    """The id is the sender's text, which must not look like a line of the log."""
+    """Return the message id, escaped so that a sender cannot forge log lines."""
     try:
         return printable(item.message.message_id or "(no id)", MAX_ID_LENGTH)
     except MessageFormatError:

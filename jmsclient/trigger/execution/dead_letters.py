@@ -34,21 +34,23 @@ ERROR_AT = "JMS_jmsclient_error_at"
 DELIVERIES = "JMS_jmsclient_deliveries"
 FAILED_AT = origin.FAILED_AT
 FAILED_RUN = "JMS_jmsclient_failed_run"
-"""The token of the run that failed, as the history has it: by this a dead letter that is put back is known (TR-70)."""
+"""The property with the history token of the failed run. The token identifies a dead letter that is requeued later (TR-70)."""
 LONGEST_TEXT = 500
 CAPACITY_TIMEOUT = 30.0
-"""Seconds that a copy may wait for room, counted from when it was asked for: a blocked copy does not make those behind it wait
-as long again."""
+"""Seconds that a copy may wait for send capacity.
+
+The time counts from when the copy was queued, so that the waits of several blocked copies do not add up.
+"""
 
 SendCopy = Callable[[Destination, Message, dict[str, Any], float | None], None]
-"""Send this with these properties, confirmed, until a time (monotonic)."""
+"""Sends a message with additional properties and waits for the confirmation. The last argument is a monotonic deadline."""
 OnDone = Callable[[JmsClientError | None], None]
-"""Called when all of it is confirmed, or with why it is not."""
+"""Called with None when all messages of a copy are confirmed, or else with the error."""
 
 
 @dataclass(frozen=True, slots=True)
 class PendingCopy:
-    """What is sent for one delivery: one message, or those of a set."""
+    """The dead letter of one delivery that is waiting to be sent: one message, or all members of a join set."""
 
     destination: Destination
     messages: Sequence[Message]
@@ -58,21 +60,21 @@ class PendingCopy:
 
 
 class DeadLetterSender:
-    """`send_copy` sends one copy, on the thread of the copies; `wake` wakes the pipeline."""
+    """Sends one lane's dead letters on a background thread. `send_copy` sends one message, and `wake` wakes the pipeline."""
 
     def __init__(self, name: str, clock: Clock, send_copy: SendCopy, wake: Callable[[], None]) -> None:
         self._name = name
         self._clock = clock
         self._send_copy = send_copy
         self._wake = wake
-        self._lock = threading.Lock()  # guards the next two, held for that only
+        self._lock = threading.Lock()  # guards `_waiting` and `_sending`; never held during a send
         self._waiting: deque[PendingCopy] = deque()
         self._sending = False
-        """There is a thread, and that will look again."""
+        """Whether the sending thread exists and will check `_waiting` again."""
         self._results: deque[tuple[PendingCopy, BaseException | None]] = deque()  # append and popleft are atomic: no lock
 
     def send(self, destination: Destination, messages: Sequence[Message], properties: dict[str, Any], done: OnDone) -> None:
-        """Have these messages sent, and return at once; a later `watch` calls `done`."""
+        """Queue the messages and return at once. A later `tick` calls `done` with the result."""
         copy = PendingCopy(destination, messages, properties, self._clock.deadline(CAPACITY_TIMEOUT), done)
         with self._lock:
             self._waiting.append(copy)
@@ -82,7 +84,7 @@ class DeadLetterSender:
         threading.Thread(target=self._run, name=f"jmsclient-{self._name}-copies", daemon=True).start()
 
     def tick(self) -> None:
-        """Carry out what has been answered. Raises what is no error of a send."""
+        """Call the callbacks of the finished copies. Re-raises any error that is not a JmsClientError."""
         while self._results:
             copy, error = self._results.popleft()
             if error is not None and not isinstance(error, JmsClientError):
@@ -90,7 +92,7 @@ class DeadLetterSender:
             copy.done(error)
 
     def stop(self) -> None:
-        """Begin with no further copy. One that is on its way is not waited for: it ends when its session is closed."""
+        """Drop the queued copies without waiting. A send in progress ends when its session is closed."""
         with self._lock:
             self._waiting.clear()
 
@@ -104,10 +106,10 @@ class DeadLetterSender:
             error: BaseException | None = None
             try:
                 for message in copy.messages:
-                    address = _sent_to(message)  # each member of a set goes back to its own
+                    address = _sent_to(message)  # each member of a join set is requeued to its own destination
                     origin_property = {} if ORIGINAL_DESTINATION in copy.properties else {ORIGINAL_DESTINATION: address}
                     self._send_copy(copy.destination, message, {**copy.properties, **origin_property}, copy.deadline)
-            except BaseException as failure:  # noqa: BLE001  the pipeline says what becomes of it
+            except BaseException as failure:  # noqa: BLE001  # passed to the pipeline in `tick`
                 error = failure
             self._results.append((copy, error))
             self._wake()
@@ -128,7 +130,10 @@ def dead_letter_id(message: Message) -> tuple[str, str] | None:
 
 
 def failed_run(properties: Mapping[str, PropertyValue]) -> str | None:
-    """The run whose dead letter has these properties: empty where none is named, None where this is no dead letter."""
+    """Return the token of the failed run that a dead letter names.
+
+    Return "" if the dead letter names no run, and None if the message is not a dead letter.
+    """
     if FAILED_AT not in properties:
         return None
     token = properties.get(FAILED_RUN)
@@ -138,8 +143,10 @@ def failed_run(properties: Mapping[str, PropertyValue]) -> str | None:
 def failure_properties(
     message: Message, destination: str | None, reason: str, error: BaseException | None, now: float, failed_run: str | None = None
 ) -> dict[str, PropertyValue]:
-    """The properties of a dead-lettered copy; those of an earlier failure are replaced, not multiplied. `failed_run`: the token
-    that the history has for the run that failed, if it has one."""
+    """Return the properties that describe a failure on its dead letter. They overwrite those of an earlier failure.
+
+    `failed_run` is the history's token for the failed run, if there is one.
+    """
     properties: dict[str, PropertyValue] = {
         REASON: reason,
         DELIVERIES: message.delivery_count,
@@ -152,5 +159,5 @@ def failure_properties(
     if error is not None:
         properties[ERROR_TYPE] = type(error).__name__
         properties[ERROR_AT] = printable(" > ".join(frames_of(error)), LONGEST_TEXT)
-        properties[ERROR_TEXT] = describe_error(error, LONGEST_TEXT)  # one line, or a raw line feed would break a STOMP header
+        properties[ERROR_TEXT] = describe_error(error, LONGEST_TEXT)  # one line, because a line feed would break a STOMP header
     return properties

@@ -1,4 +1,4 @@
-"""Warns when a trigger starts about broker settings that would otherwise show only when a message fails."""
+"""Warns at a trigger's start about broker settings that would otherwise cause trouble only when a message fails."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ CHECK_TIMEOUT = 10.0
 
 
 def check_destinations(declaration: Declaration, transport: Transport, clock: Clock) -> None:
-    """Check the error destination and the queue's delivery limit. A check that gets no answer is skipped."""
+    """Check the error destination and the queue's delivery limit. Skip a check if the broker does not respond."""
     deadline = clock.deadline(CHECK_TIMEOUT)
     if (error_destination := declaration.error_destination or transport.error_destination) is not None:
         with suppress(JmsClientError):

@@ -1,7 +1,7 @@
 """Calls a trigger's handler and resolver: plain functions on threads, `async def` functions on an event loop.
 
-Every call goes through `_execute`, `_execute_async` or the fast path `_execute_with_message`; `CallChain` wraps them.
-They advance the call's record and put its item into `finished`, for the pipeline to collect.
+Every call goes through `_execute`, `_execute_async` or the fast path `_execute_with_message`, wrapped by `CallChain`. These methods
+advance the call's record. The job then goes into `finished`, where the pipeline collects it.
 
 Rules: TR-55, TR-57, TR-62.
 """
@@ -48,7 +48,7 @@ from jmsclient.trigger.state.history_client import unclaimed_completion
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 Send = Callable[[CallRecord, Sequence[WorkItem]], None]
-"""Takes the outgoing messages of a call. It may block only inside a broker or history transaction."""
+"""Accepts the outgoing messages of a call. May block only inside a broker or history transaction."""
 Arguments = MessageArguments | BatchArguments
 
 
@@ -73,11 +73,11 @@ class HandlerExecutor:
         timeout: HandlerTimeout | None = None,
         reply_rule: ReplyRule = "jms",
     ) -> None:
-        """`may_be_inline`: handlers may run on the thread that starts them."""
+        """Create the executor. `may_be_inline` allows handlers to run on the thread that calls `start`."""
         self._transaction = transaction
         self.finished: deque[Job] = deque()
         self.busy = 0
-        """Calls that were started and are not collected."""
+        """The number of calls that have been started and not yet collected."""
         self._declaration = declaration
         self._call: Any = call
         self._prepare = with_send_middleware(prepare, declaration.middleware)
@@ -92,7 +92,7 @@ class HandlerExecutor:
         self._resolver_is_async = declaration.resolver is not None and is_async(declaration.resolver)
         name, concurrency = declaration.name, declaration.concurrency
         self.inline = may_be_inline and concurrency == 1 and not self._handler_is_async and declaration.resolver is None
-        """Handlers run on the thread that starts them: `start` returns when they have ended."""
+        """Whether handlers run on the thread that calls `start`, which then blocks until they end."""
         needs_context = self._uses_history_transaction or transaction is not None or declaration.resolver is not None
         is_simple = not (needs_context or self._wraps_async)
         self._call_with_message = call if isinstance(call, CallWithMessage) and is_simple else None
@@ -116,11 +116,12 @@ class HandlerExecutor:
             self._loop.begin()
 
     def start(self, ready: Sequence[WorkItem | ResolverCall]) -> None:
-        """Run these, in order; those there is no room for wait."""
+        """Start calls for these messages in order. Calls beyond the concurrency limit are queued."""
         jobs = self._create_jobs(ready)
         if self.inline:
             for job in jobs:
-                if self._stopped:  # by the watchdog, while the handler before outlasted the grace: the provider has the rest back
+                # The previous handler outlasted the grace period, and the watchdog has released the remaining messages.
+                if self._stopped:
                     break
                 self._chain.execute(job)
                 self.finished.append(job)
@@ -134,15 +135,15 @@ class HandlerExecutor:
 
     @property
     def prefers_inline(self) -> bool:
-        """Handlers return so quickly that the pipeline runs them itself: call `run_inline`, not `start`."""
+        """Whether handlers are so fast that the pipeline should call `run_inline` instead of `start`."""
         return self._threads.inline_mode.active
 
     def run_inline(self, ready: Sequence[WorkItem | ResolverCall], resume_loop: ResumeLoop) -> bool:
-        """Run these on the calling thread: see `HandlerThreads.run_inline`."""
+        """Run the calls on the current thread. Return False if another thread has taken over the pipeline's loop."""
         return self._threads.run_inline(self._create_jobs(ready), resume_loop)
 
     def collect(self) -> list[Job]:
-        """What has ended since the last time, in that order."""
+        """Remove and return the finished jobs, in the order in which they ended."""
         finished = self.finished
         ended = [finished.popleft() for _ in range(len(finished))]
         self.busy -= len(ended)
@@ -151,32 +152,32 @@ class HandlerExecutor:
         return ended
 
     def serve(self) -> None:
-        """Be a handler's thread, until `stop`."""
+        """Turn the current thread into a handler thread until `stop` is called."""
         self._threads.serve()
 
     def on_idle(self) -> None:
-        """Nothing is to be started for now."""
+        """Leave inline mode, because the pipeline has no more work."""
         self._threads.inline_mode.deactivate()
 
     @property
     def owns_current_thread(self) -> bool:
-        """True on a thread that runs handlers."""
+        """Whether the current thread runs this executor's handlers."""
         if self._timeout is not None and self._timeout.owns_current_thread:
             return True
         return self._threads.owns_current_thread or (self._loop is not None and self._loop.owns_current_thread)
 
     @property
     def cancellable(self) -> int:
-        """How many async handlers run, and could be cancelled."""
+        """The number of running async calls, which can be cancelled."""
         return self._loop.active if self._loop is not None else 0
 
     def cancel(self) -> None:
-        """Cancel the async handlers that run; they come back with CancelledError. Threads cannot be cancelled."""
+        """Cancel the running async handlers, which then finish with CancelledError. Handlers on threads cannot be cancelled."""
         if self._loop is not None:
             self._loop.cancel()
 
     def stop(self, timeout: float | None) -> None:
-        """End the threads once their work is done; wait `timeout` seconds for each."""
+        """Stop the threads after their current calls, waiting up to `timeout` seconds for each."""
         self._stopped = True
         self._threads.stop(timeout)
         if self._timeout is not None:
@@ -210,8 +211,10 @@ class HandlerExecutor:
         self._wakeup.wake()
 
     def _execute_with_message(self, item: Any) -> None:
-        """`_execute` for a handler that takes nothing but the message or its body. Hot path: it looks itself for a child that
-        the handler forked."""
+        """Call a handler that takes only the message or its body.
+
+        This is the fast path of `_execute`. For speed, it detects a forked child process itself instead of using `contained`.
+        """
         call, fork_count = item.call, forks.number
         call.thread = get_ident()
         try:
@@ -222,7 +225,7 @@ class HandlerExecutor:
             if result is not None and self._call_with_message is not None:
                 self._call_with_message.check(result)
             call.advance(RETURNED)
-        except BaseException as error:  # noqa: BLE001  as below
+        except BaseException as error:  # noqa: BLE001  # any error of the handler is the result of the call
             if forks.number != fork_count:
                 exit_child(error)
             call.fail(error)
@@ -242,16 +245,16 @@ class HandlerExecutor:
                 self._call_in_transaction(job, arguments)
             else:
                 self._call_and_send(call, arguments)
-        except BaseException as error:  # noqa: BLE001  whatever application code raises is the result of the call
+        except BaseException as error:  # noqa: BLE001  # any error of the handler is the result of the call
             self._fail(call, error)
-            if self._transaction is not None and call.state is not ABANDONED:  # which no longer has the transaction
+            if self._transaction is not None and call.state is not ABANDONED:  # an abandoned call no longer owns the transaction
                 self._transaction.failed(error)
 
     def _resolve(self, call: ResolverCall) -> None:
         assert self._declaration.resolver is not None
         try:
             call.result = call_contained(self._declaration.resolver, call.request)
-        except BaseException as error:  # noqa: BLE001  as above
+        except BaseException as error:  # noqa: BLE001  # any error of the resolver is the result of the call
             call.error = error
 
     def _call_and_send(self, call: CallRecord, arguments: Arguments) -> None:
@@ -268,7 +271,7 @@ class HandlerExecutor:
         self._send_and_commit(call, arguments.items)
 
     async def _execute_async(self, job: Job) -> None:
-        """Do the same as `_execute` for an `async def` handler. Blocking steps run off the event loop."""
+        """Call an `async def` handler, send its messages and commit. Blocking steps run off the event loop."""
         assert self._loop is not None
         if isinstance(job, ResolverCall):
             await self._resolve_async(job)
@@ -291,9 +294,10 @@ class HandlerExecutor:
                 self._send_and_commit(call, arguments.items)
             else:
                 await self._loop.off_loop(self._send_and_commit, call, arguments.items)
-        except BaseException as error:  # noqa: BLE001  as above; a cancellation is a result too
+        except BaseException as error:  # noqa: BLE001  # any error, including cancellation, is the result of the call
             try:
-                if transaction is not None:  # first, because this waits for a commit that a cancellation has left running
+                # Roll back before failing the call, because this waits for a commit that a cancellation has left running.
+                if transaction is not None:
                     await self._loop.off_loop(transaction.failed, error, uninterruptible=True)
             finally:
                 self._fail(call, error)
@@ -301,10 +305,10 @@ class HandlerExecutor:
     async def _resolve_async(self, call: ResolverCall) -> None:
         assert self._declaration.resolver is not None
         try:
-            # The pipeline decides at the time limit; a moment later the call ends too, so that it keeps nobody waiting.
+            # The pipeline stops waiting at `resolver_timeout`. Cancel the call shortly afterwards, to free its slot.
             async with asyncio.timeout(self._declaration.options.resolver_timeout + CLEANUP_TIMEOUT):
                 call.result = await await_contained(self._declaration.resolver(call.request))
-        except BaseException as error:  # noqa: BLE001  as above
+        except BaseException as error:  # noqa: BLE001  # any error of the resolver is the result of the call
             call.error = error
 
     def _begin(self, job: HandlerJob) -> Arguments | None:
@@ -341,7 +345,7 @@ class HandlerExecutor:
             call.advance(COMMITTED)
 
     def _fail(self, call: CallRecord, error: BaseException) -> None:
-        """Fail the call. A transaction that is lost before its commit is no error of the handler, although that may raise it."""
+        """Fail the call. A lost transaction counts as a transaction failure, even if the error surfaced inside the handler."""
         transaction = self._transaction
         if transaction is None or not transaction.has_failed(error):
             call.fail(error)

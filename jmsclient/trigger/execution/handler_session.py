@@ -1,7 +1,9 @@
-"""The session that a lane lends to each transacted handler in turn.
+"""The transacted session that a lane's handler calls use one after another.
 
-Between handlers, no thread may use the session. A call that was already running when the session was taken back is waited for, and
-belongs to the transaction. Rule TR-62.
+No thread may use the session between handler calls. When a handler ends, the lane waits for any session call that is still running,
+and that call becomes part of the transaction.
+
+Rules: TR-62.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ USED_OUTSIDE_HANDLER = (
     "elsewhere, send with a producer of your own connection"
 )
 NO_THREAD = -1
-"""The id of no thread."""
+"""A thread id that matches no thread."""
 POLL_INTERVAL = 0.001
 
 T = TypeVar("T")
@@ -68,7 +70,7 @@ class HandlerSessionGuard(SessionGuard):
         self._handler_thread = NO_THREAD
 
     def run(self, call: Callable[[], T]) -> T:
-        """Check the owner again with the try-lock held, because the session may have been taken back in between."""
+        """Run `call`, checking the owner again under the try-lock because access may have been revoked since the first check."""
 
         def checked() -> T:
             self.check_owner(get_ident())
@@ -81,17 +83,18 @@ class HandlerSessionGuard(SessionGuard):
 
 
 class LaneSession:
-    """A lane's transacted session, and the state of its loan to the current handler."""
+    """A lane's transacted session, with the state that belongs to the current handler call."""
 
     def __init__(self, connection: ConnectionCore) -> None:
         self.guard = HandlerSessionGuard(connection)
         self.core = SessionCore(connection, AcknowledgeMode.TRANSACTED, redelivery_delay=0.0, guard=self.guard)
         self.rollback_requested = False
-        self._requested: Counter[object] = Counter()  # the current handler's producers, by destination and settings
-        self._open_producers: WeakValueDictionary[object, ProducerCore] = WeakValueDictionary()  # the session holds the open ones
+        self._requested: Counter[object] = Counter()  # counts the current handler's producers by destination and settings
+        # Weak, because the session keeps open producers alive.
+        self._open_producers: WeakValueDictionary[object, ProducerCore] = WeakValueDictionary()
 
     def grant_access(self, thread: int) -> None:
-        """Lend the session to the handler that is called next in this context, on `thread` or, for 0, on any thread."""
+        """Give the next handler call in this context access to the session, on `thread` or, for 0, on any thread."""
         self._requested.clear()
         self.guard.grant_access(thread)
 
@@ -103,7 +106,7 @@ class LaneSession:
             sleeper.wait(POLL_INTERVAL)
 
     def request_rollback(self) -> None:
-        """Have the transaction rolled back after the handler returns."""
+        """Request a rollback, which happens after the handler returns."""
         self.rollback_requested = True
 
     def open_producer(self, destination: str | Destination | None, **settings: Any) -> ProducerCore:
@@ -140,7 +143,7 @@ class HandlerSession(Session):
         raise IllegalStateError(f"commit: {DONE_BY_TRIGGER}")
 
     def rollback(self) -> None:
-        """Have the handler's work rolled back after it returns, and its message redelivered as New."""
+        """Request a rollback after the handler returns. The message is then redelivered as New."""
         self._lane_session.guard.run(self._lane_session.request_rollback)
 
     def close(self, timeout: Timeout = PER_CALL) -> None:

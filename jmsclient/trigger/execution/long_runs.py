@@ -21,7 +21,7 @@ from jmsclient.trigger.execution.thread_stacks import thread_stacks
 from jmsclient.trigger.state.call_record import CallRecord
 
 LOOP_TIMEOUT = 0.25
-"""Seconds after which an event loop that has not answered counts as blocked."""
+"""Seconds after which an event loop that has not responded counts as blocked."""
 UNKNOWN_LINE = "an unknown line"
 
 _EXECUTOR_FILE = inspect.getfile(HandlerExecutor)
@@ -40,7 +40,7 @@ def source_lines(calls: Sequence[CallRecord]) -> list[str]:
 
 
 def _task_stacks(tasks: Iterable[asyncio.Task[Any]]) -> dict[asyncio.Task[Any], list[FrameSummary]]:
-    """Have each task's own loop read its stack. Leave out the tasks whose loop is blocked or closed."""
+    """Read each task's stack on the task's own event loop. Omit the tasks whose loop is blocked or closed."""
 
     def read(task: asyncio.Task[Any], future: Future[list[FrameSummary]]) -> None:
         future.set_result(list(_coroutine_frames(task.get_coro())))
@@ -68,7 +68,7 @@ def _coroutine_frames(coroutine: Any) -> Iterator[FrameSummary]:
 
 
 def _describe(stack: list[FrameSummary]) -> str:
-    """Name the innermost frame of the application's own code, or the handler's if all its code is installed."""
+    """Describe the innermost frame of application code. If all code is in installed packages, describe the handler's frame."""
     if not stack:
         return UNKNOWN_LINE
     stack = stack[max((depth for depth, frame in enumerate(stack) if frame.filename == _EXECUTOR_FILE), default=0) :]

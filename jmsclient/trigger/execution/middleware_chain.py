@@ -65,7 +65,7 @@ class MiddlewareChain:
                 self._execute(job)
                 if record.error is not None:
                     raise record.error
-        except BaseException as error:  # noqa: BLE001  whatever application code raises is the result of the call
+        except BaseException as error:  # noqa: BLE001  # any error of the handler or middleware is the result of the call
             result = error
         self._store(record, result)
 
@@ -86,7 +86,7 @@ class MiddlewareChain:
                 await self._execute_async(job)
                 if record.error is not None:
                     raise record.error
-        except BaseException as error:  # noqa: BLE001  as above
+        except BaseException as error:  # noqa: BLE001  # any error of the handler or middleware is the result of the call
             result = error
         self._store(record, result)
 
@@ -102,7 +102,7 @@ class MiddlewareChain:
         )
 
     def _store(self, record: CallRecord, result: BaseException | None) -> None:
-        """Make the middleware's result that of the call, unless that could lose or repeat a message."""
+        """Record the middleware's result as the call's result, unless doing so could lose or repeat a message."""
         if result is None or record.error is not None:
             record.overrule(result)
         elif record.state in (COMMITTED, RECORDED):
@@ -120,11 +120,15 @@ def _fail_on_error(record: CallRecord, kind: object, error: BaseException | None
 
 
 def with_send_middleware(prepare: Prepare, middleware: Sequence[Middleware]) -> Prepare:
-    """Wrap the preparation of each outgoing message. Nothing is sent before all are prepared, so an error here sends none."""
+    """Wrap `prepare` in the `around_send` hooks.
+
+    A call's messages are all prepared before any is sent, so an error in a hook prevents every send of the call.
+    """
     hooks = [layer.around_send for layer in middleware if type(layer).around_send is not Middleware.around_send]
 
     def wrapped(token: str, pending: PendingMessage) -> OutgoingMessage:
-        writable = replace(pending, message=with_overrides(pending.message, {}, None, None, None))  # a forwarded one is read-only
+        # A forwarded message is read-only.
+        writable = replace(pending, message=with_overrides(pending.message, {}, None, None, None))
         with ExitStack() as stack:
             try:
                 for hook in hooks:
@@ -133,6 +137,6 @@ def with_send_middleware(prepare: Prepare, middleware: Sequence[Middleware]) -> 
             except BaseException as error:
                 failure = error
                 raise
-        raise failure  # a hook has suppressed it
+        raise failure  # a hook tried to suppress the error
 
     return wrapped if hooks else prepare

@@ -11,7 +11,7 @@ from jmsclient.trigger.state.work_item import WorkItem
 
 
 def stage(key_of: OrderKeyFunction, call: CallRecord, items: Sequence[WorkItem]) -> None:
-    """Give each outgoing message its row, under the `order_by` key of the message that it was sent for."""
+    """Encode each outgoing message as an outbox row, with the `order_by` key of the received message that caused it."""
     keys = {item.token: key_of(item.arrival) for item in items}
     for message in call.outgoing:
         message.row = to_record(message.destination, message.content, keys[message.token])

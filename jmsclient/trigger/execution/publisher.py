@@ -36,7 +36,7 @@ from jmsclient.trigger.state.work_item import WorkItem
 
 
 class PooledSession:
-    """A transport session and its senders. One thread at a time."""
+    """A transport session and its senders, for use by one thread at a time."""
 
     def __init__(self, session: TransportSession, clock: Clock) -> None:
         self.senders = SenderCache(session, clock, SEND_TIMEOUT)
@@ -105,7 +105,7 @@ class Publisher:
         return OutgoingMessage(token, destination, content)
 
     def send_later(self, call: CallRecord, items: Sequence[WorkItem]) -> None:
-        """Leave the call's messages for the pipeline to submit. Never blocks."""
+        """Prepare the call's messages for sending, without blocking. The pipeline submits them to the send queue later."""
         call.publication = self._publication(call)
 
     def send_and_wait(self, call: CallRecord, items: Sequence[WorkItem]) -> None:
@@ -160,10 +160,11 @@ class Publisher:
             self._clock.wakeup().wait(delay)
 
     def _find_refused(self, senders: SenderCache, part: PublicationPart) -> dict[str, BaseException] | None:
-        """Repeat a refused send for one received message at a time, and return the errors by token.
+        """Repeat a refused send separately for each received message, and return the errors by token.
 
-        None means that an outage or a stop came first, so the next delivery has to tell.
-        Nothing arrives twice, because the transaction is about to be rolled back."""
+        Return None if an outage or a stop prevented finding any refused message. The next delivery then tries again. Nothing
+        arrives twice, because the transaction is about to be rolled back.
+        """
         refused: dict[str, BaseException] = {}
         for token, messages in groupby(part.messages, lambda message: message.token):
             try:
@@ -175,9 +176,9 @@ class Publisher:
         return refused
 
     def _publication(self, call: CallRecord) -> Publication:
-        """Start the send spans in the handler's context. The send queue ends them."""
+        """Create the call's publication, and start its send spans in the handler's context. The send queue ends the spans."""
         publication = Publication(call.outgoing)
-        publication.maybe_sent = call.is_follow_up  # a refusal parks it, because the handler's work has committed
+        publication.maybe_sent = call.is_follow_up  # a refused send must park the message, because the handler's work has committed
         if (tracer := instruments.tracer) is not None:
             for part in publication.parts:
                 part.span = tracer.sending(self._transport.peer, part.destination)
@@ -187,8 +188,10 @@ class Publisher:
     def dead_letter(
         self, destination: Destination, message: Message, properties: dict[str, Any], deadline: float | None = None
     ) -> None:
-        """Send a full copy under its own id, priority and persistence, with the reason as properties; room is waited for until
-        `deadline`. One that cannot be read is sent as what stands for it."""
+        """Send a copy of a message with its original id, priority and persistence, and with the added failure `properties`.
+
+        Wait for send capacity until `deadline`. An unreadable message is replaced by its placeholder.
+        """
         content = faithful_copy(message.content, destination.address, self._ids.next, properties)
         if self._transport.capabilities.assigns_message_ids:
             keep_identity(content)
@@ -202,7 +205,7 @@ class Publisher:
         self._send(destination, [content], deadline)
 
     def close(self) -> None:
-        """Close its sessions. Idempotent."""
+        """Close the send queue and all sessions. Idempotent."""
         self.queue.close()
         while self._opened:
             self._opened.pop().close()
@@ -218,7 +221,7 @@ class Publisher:
     def _send(
         self, destination: Destination, contents: Sequence[PlainContent], deadline: float | None, atomic: bool = False
     ) -> None:
-        self._transport.ready(deadline)  # opening would wait longer for the end of an outage
+        self._transport.ready(deadline)  # fail at `deadline` during an outage, because opening a session would wait longer
 
         def send(session: PooledSession) -> None:
             with self.watch.attempt(destination.address):

@@ -1,8 +1,8 @@
 """Sends the publications of many handler calls together, and retries messages that are known to be unsent. Thread-safe.
 
-Each destination has a backlog and at most one batch in flight, which keeps its order. A few threads take turns at the backlogs.
-A call's own messages keep theirs even if the broker refuses one and accepts the next: see `SendMode`.
-The queue needs no size limit, because a handler's slot stays occupied until its publication is done.
+Each destination has a backlog and at most one batch in flight, which preserves the order. A few threads share the backlogs.
+`SendMode` keeps the messages of one call in order even if the broker refuses one message and accepts the next. The queue needs no
+size limit, because a handler's slot stays occupied until its publication is done.
 """
 
 from __future__ import annotations
@@ -24,28 +24,28 @@ from jmsclient.trigger.execution.threads import IDLE_TIMEOUT
 from jmsclient.trigger.state.publication import Publication, SendInDoubtError, SendWithdrawnError
 
 MAX_THREADS = 4
-"""Concurrent sends, each on its own session. Retries never take the last one."""
+"""The maximum number of concurrent sends, each on its own session. One thread is always kept free of retries."""
 ATTEMPT_TIMEOUT = 0.5
 """Seconds that one attempt waits for credit or a connection before it yields its thread."""
 SEND_TIMEOUT = 30.0
 FIRST_DELAY, MAX_DELAY = 0.02, 1.0
 REFUSAL_TIMEOUT = 60.0
-"""Seconds for which a message is retried if the broker refuses it without saying whether that is temporary."""
+"""Seconds for which a message is retried if the broker's refusal does not indicate whether it is temporary."""
 
 
 class SendMode(Enum):
-    """How several messages of one call are sent to a destination. Different calls always share an attempt."""
+    """The method for sending several messages of one call to a destination. Messages of different calls always share an attempt."""
 
     PIPELINED = auto()
-    """Together, because a refusal ends the send or their order does not matter."""
+    """Send the messages together, because a refusal ends the whole send or their order does not matter."""
     ATOMIC = auto()
-    """Together in a transaction, so that a refusal undoes them all."""
+    """Send the messages in one transaction, so that a refusal undoes them all."""
     SINGLY = auto()
-    """Each after the confirmation of the previous one."""
+    """Send each message after the previous one is confirmed."""
 
 
 SendBatch = Callable[[Destination, list[PlainContent], float | None, bool], None]
-"""Sends one batch and waits for its confirmation. Takes the deadline for room, and whether to use a transaction."""
+"""Sends one batch and waits for its confirmation. Takes the deadline for send capacity, and whether to use a transaction."""
 
 
 @dataclass(slots=True)
@@ -56,14 +56,14 @@ class SendBacklog:
     waiting: list[Publication] = field(default_factory=list)
     sending: list[Publication] = field(default_factory=list)
     error: BaseException | None = None
-    """Why the last attempt has to be repeated."""
+    """The error of the last attempt, if that attempt has to be repeated."""
     delay: float = 0.0
     retry_at: float = 0.0
     warned: bool = False
 
 
 class SendQueue:
-    """One per trigger. `mode` is asked for each attempt, because a failover may lead to another product."""
+    """A trigger's queue of outgoing messages. Calls `mode` for each attempt, because a failover may change the broker product."""
 
     def __init__(self, trigger: str, clock: Clock, send: SendBatch, mode: Callable[[], SendMode]) -> None:
         self._trigger = trigger
@@ -88,7 +88,10 @@ class SendQueue:
         self._wake()
 
     def withdraw(self, publications: Sequence[Publication], *, force: bool = False) -> None:
-        """Stop sending these. One that is in flight ends with its attempt or, with `force`, at once and in doubt."""
+        """Stop sending these publications.
+
+        A publication in flight ends when its attempt does. With `force`, it ends at once and is in doubt.
+        """
         with self._lock:
             self._withdraw(publications, force)
 
@@ -121,7 +124,8 @@ class SendQueue:
                 thread.join(ATTEMPT_TIMEOUT)
 
     def _run(self) -> None:
-        timer, idle_wakeup = self._clock.wakeup(), SystemWakeup()  # idleness is real time, so a test's clock sees no waiter
+        # The idle timeout uses real time, so that a test's clock does not count idle threads as waiters.
+        timer, idle_wakeup = self._clock.wakeup(), SystemWakeup()
         wakeup = timer
         while True:
             mode = self._mode()
@@ -224,7 +228,7 @@ class SendQueue:
                 continue
             if publication.parts[0].destination.route == backlog.destination.route:
                 to_retry.append(publication)
-            else:  # the refused messages were its last for this destination
+            else:  # no messages are left for this destination
                 self._enqueue(publication)
         backlog.waiting[:0] = to_retry
         blocked = bool(to_retry) and error is not None and not is_permanent(error)
@@ -275,7 +279,7 @@ def _begin_attempt(backlog: SendBacklog, mode: SendMode) -> None:
 
 
 def _refuse(publication: Publication, cause: JmsClientError) -> None:
-    """Fail the received message that the attempt was for. The rest of its batch goes on."""
+    """Fail the received message whose send was refused. The other messages of its batch continue."""
     token = publication.attempted[0].token
     error = _unconfirmed(publication, SendInDoubtError, cause) if publication.may_have_sent(token) else cause
     if not publication.refuse(token, error):

@@ -16,7 +16,7 @@ from jmsclient.events import emit
 from jmsclient.jms.sending.send_errors import is_permanent
 
 STANDSTILL_TTL = 10.0
-"""Seconds for which a standstill outlasts a failed attempt. If no other attempt follows, nothing waits any more."""
+"""Seconds for which a standstill is remembered after a failed attempt. Without a new attempt by then, no send is waiting."""
 
 
 @dataclass(slots=True)
@@ -27,7 +27,7 @@ class _Wait:
 
 
 class SendWatch:
-    """Times each destination from the first attempt after its last confirmation."""
+    """Measures how long sends to each destination have gone unconfirmed, starting at the first attempt after a confirmation."""
 
     def __init__(self, trigger: str, clock: Clock) -> None:
         self._trigger = trigger
@@ -44,7 +44,7 @@ class SendWatch:
 
     @contextmanager
     def attempt(self, address: str) -> Iterator[None]:
-        """Watch one attempt to send."""
+        """Track one send attempt for the duration of the block."""
         with self._lock:
             self._expire()
             wait = self._waits.get(address) or _Wait(Standstill(self._clock, f"the broker has not confirmed a send to {address}"))

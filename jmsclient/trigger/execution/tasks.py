@@ -27,8 +27,7 @@ from jmsclient.trigger.state.work_item import ResolverCall
 
 
 class HandlerLoop:
-    """At most `number` handlers run at once, begun in the order in which they were given: on the application's `loop`, or without
-    one on a private loop."""
+    """Runs up to `concurrency` async calls at once, starting them in order. Uses the application's `loop` or a private loop."""
 
     def __init__(
         self,
@@ -47,7 +46,7 @@ class HandlerLoop:
         self._ended = 0
         self._cancelled = False
         self._loop = loop or PrivateLoop(name, self._tasks)
-        self._sender = ThreadPoolExecutor(1, thread_name_prefix=f"jmsclient-{name}-sender")  # its thread starts with a first send
+        self._sender = ThreadPoolExecutor(1, thread_name_prefix=f"jmsclient-{name}-sender")  # its thread starts on first use
 
     @property
     def active(self) -> int:
@@ -55,7 +54,7 @@ class HandlerLoop:
 
     @property
     def owns_current_thread(self) -> bool:
-        """True on the loop's thread."""
+        """Whether the current thread runs the event loop."""
         return threading.current_thread() is self._loop.thread
 
     def begin(self) -> None:
@@ -63,7 +62,7 @@ class HandlerLoop:
             self._loop.thread.start()
 
     def start(self, jobs: Sequence[Job]) -> None:
-        """Raises IllegalStateError where the loop is closed."""
+        """Schedule a task for each job. Raises IllegalStateError if the loop is closed."""
         self._started += len(jobs)
         self._loop.call_soon(partial(self._begin, jobs))
 
@@ -94,19 +93,23 @@ class HandlerLoop:
         result.result()
 
     async def off_loop(self, call: Callable[..., None], *arguments: Any, uninterruptible: bool = False) -> None:
-        """Make a call that blocks, such as a commit, on the sender's thread. The call goes on whoever cancels the task, and decides
-        what becomes of the message; so only the end of the grace period ends the wait for it.
+        """Run a blocking call, such as a commit, on the sender thread and wait for it.
 
-        A rollback is waited for `uninterruptible`: once the work is back, the pipeline may commit whatever the session still holds."""
+        Cancelling the task does not stop the call, and the call decides the message's outcome. The wait therefore ignores
+        cancellations, except the one at the end of the grace period.
+
+        With `uninterruptible`, the wait ignores that cancellation too. A rollback needs this, because once the job has finished,
+        the pipeline may commit anything that is still in the session.
+        """
         in_context = contextvars.copy_context().run
         future = self._sender.submit(in_context, call, *arguments)
         while True:
             try:
-                return await asyncio.wrap_future(future)  # a shield around it would cost each call another turn of the loop
+                return await asyncio.wrap_future(future)  # `asyncio.shield` would cost each call another loop iteration
             except asyncio.CancelledError:
                 if self._cancelled and not uninterruptible:
                     raise
-                if future.cancel():  # the call had not begun, so the cancellation has withdrawn it
+                if future.cancel():  # the cancellation removed the call before it started, so resubmit it
                     future = self._sender.submit(in_context, call, *arguments)
 
     def _begin(self, jobs: Sequence[Job]) -> None:
@@ -118,12 +121,15 @@ class HandlerLoop:
 
     async def _run_job(self, job: Job) -> None:
         async with self._slots:
-            if self._cancelled:  # the loop was blocked for the whole grace period, and the message may be another worker's by now
+            if self._cancelled:  # the loop was blocked for the whole grace period, and another worker may have the message by now
                 raise asyncio.CancelledError
             await self._chain.execute_async(job)
 
     def _end(self, task: asyncio.Task[None]) -> None:
-        """Hand the work back. This is a callback, because a task that is cancelled before its first step runs none of its code."""
+        """Record the task's result and report the job as finished.
+
+        This is a done callback, because a task that is cancelled before its first step runs none of its own code.
+        """
         job = self._tasks.pop(task)
         escaped = asyncio.CancelledError() if task.cancelled() else task.exception()
         if isinstance(job, ResolverCall):
@@ -135,13 +141,13 @@ class HandlerLoop:
             error = job.call.error
             if job.call.state is FAILED and self._is_interruption(error, task):
                 job.call.advance(CANCELLED)
-        self._done(job)  # first: a stop that finds no handler active must find what they have left
+        self._done(job)  # before counting it as ended, so that a stop that sees no active handler also sees the finished job
         self._ended += 1
         if isinstance(error, KeyboardInterrupt) and self._is_interruption(error, task):
-            raise error  # it struck the handler by chance, and is meant for the application
+            raise error  # Ctrl-C happened to interrupt the handler, but is meant for the application
 
     def _is_interruption(self, error: BaseException | None, task: asyncio.Task[None]) -> bool:
-        """Return whether an error came from outside the handler, which may also raise these types itself."""
+        """Return whether a CancelledError or KeyboardInterrupt came from outside, as opposed to being raised by the handler."""
         if isinstance(error, asyncio.CancelledError):
             return self._cancelled or task.cancelling() > 0
         return isinstance(error, KeyboardInterrupt) and self._loop.thread is threading.main_thread()

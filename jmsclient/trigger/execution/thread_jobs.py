@@ -1,9 +1,11 @@
-"""Finds the work that an async handler has left on other threads, because it goes on after the handler is cancelled.
+"""Detects work that an async handler has started on other threads, which continues after the handler is cancelled.
 
-There are two ways to await a thread. `asyncio.wrap_future`, and with it `run_in_executor`, `to_thread` and asgiref, has a future
-that tells when the job ends. A library with threads of its own, such as AnyIO or aiosqlite, has none, so the sign is that the
-waiting coroutine holds the thread. asyncio has no hook for either, so two methods of the loop are wrapped. The wrappers change no
-call, and look only at those made in a tracked context.
+A handler can await a thread in two ways. `asyncio.wrap_future`, which `run_in_executor`, `to_thread` and asgiref use, has a future
+that shows when the job ends. A library with its own threads, such as AnyIO or aiosqlite, has no such future, so this module checks
+whether the waiting coroutine refers to a thread.
+
+asyncio has no hook for either case, so two methods of the loop are wrapped. The wrappers do not change behaviour, and record only
+the calls made in a tracked context.
 """
 
 from __future__ import annotations
@@ -43,7 +45,7 @@ class ThreadJobs:
 
 
 class LoopTracker:
-    """Stands in for one loop's `create_future` and `create_task`."""
+    """Wraps one event loop's `create_future` and `create_task`, to record the jobs and tasks that a handler starts."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._create_future, self._create_task = loop.create_future, loop.create_task
@@ -79,18 +81,20 @@ def tracking_thread_jobs(loop: asyncio.AbstractEventLoop, handler: object) -> It
 
 
 def _is_lookup(wrap_future: FrameType) -> bool:
-    """Return whether `run_in_executor` is starting a name lookup, which has no effect."""
+    """Return whether `run_in_executor` is starting a DNS lookup, which has no side effects."""
     function = wrap_future.f_back and wrap_future.f_back.f_locals.get("func")
     return function is socket.getaddrinfo or function is socket.getnameinfo
 
 
 def _waits_for_thread(coroutine: object) -> bool:
-    """Return whether a suspended coroutine, or one that it awaits, has a live thread in a local variable.
+    """Return whether a suspended coroutine, or a coroutine that it awaits, has a live thread in a local variable.
 
-    The attributes of `self` count only in the innermost one: further out, an object's threads have other purposes."""
+    The attributes of `self` count only in the innermost coroutine, because the threads of outer objects serve other purposes.
+    """
     frames = list(_frames(coroutine))
     values = [frame.f_locals.get(name) for frame in frames for name in (*frame.f_code.co_varnames, *frame.f_code.co_cellvars)]
-    if frames and not frames[-1].f_globals.get("__name__", "").startswith("jmsclient."):  # its threads serve the connection
+    # This library's own threads only serve the connection.
+    if frames and not frames[-1].f_globals.get("__name__", "").startswith("jmsclient."):
         values += getattr(frames[-1].f_locals.get("self"), "__dict__", {}).values()
     threads: list[Any] = [
         value for value in values if issubclass(type(value), threading.Thread)
@@ -105,5 +109,5 @@ def _frames(awaitable: object) -> Iterator[FrameType]:
             frame, awaitable = getattr(awaitable, names[0]), getattr(awaitable, names[1])
             if frame is not None:
                 yield frame
-        else:  # what `__await__` and `anext` return has no attribute for the coroutine inside
+        else:  # the wrappers that `__await__` and `anext` return do not expose their coroutine as an attribute
             awaitable = next((referent for referent in gc.get_referents(awaitable) if type(referent) in _FRAME_AND_AWAITED), None)

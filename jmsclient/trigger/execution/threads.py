@@ -1,9 +1,11 @@
 """Runs plain handlers on threads that start on demand, or inline while they are fast.
 
-A thread switch costs more than a very short handler. After several groups that each finish within 1 ms, the pipeline's thread
-runs handlers itself, until one is slow or no work is left. Meanwhile a handler thread checks it every 10 ms. If it is still in
-the same call, or too long in one group, the two threads swap roles. So the concurrency limit holds, and a slow call delays
-others only briefly. Timing uses the real clock because it measures this process.
+A thread switch costs more than a very short handler. After several groups of calls that each finish within 1 ms, the pipeline's
+thread runs handlers itself, until a call is slow or no work is left.
+
+Meanwhile one handler thread, the watcher, checks the pipeline's thread every 10 ms. If that thread is still in the same call, or
+has spent too long on one group, the two threads swap roles. The concurrency limit therefore holds, and a slow call delays others
+only briefly. Timing uses the real clock because it measures this process.
 
 Rules: TR-62.
 """
@@ -21,19 +23,22 @@ from jmsclient.trigger.execution.batch import Job
 from jmsclient.trigger.execution.call_chain import CallChain
 
 FAST_GROUP_SECONDS = 0.001
-"""Seconds in which a group is back if its handlers are quick."""
+"""Seconds within which a group of calls must finish to count as fast."""
 MIN_FAST_GROUPS = 4
-"""After this many such groups in a row the pipeline's thread runs the next ones."""
+"""The number of consecutive fast groups after which the pipeline's thread runs handlers inline."""
 CHECK_INTERVAL = 0.01
-"""Seconds from one look of the watcher to the next."""
+"""Seconds between the watcher's checks of the pipeline's thread."""
 MAX_CHECKS_PER_GROUP = 10
-"""Looks after which a group takes too long, however quick each call is: leases and stops wait for it."""
+"""The number of checks after which the watcher takes over even from fast calls, because a group delays leases and stops."""
 IDLE_TIMEOUT = 20.0
 """Seconds without work after which a handler thread ends."""
 
 ResumeLoop = Callable[[], bool]
-"""Continues the pipeline's loop on the calling thread. Returns True when the pipeline has ended, and False if the thread has
-been replaced in turn and is a handler thread again."""
+"""Continues the pipeline's loop on the calling thread.
+
+Returns True when the pipeline has ended. Returns False if yet another thread took over, so that the caller is a handler thread
+again.
+"""
 
 
 class InlineMode:
@@ -47,21 +52,21 @@ class InlineMode:
         self.active = False
         """Whether the pipeline's thread runs the next group."""
         self.calls = 0
-        """How many calls the pipeline's thread has begun; whoever begins one adds to it."""
+        """The number of inline calls started so far. The watcher uses it to detect progress."""
         self.groups = 0
         self._fast_groups = 0
         self._dispatched_at: float | None = None
         self._lock = threading.Lock()  # guards `running_thread`
         self.running_thread: int | None = None
-        """The thread that runs a group, and has the pipeline."""
+        """The id of the pipeline's thread while it runs a group inline, or None."""
 
     def on_dispatched(self) -> None:
-        """A group goes to the handler threads."""
+        """Start timing a group that goes to the handler threads."""
         if self._dispatched_at is None:
             self._dispatched_at = self._timer()
 
     def on_group_finished(self) -> bool:
-        """All that was given is back. True: the pipeline's thread is to run the next, and somebody has to watch."""
+        """Record that all dispatched calls have finished. Return True if inline mode is now active and needs a watcher."""
         if self._dispatched_at is None:
             return False
         seconds, self._dispatched_at = self._timer() - self._dispatched_at, None
@@ -70,12 +75,12 @@ class InlineMode:
         return self.active
 
     def deactivate(self) -> None:
-        """Nothing is left to do, so that nobody need watch; or a handler was not quick."""
+        """Leave inline mode, because no work is left or a handler was slow."""
         self.active = False
         self._fast_groups = 0
 
     def enter(self) -> None:
-        """The pipeline's thread begins to run a group."""
+        """Record that the pipeline's thread starts to run a group inline."""
         self.calls += 1
         self.groups += 1
         self._dispatched_at = self._timer()
@@ -83,8 +88,10 @@ class InlineMode:
             self.running_thread = threading.get_ident()
 
     def leave(self) -> bool:
-        """The pipeline's thread has run its group. False: meanwhile the watcher has taken the pipeline over, and nothing of it
-        may be touched any more."""
+        """Record that the current thread has finished its inline group.
+
+        Return False if the watcher has taken over the pipeline meanwhile. The caller must then not touch the pipeline's state.
+        """
         with self._lock:
             if self.running_thread != threading.get_ident():
                 return False
@@ -95,7 +102,7 @@ class InlineMode:
         return True
 
     def take_over(self) -> bool:
-        """The pipeline's thread is inside a call for too long: True where the caller has the pipeline from now on."""
+        """Take the pipeline over from a thread that is slow in an inline call. Return False if no group is running."""
         with self._lock:
             if self.running_thread is None:
                 return False
@@ -106,7 +113,7 @@ class InlineMode:
 
 
 class ThreadCommand(Enum):
-    """What a thread is called for."""
+    """A request to a waiting handler thread."""
 
     WORK = "work"
     WATCH = "watch"
@@ -114,13 +121,13 @@ class ThreadCommand(Enum):
 
 
 class HandlerThreads:
-    """Up to `number` threads take work off one queue, run it, put it into `finished` and `wake`.
+    """A pool of up to `concurrency` threads that run jobs from one queue, append them to `finished` and call `wake`.
 
-    A thread starts when work finds none free, and ends after `IDLE_TIMEOUT` seconds without work.
+    A thread starts when a job finds no free thread, and ends after `IDLE_TIMEOUT` seconds without work.
 
-    Whoever is free takes the next work, so no thread idles while another has one waiting (TR-62). A group wakes one thread, and
-    a thread that leaves work behind wakes the next before it runs its own: handlers that wait get a thread each, and those that
-    return at once are not paid for with a wake-up each.
+    Any free thread takes the next job, so no thread is idle while a job waits (TR-62). A group of jobs wakes one thread. If that
+    thread leaves jobs in the queue, it wakes the next thread before it runs its own job. Handlers that block thus get a thread
+    each, while fast handlers do not cost a wakeup each.
 
     If `is_adaptive`, the pipeline's thread runs the handlers itself while they are fast (`InlineMode`).
     """
@@ -142,44 +149,51 @@ class HandlerThreads:
         self.inline_mode = InlineMode()
         self._jobs: deque[Job] = deque()  # append and popleft are atomic: no lock
         self._inline_jobs: deque[Job] = deque()
-        """What is not begun of the group that `run_inline` runs. No handler thread takes from it before it takes the pipeline's
-        place: there would be one call too many, and perhaps nobody left to watch."""
-        self._resume_loop: ResumeLoop | None = None  # of the latest `run_inline`
+        """The jobs of the current `run_inline` group that have not started.
+
+        Only a thread that has taken over the pipeline may take from this queue. Otherwise the concurrency limit could be exceeded,
+        and no thread might be left as the watcher.
+        """
+        self._resume_loop: ResumeLoop | None = None  # set by the latest `run_inline`
         self._commands: queue.SimpleQueue[ThreadCommand] = queue.SimpleQueue()
         self._waking = False
-        """A thread was woken and has not looked yet; stored before the wake and cleared before the look, so none is missed."""
+        """Whether a thread has been woken and has not checked the queue yet.
+
+        The flag is set before the wakeup and cleared before the check, so no job is missed.
+        """
         self._name = name
-        self._lock = threading.Lock()  # guards the next three
+        self._lock = threading.Lock()  # guards `_threads`, `_unused_numbers` and `_spare_threads`
         self._threads: dict[threading.Thread, int] = {}
         """The running threads and their numbers."""
         self._unused_numbers = list(range(concurrency, 0, -1))
         self._spare_threads = 0
-        """The threads that wait for a call, less the calls that wait for a thread."""
+        """The number of threads that wait for a command, minus the number of commands that wait for a thread."""
 
     @property
     def owns_current_thread(self) -> bool:
-        """True on one of these threads."""
+        """Whether the current thread belongs to this pool."""
         return threading.current_thread() in self._threads
 
     def begin(self) -> None:
         """Do nothing, because threads start on demand."""
 
     def start(self, jobs: Sequence[Job]) -> None:
-        """Have these run, in order, by whoever is free."""
+        """Queue the jobs in order for the next free threads."""
         self.inline_mode.on_dispatched()
         self._jobs.extend(jobs)
         if jobs:
             self._wake()
 
     def on_all_finished(self) -> None:
-        """All that was started has been run."""
+        """Record that all started jobs have finished, and start a watcher if inline mode begins."""
         if self._is_adaptive and self.inline_mode.on_group_finished():
             self._send_command(ThreadCommand.WATCH)
 
     def run_inline(self, jobs: Sequence[Job], resume_loop: ResumeLoop) -> bool:
-        """Run these on the calling thread, which runs the pipeline's loop.
+        """Run the jobs on the calling thread, which runs the pipeline's loop.
 
-        If a call is slow, a handler thread calls `resume_loop`. This method then returns False, and its caller must `serve`.
+        If a call is slow, a handler thread takes over and calls `resume_loop`. This method then returns False, and its caller must
+        call `serve`.
         """
         execute, finished, mode, thread_id = self._chain.execute, self._finished, self.inline_mode, threading.get_ident()
         inline_jobs = self._inline_jobs = deque(jobs)
@@ -193,19 +207,19 @@ class HandlerThreads:
             mode.calls += 1
             execute(job)
             finished.append(job)
-            if mode.running_thread != thread_id:  # whoever has the pipeline now may wait for it
+            if mode.running_thread != thread_id:  # the thread that took over the pipeline may be waiting for this job
                 self._wake_pipeline()
         return mode.leave()
 
     def stop(self, timeout: float | None) -> None:
-        """End them; what none of them has begun is not begun any more, for nobody hears of its end."""
+        """Stop the threads. Drop the jobs that have not started, because the pipeline would not collect their results."""
         self._jobs.clear()
         self._commands.put(ThreadCommand.END)
         with self._lock:
             self._unused_numbers.clear()
             threads = list(self._threads)
         for thread in threads:
-            if thread is not threading.current_thread():  # one of them may have the pipeline
+            if thread is not threading.current_thread():  # the pipeline may be running on a pool thread
                 thread.join(timeout)
 
     def serve(self) -> None:
@@ -233,7 +247,7 @@ class HandlerThreads:
                 self._spare_threads += 1
 
     def _retire(self) -> bool:
-        """Remove the current thread, unless a call is counting on it."""
+        """Remove the current thread from the pool, unless a queued command needs it. Return whether it was removed."""
         with self._lock:
             if self._spare_threads <= 0:
                 return False
@@ -254,12 +268,12 @@ class HandlerThreads:
         self._commands.put(command)
 
     def _add_thread(self) -> None:
-        """Start a thread. At the system's limit, the running ones do the work. Called under the lock."""
+        """Start a thread. If the system refuses, the existing threads do the work. Requires the lock."""
         number = self._unused_numbers[-1]
         name = f"jmsclient-{self._name}-handler-{number}"
         # A daemon, because a handler that never returns must not keep the process alive after the grace period.
         thread = threading.Thread(target=self._serve, args=(IDLE_TIMEOUT,), name=name, daemon=True)
-        self._threads[thread] = number  # before it runs, for `inside`
+        self._threads[thread] = number  # before it starts, for `owns_current_thread`
         try:
             thread.start()
         except RuntimeError:
@@ -284,18 +298,21 @@ class HandlerThreads:
             self._wake_pipeline()
 
     def _share_inline_jobs(self) -> None:
-        """What the thread whose place was taken has not begun is for whoever is free."""
+        """After a takeover, move the inline jobs that have not started to the shared queue."""
         inline_jobs = self._inline_jobs
         while inline_jobs:
             try:
                 self._jobs.append(inline_jobs.popleft())
-            except IndexError:  # that thread was faster
+            except IndexError:  # the inline thread took the last job
                 break
         if self._jobs:
             self._wake()
 
     def _watch(self) -> ThreadCommand:
-        """While the pipeline's thread runs handlers: take its place where one is not quick. Returns what to do then."""
+        """Watch the pipeline's thread in inline mode, and take over its loop if a call is slow.
+
+        Return this thread's next command.
+        """
         mode = self.inline_mode
         last_calls = last_groups = -1
         checks = 0
@@ -314,6 +331,7 @@ class HandlerThreads:
                 if command is ThreadCommand.END:
                     return command
                 with self._lock:
-                    self._spare_threads += 1  # this call has occupied no waiting thread
-                self._waking = False  # before the next look at `now`: while that is true, whoever runs handlers needs no help
+                    self._spare_threads += 1  # this command did not use up a waiting thread
+                # Clear before `active` is read again; while inline mode is active, the inline thread needs no help.
+                self._waking = False
         return ThreadCommand.WORK

@@ -42,7 +42,7 @@ class HandlerAbandonedError(JmsClientError):
 
 
 class CallThread(threading.Thread):
-    """Runs the functions in `calls` until it gets None, or has been in the pool `idle` for too long."""
+    """Runs the functions in `calls` until it receives None, or has been in the `idle` pool for too long."""
 
     def __init__(self, name: str, idle: deque[CallThread]) -> None:
         super().__init__(name=name, daemon=True)
@@ -58,7 +58,7 @@ class CallThread(threading.Thread):
             try:
                 return self.calls.get(timeout=IDLE_TIMEOUT)
             except queue.Empty:
-                with suppress(ValueError):  # it has just been taken for a call
+                with suppress(ValueError):  # this thread has just been taken from the pool for a call
                     self.idle.remove(self)
                     return None
 
@@ -162,7 +162,7 @@ class HandlerTimeout:
         except Exception as error:
             if not limit.expired():
                 raise
-            waited_at = (error.__cause__ or error).__traceback__  # that of the cancellation
+            waited_at = (error.__cause__ or error).__traceback__  # the cancellation's traceback shows where the handler waited
             if has_running_thread or thread_jobs.are_running():
                 text = f"{self._text}, and a blocking call that it started may still take effect"
                 abandoned = HandlerAbandonedError(text).with_traceback(waited_at)

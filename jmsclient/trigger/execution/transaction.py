@@ -1,8 +1,8 @@
 """The transactions around a handler call: the broker's and the history's.
 
-`HandlerTransaction` commits a transacted handler's sends with the acknowledgement of its message, or rolls back if it raises.
-The lane owns the session and lends it to the handler. `history_transaction` commits a handler's database changes with the history's
-`completed` entry, on the handler's thread.
+`HandlerTransaction` commits a transacted handler's sends with the acknowledgement of its message, or rolls back if the handler
+raises. The lane owns the session, and the handler has access to it during its call. `history_transaction` commits a handler's
+database changes with the history's `completed` entry, on the handler's thread.
 
 Rules: TR-36, TR-37, TR-62.
 """
@@ -43,8 +43,10 @@ CLOSED_BEFORE_COMMIT = "the trigger was disabled or stopped before the commit"
 
 
 class UnrecordedError(JmsClientError):
-    """The handler ended, and its transaction did not commit, or it is not known whether it did: the entry tells. `lease_lost`: it
-    was rolled back, because another owner has the message."""
+    """A handler's history transaction did not commit, or its outcome is unknown. The history entry shows which is the case.
+
+    `lease_lost` means that the transaction was rolled back because another worker owns the message.
+    """
 
     def __init__(self, text: str, *, lease_lost: bool = False) -> None:
         super().__init__(text)
@@ -55,8 +57,14 @@ class UnrecordedError(JmsClientError):
 def history_transaction(
     history: DocumentHistory, item: WorkItem, delivery: Delivery, completion: Complete | None
 ) -> Iterator[None]:
-    """Have the handler run inside this. `completion` None: there is no claim, and only the effects commit. What the handler
-    raises passes; raises UnrecordedError for what the history raises."""
+    """Run the block in a history transaction that also writes `completion`.
+
+    If `completion` is None, the message has no claim and only the handler's changes commit. Errors of the handler propagate
+    unchanged.
+
+    Raises:
+        UnrecordedError: The history is unavailable, or the lease was lost.
+    """
     call = item.call
     handler_error: BaseException | None = None
     try:
@@ -75,12 +83,15 @@ def history_transaction(
             raise
         failure = _unrecorded(error)
         call.fail(failure, CallPhase.TRANSACTION)
-        raise failure  # noqa: B904  it has its cause
+        raise failure  # noqa: B904  # `_unrecorded` has set the cause
     call.advance(COMMITTED if completion is None else RECORDED)
 
 
 def _unrecorded(error: BaseException) -> BaseException:
-    """Wrap an error of the history. Others, such as a deferred constraint's, are the result of the handler's own writes."""
+    """Wrap a history error in UnrecordedError.
+
+    Return other errors unchanged, because the handler's own writes caused them, as with a deferred constraint.
+    """
     if not isinstance(error, LeaseLostError | HistoryUnavailableError):
         return error
     unrecorded = UnrecordedError(str(error), lease_lost=isinstance(error, LeaseLostError))
@@ -89,12 +100,15 @@ def _unrecorded(error: BaseException) -> BaseException:
 
 
 class RolledBackError(IllegalStateError):
-    """The handler or a refused send of its batch asks for a rollback, which is followed by a planned redelivery (TR-46)."""
+    """The handler requested a rollback, or a refused send in its batch forced one. A planned redelivery follows (TR-46)."""
 
 
 class HandlerTransaction:
-    """A lane's transactions, one at a time. `commit` and `failed` are called where the handler ran, `commit_settlements` by the
-    pipeline while no handler runs; never two at once."""
+    """Runs a lane's broker transactions, one at a time.
+
+    The handler's thread calls `commit` and `failed`. The pipeline calls `commit_settlements` while no handler runs. These calls
+    never overlap.
+    """
 
     def __init__(
         self, transport: Transport, name: str, clock: Clock, request_timeout: float, settings: DestinationSettings
@@ -111,22 +125,22 @@ class HandlerTransaction:
         self.session = self.lane_session.core
         self.transport_session = self.session.transport_session
         self._handler_session = HandlerSession(self.lane_session, self._connection)
-        self._commit_failed = False  # by a commit that failed
+        self._commit_failed = False
         self._closed = False
 
     def grant_access(self, *, current_thread_only: bool) -> Session | AsyncSession:
-        """The session, for the handler that is called next; by its thread, and only on that if so asked."""
+        """Return the session for the next handler call. Call this on the handler's thread or in its task."""
         self.lane_session.grant_access(get_ident() if current_thread_only else 0)
         return self._handler_session
 
     def on_handler_return(self) -> None:
-        """An `async def` handler has returned or raised; called on its loop, before any other task has a turn."""
+        """React to the end of an `async def` handler. Called on its event loop, before any other task runs."""
 
     def wait_for_sends(self) -> None:
-        """Wait for the sends that the handler left under way, which only a handler with an `aio.Session` can do."""
+        """Wait for the handler's pending sends. Only a handler with an `aio.Session` can have any."""
 
     def revoke_access(self) -> None:
-        """The handler has ended, or is not called after all."""
+        """Revoke the handler's access to the session, and wait for a session call that is still running."""
         self.lane_session.revoke_access(self._clock.deadline(self._timeout))
 
     def is_in_session_call(self) -> bool:
@@ -142,11 +156,11 @@ class HandlerTransaction:
         return False
 
     def has_failed(self, error: BaseException) -> bool:
-        """Return whether an error that the handler raised may be that of its session, which has lost the transaction."""
+        """Return whether an error from the handler may mean that its session has lost the transaction."""
         return self._closed or is_outage(error) or isinstance(error, TransactionRolledBackError | TransactionInDoubtError)
 
     def as_rollback(self, error: BaseException) -> BaseException:
-        """Turn a handler's error that the present outage explains into a rollback, because its message has not failed."""
+        """Convert a handler's error to a rollback if a broker outage explains it, because the message is not at fault."""
         if not (is_outage(error) and self.is_disconnected()):
             return error
         rolled_back = TransactionRolledBackError(str(error))
@@ -154,8 +168,13 @@ class HandlerTransaction:
         return rolled_back
 
     def commit(self, items: Sequence[WorkItem]) -> None:
-        """Accept these, and commit all that was sent. Raises RolledBackError where the handler asked for that (nothing is accepted
-        then), TransactionRolledBackError where the provider did it (it has the messages back), TransactionInDoubtError."""
+        """Acknowledge the messages, and commit together with the handler's sends.
+
+        Raises:
+            RolledBackError: The handler requested a rollback. Nothing was acknowledged.
+            TransactionRolledBackError: The broker rolled back, and has requeued the messages.
+            TransactionInDoubtError: The outcome of the commit is unknown.
+        """
         self.revoke_access()
         if self.lane_session.rollback_requested:
             raise RolledBackError("the handler rolled its transaction back")
@@ -168,7 +187,7 @@ class HandlerTransaction:
 
     def _accept_and_commit(self, items: Sequence[WorkItem]) -> None:
         for item in items:
-            if item.parked is None:  # a parked copy is the history's
+            if item.parked is None:  # a parked copy comes from the history, not from the broker
                 self.transport_session.enlist(item.arrival)
                 item.arrival.receiver.settle((item.arrival,), ACCEPT)
         self._commit_failed = True
@@ -176,8 +195,10 @@ class HandlerTransaction:
         self._commit_failed = False
 
     def commit_settlements(self) -> None:
-        """Commit what was accepted without a handler: Duplicates, parked and dead-lettered messages. Where that fails they come
-        again, and are what they were."""
+        """Commit the messages that were acknowledged without a handler: Duplicates, and parked or dead-lettered messages.
+
+        If the commit fails, the broker redelivers them and they are classified in the same way again.
+        """
         try:
             self._commit()
         except (TransactionRolledBackError, TransactionInDoubtError) as error:
@@ -192,18 +213,21 @@ class HandlerTransaction:
             raise TransactionInDoubtError(f"the broker did not confirm the commit in time: {error}") from error
 
     def failed(self, error: BaseException) -> None:
-        """The handler raised, or its commit did: undo what it sent and received, unless the provider has or nobody knows. The
-        message itself is not in the transaction then."""
+        """Roll back the handler's sends and receives, after the handler or its commit raised.
+
+        Skip the rollback if the broker has already rolled back or the commit is in doubt. The trigger's own message is not part of
+        the rolled-back transaction.
+        """
         self.revoke_access()
         self.lane_session.rollback_requested = False
         ended, self._commit_failed = self._commit_failed, False
         if self._closed:
-            return  # its close has undone it
+            return  # closing the session has rolled back
         if ended and isinstance(error, TransactionRolledBackError | TransactionInDoubtError):
-            return  # one of a send says only that the link was lost
+            return  # only if the commit raised it; from a send, this error just means that the link was lost
         try:
             self.session.transaction.force_rollback()
-        except JmsClientError as failure:  # the link is gone, and with it the transaction
+        except JmsClientError as failure:  # the connection is lost, which also ends the transaction
             emit("trigger", "rollback_failed", f"the transaction could not be rolled back: {failure}", level=logging.WARNING)
 
     def abandon(self, error: BaseException) -> None:
@@ -215,8 +239,11 @@ class HandlerTransaction:
         self.failed(error)
 
     def close(self) -> None:
-        """Close the session: what is open is rolled back, what is unsettled goes back. Idempotent. Raises CloseTimeout where
-        the provider does not answer; the session is then closed in the background."""
+        """Close the session, which rolls back an open transaction and releases unsettled messages. Idempotent.
+
+        Raises:
+            CloseTimeout: The broker did not respond. The session is then closed in the background.
+        """
         self._closed = True
         try:
             self.session.close(5.0)

@@ -17,24 +17,23 @@ MAX_INTERVAL = 0.5
 MIN_INTERVAL = 0.01
 
 WatchdogStep = Callable[[], float | None]
-"""Does what is due, if the pipeline's thread is in a handler. Returns the seconds until something is due again, None where that
-is not known."""
+"""Runs a pipeline's due timers if its thread is in a handler. Returns the seconds until the next timer, or None if unknown."""
 
 
 class InlineWatchdog:
-    """A worker's watchdog, with a thread from the first `add` to `stop`. Thread-safe; `wake` also from signal handlers."""
+    """A worker's watchdog, whose thread runs from the first `add` until `stop`. Thread-safe, and `wake` is also signal-safe."""
 
     def __init__(self, name: str, clock: Clock) -> None:
         self._name = name
         self._wakeup = clock.wakeup()
         self._steps: tuple[WatchdogStep, ...] = ()
         self._interval = MAX_INTERVAL
-        self._lock = threading.Lock()  # guards the start of the thread and the list, held for that only
+        self._lock = threading.Lock()  # guards `_steps` and the start of the thread; never held during a step
         self._thread: threading.Thread | None = None
         self._stopping = False
 
     def add(self, step: WatchdogStep, interval: float) -> None:
-        """Watch one more pipeline, every `interval` seconds at least."""
+        """Call a pipeline's `step` at least every `interval` seconds."""
         with self._lock:
             self._steps = (*self._steps, step)
             self._interval = max(MIN_INTERVAL, min(self._interval, interval))
@@ -44,16 +43,16 @@ class InlineWatchdog:
         self._wakeup.wake()
 
     def remove(self, step: WatchdogStep) -> None:
-        """Watch this pipeline no longer: it has ended."""
+        """Stop calling the `step` of a pipeline that has ended."""
         with self._lock:
             self._steps = tuple(other for other in self._steps if other != step)
 
     def wake(self) -> None:
-        """Something was asked of a pipeline: look at once."""
+        """Run all steps at once, because a pipeline has received a request."""
         self._wakeup.wake()
 
     def stop(self) -> None:
-        """End the thread."""
+        """Stop the watchdog's thread, and wait up to five seconds for it."""
         self._stopping = True
         self._wakeup.wake()
         with self._lock:

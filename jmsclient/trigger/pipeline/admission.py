@@ -25,9 +25,9 @@ from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 class AdmissionControl:
     """Takes one message for each free handler slot.
 
-    A slot is occupied by a message in `claim_batcher`, `ready`, `executor` or `sends`. Messages come from `decided`, `deferred`
-    and the buffer, in that order. `one_per_commit` means that a commit would consume a prefetched message too, so the lane
-    fetches only between transactions.
+    A slot is occupied by a message in `claim_batcher`, `ready`, `executor` or `sends`. Messages come from `decided`, `deferred` and
+    the buffer, in that order. `one_per_commit` means that a commit would consume a prefetched message too, so the lane fetches only
+    between transactions.
     """
 
     def __init__(
@@ -131,7 +131,9 @@ class AdmissionControl:
         return self._shutdown.grace_is_over if self._in_flight.stopping else self._suspension.blocks_buffer
 
     def _may_take_decided(self) -> bool:
-        return bool(self._decided) and not self._shutdown.requested and not (self.one_per_commit and self._intake.buffer.checked_out)
+        return (
+            bool(self._decided) and not self._shutdown.requested and not (self.one_per_commit and self._intake.buffer.checked_out)
+        )
 
     def _is_buffer_blocked(self) -> bool:
         """Return whether the buffered messages have to wait for an earlier one.

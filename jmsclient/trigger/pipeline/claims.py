@@ -29,7 +29,7 @@ from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.work_item import WorkItem, body_hash, history_id, is_usable_id
 
 MAX_GROUP_SIZE = 64
-"""Messages that are made ready before their claims go on their way."""
+"""The maximum number of messages that are prepared before their claims go to the history client."""
 
 
 class ClaimBatcher:
@@ -58,22 +58,24 @@ class ClaimBatcher:
         self._start = start
         self._new_token = in_flight.copy_waiters.new_token
         self._warned_no_id = False
-        declaration = self._declaration = context.declaration  # looked at once, not once a message
+        declaration = self._declaration = context.declaration  # cache the settings that are needed for every message
         self._checks_persistent = context.history is not None
         self._checks_all = context.history is not None and declaration.non_persistent == "check"
         self._max_deliveries = 0 if duplicate_policy.join_spec is not None else duplicate_policy.max_deliveries
-        """A message that was delivered more often is not run at once: it may have to join a set first, or it was delivered too
-        often."""
+        """The highest delivery count at which a New message goes straight to a handler. Zero if messages must join a set first."""
         self._id_from = None if declaration.id_from is None else key_function("id_from", declaration.id_from)
         self._body_check = declaration.options.body_check
         self._reads_identity = self._id_from is not None or (callable(self._body_check) and context.history is not None)
         self._computes_keys = self._reads_identity or declaration.order_key is not None
         self._runs_in_doubt = declaration.in_doubt == "run"
         self._takes_over = duplicate_policy.join_spec is not None or declaration.runs_abandoned or self._runs_in_doubt
-        """An abandoned run is no hindrance; to join twice is to join once."""
+        """Whether a claim may take over an abandoned run. For a join this is safe, because joining a set is idempotent."""
 
     def submit(self, arrivals: Iterable[Arrival]) -> None:
-        """Claim what is to be checked by the history, those that are alike together; decide the rest at once."""
+        """Claim the messages that need a history check, in groups with equal id source and delivery count.
+
+        Decide the rest at once.
+        """
         group: list[WorkItem] = []
         source, count = None, 0
         received, new_token = Message.received, self._new_token
@@ -107,7 +109,7 @@ class ClaimBatcher:
             self._claim_group(group)
 
     def _reject_unsafe_key(self, arrival: Arrival, message: Message) -> bool:
-        """Dead-letter a message whose keys are unsafe to compute, and return whether it is one."""
+        """Dead-letter the message if its keys are unsafe to compute. Return whether that is the case."""
         exceeded = getattr(arrival, "exceeded_limit", None)
         if exceeded is None and (not self._reads_identity or may_compute_key(arrival, self._duplicate_policy.max_deliveries)):
             return False
@@ -133,20 +135,20 @@ class ClaimBatcher:
         return stored_id(key), "key"
 
     def submit_parked(self, arrival: Arrival) -> None:
-        """A stored copy that somebody decided about is claimed under the id that it is parked with."""
+        """Claim a parked copy that has a decision, under the id with which it was parked."""
         parked: ParkedMessage = arrival.tag
         message = Message.received(arrival.content, arrival.delivery_count, _refuse_acknowledge, arrival)
         item = WorkItem(arrival, message, parked.id, parked.source, self._new_token())
         item.parked = parked
-        if parked.decision == "join":  # a set that is not complete, and has waited long enough
+        if parked.decision == "join":  # a join set that expired before it was complete
             self._policy_runner.begin(item, self._duplicate_policy.in_doubt(item, "join_expired"))
         else:
             self._claim(item, take_over=self._declaration.runs_abandoned)
 
-    # -- with the history or without it -----------------------------------------------------------------------------
+    # -- claiming ---------------------------------------------------------------------------------------------------
 
     def _decide_unclaimed(self, item: WorkItem, *, checked: bool) -> None:
-        """The history is not to be asked about this message, or cannot be, for the message has no id."""
+        """Decide on a message without a claim, because it has no id or needs no history check."""
         in_flight = self._in_flight
         if checked:
             self._report_no_id()
@@ -162,10 +164,10 @@ class ClaimBatcher:
         self._start((item,))
 
     def _claim_with_body_hash(self, item: WorkItem) -> None:
-        """The claim says what stands for the body of the message (TR-47)."""
+        """Claim a message together with the hash of its body (TR-47)."""
         try:
             item.body_hash = body_hash(item.message, self._body_check)
-        except BaseException as error:  # noqa: BLE001  a body that cannot be read, or the application's own function
+        except BaseException as error:  # noqa: BLE001  # the body is unreadable, or the application's `body_check` raised
             self._policy_runner.begin(item, self._duplicate_policy.failure_policy.failed(item, error))
             return
         self._claim(item, take_over=self._takes_over)
@@ -201,10 +203,10 @@ class ClaimBatcher:
         self.waiting.pop(item.token, None)
         self._policy_runner.begin(item, self._duplicate_policy.failure_policy.history_policy.refused(item, command, error))
 
-    # -- what the claims say ----------------------------------------------------------------------------------------
+    # -- replies to claims ------------------------------------------------------------------------------------------
 
     def _on_replies(self, items: Sequence[WorkItem], replies: Sequence[Reply]) -> None:
-        """The history has answered; most often with one reply for all."""
+        """Handle the replies to a group of claims. Usually all replies are equal, and are then handled together."""
         reply = replies[0]
         if replies.count(reply) == len(replies):
             self._on_reply(items, reply)
@@ -213,13 +215,14 @@ class ClaimBatcher:
                 self._on_reply((item,), own_reply)
 
     def _on_reply(self, items: Sequence[WorkItem], reply: Reply) -> None:
-        """The history has given one reply for messages that are alike."""
+        """Handle a claim reply that applies to all of these messages."""
         in_flight, waiting = self._in_flight, self.waiting
         if reply is KNOWN and not in_flight.has_info_listeners:
             items = self._accept_duplicates(items)
         running = in_flight.running
         for item in items:
-            running[id(item)] = item  # first: another lane may look for it at any time (`CopyWaiters.has_run_ended`)
+            # Add before removing, because another lane may search both at any time (`CopyWaiters.has_run_ended`).
+            running[id(item)] = item
             del waiting[item.token]
         if (
             reply.done
@@ -237,8 +240,10 @@ class ClaimBatcher:
             self._policy_runner.begin(item, self._duplicate_policy.decide(item, reply))
 
     def _accept_duplicates(self, items: Sequence[WorkItem]) -> list[WorkItem]:
-        """Accept messages that were completed before, where nobody wants to hear of that. Returns the dead letters among them,
-        which go on: perhaps somebody has put them back (TR-70)."""
+        """Acknowledge already completed messages without emitting events. This is the fast path if those events have no listener.
+
+        Return the dead letters among the messages, which need a full decision because they may have been requeued (TR-70).
+        """
         requeued = [item for item in items if FAILED_AT in item.arrival.content.properties()]
         duplicates = [item for item in items if item not in requeued] if requeued else items
         for item in duplicates:
@@ -249,7 +254,7 @@ class ClaimBatcher:
 
     def _report_no_id(self) -> None:
         self._counters.no_id += 1
-        if not self._warned_no_id:  # once, not once a message
+        if not self._warned_no_id:
             self._warned_no_id = True
             name = self._declaration.name
             treatment = "refused" if self._declaration.options.strict else "run without duplicate detection"

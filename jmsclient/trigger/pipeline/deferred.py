@@ -21,16 +21,18 @@ from jmsclient.trigger.state.work_item import WorkItem
 
 
 class DeferredMessages:
-    """At most half the window waits here. Beyond that a message goes back at once, and no more are asked for until one is due.
+    """Holds messages until they are due to be checked again or released.
 
-    A copy of a message that runs in this trigger is due as soon as that run has ended. `hold_limit` in seconds is the
-    provider's: at half of it, counted from when a message came, the message goes back (RA-15).
+    At most half the window may wait. Any further message is released at once, and fetching pauses until a message is due.
+
+    A copy of a message that runs in this trigger is due as soon as that run ends. `hold_limit` is the broker's limit in seconds for
+    unacknowledged messages. A message is released after half that time, counted from its arrival (RA-15).
     """
 
     def __init__(
         self, context: TriggerContext, in_flight: InFlight, wake: Callable[[], None], hold_limit: float | None = None
     ) -> None:
-        """`wake` wakes the pipeline."""
+        """Create an empty collection. `wake` wakes the pipeline."""
         self._in_flight = in_flight
         self._clock = context.clock
         self._declaration = context.declaration
@@ -38,22 +40,24 @@ class DeferredMessages:
         self._wake = wake
         self._max_size = max(1, context.declaration.window // 2)
         self._max_hold = math.inf if hold_limit is None else hold_limit / 2
-        self._has_paused_fetching = False  # demand: for too many are held
+        self._has_paused_fetching = False
         self._sequence = count()
         self._copies: list[tuple[float, int, Arrival, Key]] = []
         self._failed: list[tuple[float, int, WorkItem, Outcome]] = []
-        self._ended_keys: deque[Key] = deque()  # of whose first deliveries have ended; any thread adds
+        self._ended_keys: deque[Key] = deque()  # the keys of messages whose original delivery has ended; any thread may append
         self._reported: deque[str | None] = deque(maxlen=context.declaration.window)
-        """Messages of which it was said that others wait for them."""
+        """The ids of the messages for which `order_waits` has been emitted."""
         self._rechecked_tokens: deque[str] = deque(maxlen=context.declaration.window)
-        """Tokens of runs that had ended when a copy came. If the copy is in progress all the same, because that run left its
-        entry In Doubt, it waits as for another worker's."""
+        """The tokens of runs that had already ended when a copy arrived, so that the copy was rechecked at once.
+
+        Such a run may have left its entry in progress. The copy then waits normally, as it would for another worker's run.
+        """
 
     def __len__(self) -> int:
         return len(self._copies) + len(self._failed)
 
     def _pause_if_full(self) -> bool:
-        """There is no room for another message: no more are asked for until one is due."""
+        """Return whether the limit is reached. If so, stop fetching until a message is due."""
         if len(self) < self._max_size:
             return False
         self._intake.stop()
@@ -62,11 +66,11 @@ class DeferredMessages:
 
     @property
     def arrivals(self) -> list[Arrival]:
-        """All that wait here, in no order."""
+        """All deferred messages, in no particular order."""
         return [arrival for _, _, arrival, _ in self._copies] + [item.arrival for _, _, item, _ in self._failed]
 
     def add_failed(self, item: WorkItem, outcome: Outcome, wait: float) -> None:
-        """Give the message back with `outcome` when `wait` seconds are over; at once where too many wait."""
+        """Release a failed message with `outcome` after `wait` seconds, or at once if too many messages are deferred."""
         if self._pause_if_full():
             self._in_flight.release(item, outcome)
             return
@@ -76,7 +80,7 @@ class DeferredMessages:
         heapq.heappush(self._failed, (due, next(self._sequence), item, outcome))
 
     def add(self, item: WorkItem, delay: float) -> None:
-        """Have the message decided again when `delay` seconds are over; give it back at once where too many wait."""
+        """Check the message again after `delay` seconds. Release it at once if too many messages are deferred."""
         in_flight, arrival = self._in_flight, item.arrival
         if self._pause_if_full():
             in_flight.queue_settlement(arrival, RELEASE, head=True)
@@ -90,7 +94,7 @@ class DeferredMessages:
         heapq.heappush(self._copies, (self._clock.monotonic() + delay, next(self._sequence), arrival, key))
 
     def take(self, now: float, limit: int) -> list[Arrival]:
-        """Up to `limit` messages that are to be decided again now."""
+        """Remove and return up to `limit` messages that are due to be checked again."""
         if self._ended_keys:
             self._make_ended_due(now)
         arrivals: list[Arrival] = []
@@ -101,13 +105,18 @@ class DeferredMessages:
         return arrivals
 
     def take_all(self) -> list[Arrival]:
-        """Take all of them out: nothing waits here any more."""
+        """Remove and return all deferred messages."""
         failed, self._failed = sorted(self._failed, key=lambda entry: entry[:2]), []
         return [item.arrival for _, _, item, _ in failed] + self._take_matching(lambda _: True)
 
     def tick(self, now: float, *, release_all: bool, may_fetch: bool) -> None:
-        """Give back what may be tried again, and what may not be held any longer; where the trigger takes nothing for now
-        (`release_all`), all of it. Ask for messages again, if the trigger may, when one is due."""
+        """Release the failed messages that are due, and the messages that have been held too long.
+
+        Args:
+            now: The monotonic time.
+            release_all: Whether to release every message, because the trigger is paused.
+            may_fetch: Whether fetching may resume once a message is due.
+        """
         if len(self) and release_all:
             for arrival in self.take_all():
                 self._in_flight.queue_settlement(arrival, RELEASE)
@@ -123,7 +132,7 @@ class DeferredMessages:
             self._intake.start()
 
     def deadlines(self, *, can_take: bool) -> list[float]:
-        """When to look again; `can_take`: a handler is free to take what is due."""
+        """Return the times at which messages become due. `can_take` is whether a handler is free to take a due copy."""
         deadlines = [self._failed[0][0]] if self._failed else []
         if not self._copies:
             return deadlines
@@ -133,7 +142,7 @@ class DeferredMessages:
         return deadlines
 
     def _report_blocking(self, item: WorkItem, seconds: float, description: str) -> None:
-        """Say, once a message, for whom others wait and how long (TR-62, TR-71)."""
+        """Log, once per message, that the message blocks later ones and for how long (TR-62, TR-71)."""
         message_id = item.arrival.content.message_id
         if not self._in_flight.is_ordered(item.arrival) or message_id in self._reported:
             return
@@ -159,8 +168,10 @@ class DeferredMessages:
         )
 
     def _has_just_ended(self, item: WorkItem) -> bool:
-        """The run that this copy was to wait for was in this trigger, and has ended since the history said that it goes on;
-        said once a run."""
+        """Return whether the run that blocks this copy was in this trigger and has ended since the history reported it.
+
+        Returns True at most once per run.
+        """
         entry = item.entry
         if (
             entry is None
@@ -173,18 +184,18 @@ class DeferredMessages:
         return True
 
     def _on_original_ended(self, key: Key) -> None:
-        """A message with this id has left the trigger; called on the thread of whichever lane had it."""
+        """Record that a message with this key has left the trigger. Called on the thread of the lane that had the message."""
         self._ended_keys.append(key)
         self._wake()
 
     def _make_ended_due(self, now: float) -> None:
-        """Copies whose originals have left the trigger need not wait any longer."""
+        """Mark the copies whose originals have left the trigger as due now."""
         ended = {self._ended_keys.popleft() for _ in range(len(self._ended_keys))}
         self._copies = [(now if key in ended else due, order, arrival, key) for due, order, arrival, key in self._copies]
         heapq.heapify(self._copies)
 
     def _take_matching(self, predicate: Callable[[Arrival], bool]) -> list[Arrival]:
-        """Take those out for which `predicate` is true, in the order in which they are due."""
+        """Remove and return the copies that satisfy `predicate`, in the order in which they are due."""
         removed = sorted((entry for entry in self._copies if predicate(entry[2])), key=lambda entry: entry[:2])
         self._copies = [entry for entry in self._copies if not predicate(entry[2])]
         heapq.heapify(self._copies)

@@ -1,7 +1,7 @@
 """Limits how many messages a trigger buffers, and for how long.
 
-`PrefetchPacer` requests as many messages as the handlers started in the last second, at least one, which keeps them busy and leaves the
-rest to other consumers. `FlowControl` enforces the idle timeout and the broker's hold limit.
+`PrefetchPacer` requests as many messages as the handlers started in the last second, and at least one. That keeps the handlers busy
+and leaves the rest to other consumers. `FlowControl` enforces the idle timeout and the broker's hold limit.
 
 Requires the pipeline lock. Rules: RA-13, RA-15, RA-9.
 """
@@ -23,29 +23,31 @@ from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.rate_limiter import RateLimiter
 
 PACING_PERIOD = 1.0
-"""Seconds of the handlers' work that may wait in the buffer."""
+"""Seconds of handler work that the buffer may hold."""
 DRAIN_TIMEOUT = 2.0
 DRAIN_RETRY_DELAY = 1.0
-"""Seconds between two drains of which the first was not answered in time."""
+"""Seconds before a drain that timed out is repeated."""
 
 
 class PrefetchPacer:
-    """Sets how much of the window is asked for. One that the application gave (`prefetch`), and that of read ahead (`takes`), is
-    asked for at once, unless there is a rate limit."""
+    """Adapts the number of prefetched messages to the handlers' throughput.
+
+    With an explicit `prefetch` or with read ahead (`takes`), the whole window is requested at once, unless there is a rate limit.
+    """
 
     def __init__(self, declaration: Declaration, buffer: Buffer, *, takes: bool, rate_limiter: RateLimiter | None = None) -> None:
         self._buffer = buffer
         self._min_prefetch = declaration.batch
         self._max_prefetch = None if rate_limiter is None else int(rate_limiter.per_second * PACING_PERIOD)
         self.is_active = rate_limiter is not None or (declaration.prefetch is None and not takes)
-        self._period_start = 0.0  # when the present span began,
-        self._taken_at_start = 0  # how many had been taken from the buffer then,
-        self._taken_last_period = 0  # and how many were taken in the span before
+        self._period_start = 0.0
+        self._taken_at_start = 0  # messages taken from the buffer before the current period
+        self._taken_last_period = 0
         if self.is_active:
             buffer.max_prefetched = declaration.batch + declaration.capacity if rate_limiter is None else rate_limiter.burst_size
 
     def update(self, now: float, free: int) -> None:
-        """So many handlers are free, and are about to take what is there."""
+        """Update the prefetch limit just before `free` handlers take messages from the buffer."""
         buffer = self._buffer
         waiting = len(buffer.queue)
         taken = buffer.fetched - waiting
@@ -77,7 +79,9 @@ class FlowControl:
         self._overdue = OverdueReleaser(
             intake, capabilities, idle_timeout, area="trigger", owner=f"trigger {name!r}", fields={"trigger": name}
         )
-        self._pacer = PrefetchPacer(context.declaration, intake.buffer, takes=intake.take_on_arrival, rate_limiter=context.rate_limiter)
+        self._pacer = PrefetchPacer(
+            context.declaration, intake.buffer, takes=intake.take_on_arrival, rate_limiter=context.rate_limiter
+        )
         self._rate_limited = context.rate_limiter is not None
         self._max_hold = self._overdue.max_hold_time
         self._oldest_arrived_at = 0.0
@@ -90,7 +94,7 @@ class FlowControl:
         return [self._check_at] if self._overdue.interval and self._intake.buffered else []
 
     def tick(self, now: float) -> None:
-        """Do what the time has come for."""
+        """Release overdue messages, or repeat a timed-out drain, if either is due."""
         if self._overdue.interval and now >= self._check_at and self._intake.buffered:
             self._release_overdue(now)
         elif self._intake.demand_unknown and self._may_starve() and now >= self._drain_at:
@@ -104,28 +108,34 @@ class FlowControl:
         return not self._intake.buffered
 
     def resume_fetching(self) -> None:
-        """Undo `pause_fetching`."""
+        """Resume fetching after `pause_fetching`."""
         self._intake.demand_suspended = False
         self._intake.top_up()
 
     def _may_starve(self) -> bool:
-        """The trigger wants messages and has none."""
+        """Return whether the trigger is fetching but has no buffered message."""
         return self._intake.running and not self._intake.buffered
 
     def _drain_again(self) -> None:
-        """A drain that was answered too late has ended demand which the buffer still counts on, so that no message would ever come
-        again. Only a drain that is answered makes the two agree (IF-18)."""
-        with suppress(JmsClientError):  # the first failure was told
+        """Drain the receiver, so that the buffer and the broker agree on the outstanding demand (IF-18).
+
+        A drain that is confirmed too late cancels demand that the buffer still counts on. No message would arrive again until
+        another drain is confirmed in time.
+        """
+        with suppress(JmsClientError):  # the first failure has been logged
             self._intake.drain(self._clock.monotonic() + DRAIN_TIMEOUT)
         self._drain_at = self._clock.monotonic() + DRAIN_RETRY_DELAY
 
     def _release_overdue(self, now: float) -> None:
-        """What is behind the first message goes back with it, to stay in order."""
+        """Release the messages that have been buffered too long.
+
+        An ordered trigger releases its whole buffer, to keep the order.
+        """
         self._check_at = self._overdue.next_check(now)
         self._max_hold = self._overdue.max_hold_time
         if not self._in_order:
             self._overdue.release_held()
-        elif self._is_held_too_long(now):  # the younger ones go back too, or would be run before it
+        elif self._is_held_too_long(now):  # release newer messages too, because they would overtake the oldest
             reason = f"a message waited {self._max_hold:.0f} s, half of the broker's time limit for unacknowledged messages"
             self._overdue.release_all(self._clock.monotonic() + DRAIN_TIMEOUT, reason, name="hold_limit")
         waited = self._intake.buffer.oldest_age(now)
@@ -133,14 +143,17 @@ class FlowControl:
             self._overdue.release_all(self._clock.monotonic() + DRAIN_TIMEOUT, f"no handler was free for {waited:.0f} s")
 
     def _is_held_too_long(self, now: float) -> bool:
-        """Some message has waited for half of what the provider allows. By the time of each where others may have passed it."""
+        """Return whether a buffered message has waited for half of the broker's hold limit.
+
+        Each message's own deadline is checked too, because with `order_by` newer messages may have overtaken it.
+        """
         if not self._max_hold:
             return False
         deadlines = [arrival.locked_until for arrival in self._intake.queue.copy() if arrival.locked_until is not None]
         return self._intake.buffer.oldest_age(now) >= self._max_hold or min(deadlines, default=math.inf) - self._max_hold <= now
 
     def request(self, now: float, free: int) -> None:
-        """Demand again, if it was taken back, and as the handlers' pace is; so many of them are `free`."""
+        """Request messages for `free` idle handlers, and restore the demand if it was withdrawn."""
         if self._max_hold:
             self._max_hold = self._overdue.max_hold_time  # a message may have shown the destination's own limit
             self._oldest_arrived_at = self._clock.monotonic() - self._intake.oldest_age
@@ -148,19 +161,21 @@ class FlowControl:
             self._pacer.update(now, free)
             if self._rate_limited and not self._intake.buffered:  # a low rate prefetches nothing
                 self._intake.top_up()
-        if self._intake.idle or (self._max_hold and not self._intake.buffered):  # all that waited may have been given back (RA-15)
+        # All buffered messages may have been released (RA-15).
+        if self._intake.idle or (self._max_hold and not self._intake.buffered):
             self._intake.request_window()
 
     def request_more(self, free: int) -> None:
-        """All that is buffered has to wait for something else than a handler, and so many are free: ask for as many more, if the
-        window has room."""
+        """Request `free` more messages if the window allows, because all buffered messages are blocked while handlers are idle."""
         buffer = self._intake.buffer
         buffer.max_prefetched = max(buffer.max_prefetched, len(buffer.queue) + free)
         self._intake.top_up()
 
     def set_hold_deadlines(self, arrivals: list[Arrival]) -> list[Arrival]:
-        """What was taken since `ask`, with the time at which the provider's hold of it ends, where there is a limit and the
-        provider does not say. It may be earlier than it has to be: the oldest of them stands for all."""
+        """Set `locked_until` on messages taken since `request`, if the broker has a hold limit but reports no deadline.
+
+        The deadline is that of the oldest buffered message, so it may be earlier than necessary. Returns `arrivals`.
+        """
         if self._max_hold:
             for arrival in arrivals:
                 if arrival.locked_until is None:

@@ -1,8 +1,10 @@
 """Applies the `history_unavailable` setting while the history is not responding.
 
-`suspend` takes no messages. `run` decides like a trigger without a history, so a redelivery is still not run unchecked. `run`,
-`in_doubt` and `resolver` decide at once and emit an event per message. The history is probed until it responds, and then
-receives the writes it missed. The result of a finished call waits for it however long that takes.
+With `suspend`, the trigger takes no messages. With `run`, it decides like a trigger without a history, so a redelivery is still not
+run unchecked. `run`, `in_doubt` and `resolver` decide at once and emit an event per message.
+
+The history is probed until it responds, and then receives the writes that it missed. The result of a finished call is kept until
+then, however long the outage lasts.
 
 Requires the pipeline lock. Rules: TR-49, TR-50.
 """
@@ -29,9 +31,9 @@ from jmsclient.trigger.state.in_flight import InFlight
 FIRST_PROBE_DELAY = 1.0
 MAX_PROBE_DELAY = 30.0
 MAX_SUSPENDED_PROBE_DELAY = 2.0
-"""A probe blocks the pipeline for up to the operation timeout, which only costs throughput if the trigger is still working."""
+"""A suspended trigger probes more often. A probe can block the pipeline, which costs throughput only if messages are running."""
 RECORD_TIMEOUT = 60.0
-"""Seconds for which a message waits for its history write, if its trigger goes on without the history."""
+"""Seconds for which a message waits for its history write, if its trigger continues without the history."""
 REASON = "history_unavailable"
 
 
@@ -62,16 +64,16 @@ class HistoryOutage:
         self._probe_delay = FIRST_PROBE_DELAY
         self._refuses_writes = False
         self._record_until: dict[str, float] = {}
-        """Until when it is tried for each message that ran, by token."""
+        """The time until which each finished message waits for its history write, by token."""
 
     def deadlines(self) -> list[float]:
         if self._status.probe_at is not None:
             return [self._status.probe_at]
         history = self._context.history
-        return [0.0] if history is not None and history.awaits_reply else []  # asked for after this turn's exchange
+        return [0.0] if history is not None and history.awaits_reply else []  # a command was queued after this iteration's exchange
 
     def exchange(self, now: float) -> None:
-        """Tell the history all that waits; while it does not answer, only when the next probe is due."""
+        """Send the queued commands to the history. During an outage, do so only when the next probe is due."""
         probe_at = self._status.probe_at
         if self._context.history is None or (probe_at is not None and now < probe_at):
             return
@@ -131,9 +133,10 @@ class HistoryOutage:
                 self._emit("history_refuses_writes", f"the history responds, but accepts no writes ({error})", logging.WARNING)
 
     def _settle_overdue(self, now: float) -> None:
-        """Settle the messages whose history writes are overdue, so that they do not block a trigger that runs on (TR-50).
+        """Settle the messages whose history writes are overdue, so that they do not block a trigger that keeps running (TR-50).
 
-        Parked copies and unconfirmed sends keep waiting, because only the history can take them."""
+        Parked copies and messages with unconfirmed sends keep waiting, because only the history can store them.
+        """
         in_flight, history = self._in_flight, self._context.history
         assert history is not None
         for item in list(in_flight.running.values()):

@@ -25,7 +25,7 @@ MayRun = Callable[[Arrival], bool]
 
 
 class KeyOrder:
-    """Which of the messages that wait may run now."""
+    """Selects the buffered messages whose `order_by` key is not busy."""
 
     def __init__(
         self,
@@ -45,7 +45,10 @@ class KeyOrder:
         self._warned_no_key = False
 
     def create_filter(self) -> MayRun:
-        """Asked about one message after the other, in order: may it run now, together with those before it that may?"""
+        """Return a predicate for whether a message may run now.
+
+        Call the predicate on messages in order, because each accepted message makes its key busy.
+        """
         in_flight = self._in_flight
         items = (*self._claim_batcher.waiting.values(), *in_flight.running.values())
         arrivals = [item.arrival for item in items if item.call.state is not SUCCEEDED]
@@ -65,7 +68,7 @@ class KeyOrder:
         return may_run
 
     def take(self, limit: int, may_run: MayRun) -> list[Arrival]:
-        """Up to `limit` messages from the buffer that may run. Where too few may, more are asked for, behind those that wait."""
+        """Take up to `limit` runnable messages from the buffer. If blocked messages leave handlers idle, request more."""
         waiting = self._flow_control.set_hold_deadlines(list(self._intake.queue.copy()))
         chosen: list[Arrival] = []
         for arrival in waiting:
@@ -81,11 +84,11 @@ class KeyOrder:
         return taken
 
     def could_take(self) -> bool:
-        """Some message that is buffered may run."""
+        """Return whether any buffered message may run."""
         return any(map(self.create_filter(), self._intake.queue.copy()))
 
     def _warn_of_missing_key(self, taken: Collection[Arrival]) -> None:
-        """Say once that there are messages without a key: perhaps its name is misspelt, and nothing is in order."""
+        """Warn once if a message has no key, because a misspelt `order_by` would silently disable ordering."""
         keyless = next((arrival for arrival in taken if self._in_flight.key_of(arrival) is None), None)
         if keyless is None:
             return

@@ -16,7 +16,11 @@ from jmsclient.trigger.state.work_item import WorkItem
 
 
 class Leases:
-    """`WorkItem.renew_at` is when the next renewal is due: None where there is none, infinite while one is under way."""
+    """Schedules and sends one lane's lease renewals.
+
+    `WorkItem.renew_at` is the time of a message's next renewal. It is None if there is none, and infinite while a renewal is in
+    progress.
+    """
 
     def __init__(self, context: TriggerContext, in_flight: InFlight) -> None:
         self._context = context
@@ -26,17 +30,17 @@ class Leases:
         self._lease = context.declaration.lease
         self._max_run_time = context.declaration.options.max_run_time
         self._next_renewal = math.inf
-        """No renewal is due before this time. Perhaps none is due then either, for the message has been completed."""
+        """A lower bound for the time of the next renewal. The message that set it may have completed since."""
 
     def begin(self, item: WorkItem, reply: Reply) -> None:
-        """A claim was made: what the reply says of it, and when it has to be renewed."""
+        """Record a successful claim's entry and attempt number, and schedule the first renewal."""
         item.entry = reply.entry
         if reply.attempt > item.attempt:
             item.attempt = reply.attempt
         self.begin_all([item], reply)
 
     def begin_all(self, items: Sequence[WorkItem], reply: Reply) -> None:
-        """Claims were made, all with this reply."""
+        """Mark the messages as claimed with this reply, and schedule their first renewal."""
         now = self._clock.monotonic()
         renew_at, fencing_token = now + self._lease / 3, reply.fencing_token
         for item in items:
@@ -47,13 +51,13 @@ class Leases:
         if self._max_run_time is not None:
             for item in items:
                 item.renew_until = now + self._max_run_time
-        if reply.cautious and reply.entry is None:  # TR-53
+        if reply.cautious and reply.entry is None:  # the history may have lost the entry (TR-53)
             for item in items:
                 item.history_lost = True
         self._next_renewal = min(self._next_renewal, renew_at)
 
     def tick(self, now: float) -> None:
-        """Renew what is due."""
+        """Renew the leases that are due."""
         if now < self._next_renewal:
             return
         self._next_renewal = math.inf
@@ -81,7 +85,7 @@ class Leases:
         item.renew_at = math.inf
 
         def on_reply(item: WorkItem, reply: Reply) -> None:
-            if item.renew_at is None:  # it has finished meanwhile
+            if item.renew_at is None:  # the message has finished since the renewal was sent
                 return
             if not reply.lease_lost:
                 self._schedule_renewal(item, now + self._lease / 3)

@@ -90,7 +90,7 @@ class Pipeline:
         self.counters = context.counters
         self.error_destination = error_destination
         self.durations = durations
-        """The seconds that recent calls took: one sample of each successful group."""
+        """The durations of recent calls in seconds, with one sample per successful group."""
         self.error: BaseException | None = None
         """The error that ended the pipeline unexpectedly."""
         self._clock = context.clock
@@ -122,7 +122,8 @@ class Pipeline:
     def active_messages(self) -> int:
         """The number of messages that have left the buffer and are not finished, including those that wait for a retry."""
         parts = self._parts
-        return len(parts.claim_batcher.waiting) + len(parts.in_flight.running)  # a message moves in this order, so none is missed
+        # Read in the order in which a message moves, so that none is missed.
+        return len(parts.claim_batcher.waiting) + len(parts.in_flight.running)
 
     @property
     def is_occupied(self) -> bool:
@@ -146,11 +147,11 @@ class Pipeline:
 
     @property
     def rerun_standstill(self) -> Standstill | None:
-        """See `HistoryFailurePolicy.standstill`."""
+        """The current period of failing history transactions, or None."""
         return self._parts.failure_policy.history_policy.standstill
 
     def running_for(self, min_seconds: float) -> list[tuple[WorkItem, float]]:
-        """Return the messages whose handler has been running for `min_seconds` seconds or more, each with its seconds."""
+        """Return the messages whose handler has been running for at least `min_seconds`, each with its running time."""
         now, items = self._clock.monotonic(), self._parts.in_flight.running.copy().values()
         running = (item for item in items if item.call.state is RUNNING and not item.freed)
         return [(item, now - item.started) for item in running if item.started <= now - min_seconds]
@@ -196,9 +197,12 @@ class Pipeline:
     def stop(self, deadline: float | None, *, default_grace: bool = False) -> None:
         """Begin to stop. No more handlers start, except for taken messages under DELIVER_ALL.
 
-        Running handlers have until `deadline` (monotonic; None for no limit). `default_grace` marks it as a default, which does not
-        apply while taken messages remain. May be called again, also from a signal handler: the earliest deadline holds, and a
-        call that is not patient overrides one that is.
+        May be called again, also from a signal handler. The earliest deadline applies, and an explicit deadline overrides a default
+        one.
+
+        Args:
+            deadline: The monotonic time until which running handlers may continue, or None for no limit.
+            default_grace: Whether `deadline` is only the default, which is extended while taken messages remain.
         """
         self._parts.shutdown.request(deadline, default_grace=default_grace)
         self._parts.waker.wake()
@@ -310,7 +314,7 @@ class Pipeline:
             if parts.shutdown.has_ended():
                 self._finish()
             return self._time_until_due()
-        except BaseException as error:  # noqa: BLE001  as in _loop
+        except BaseException as error:  # noqa: BLE001  # kept in `error`, which stop() reports
             self._record_failure(error)
             self._finish()
             return None
@@ -331,7 +335,8 @@ class Pipeline:
         parts.decided.tick(now)
         releases = parts.admission.is_paused() and not parts.suspension.release_counts()
         parts.deferred.tick(now, release_all=releases, may_fetch=not parts.shutdown.requested and not parts.suspension)
-        if not parts.in_flight.released_heads:  # releasing a head also releases the messages behind it
+        # Releasing the first message of an ordered sequence also releases the messages behind it.
+        if not parts.in_flight.released_heads:
             parts.flow_control.tick(now)
 
     def _time_until_due(self) -> float | None:
@@ -375,7 +380,7 @@ class Pipeline:
             parts.waker.in_handler = False
         return True
 
-    # -- the end, under the pipeline lock ---------------------------------------------------------------------------
+    # -- shutdown, under the pipeline lock --------------------------------------------------------------------------
 
     def _park_sends(self) -> None:
         """Save the unconfirmed outgoing messages in the history, because the trigger has lost its receiver for good."""

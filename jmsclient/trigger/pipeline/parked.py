@@ -31,10 +31,10 @@ Key = tuple[str, str]
 
 
 class DecidedCopies(Receiver):
-    """Copies wait here until a handler is free; an arrival's `tag` is the ParkedMessage."""
+    """Holds parked copies with a decision until a handler is free. Each arrival's `tag` is its `ParkedMessage`."""
 
     def __init__(self, context: TriggerContext, in_flight: InFlight, *, polls: bool) -> None:
-        """`polls` is False in all lanes of a trigger but one."""
+        """Create an empty collection. Only one lane of a trigger has `polls` set."""
         self._in_flight = in_flight
         self._declaration = context.declaration
         self._history = context.declaration.history if polls else None
@@ -43,48 +43,48 @@ class DecidedCopies(Receiver):
         self._active: set[Key] = set()
         self._predecessors: dict[Key, Key] = {}
         self._pending: set[Key] = set()
-        """The copies that are known to be unfinished, here or on another worker."""
+        """The keys of the copies that are known to be unfinished, on this worker or another."""
         self._blocked = False
 
     def __bool__(self) -> bool:
-        """Some copy may run, as far as is known."""
+        """Return whether a copy is waiting and is not known to be blocked."""
         return bool(self._waiting) and not self._blocked
 
     @property
     def sends_in_order(self) -> bool:
-        """Whether the stored sends of a batch are going out here, so that the sends of a new call would come between them."""
+        """Whether this lane is sending a batch's stored messages, which the sends of a new call must not interrupt."""
         return bool(self._active) and any(not self._active.isdisjoint(pair) for pair in self._predecessors.items())
 
     def tick(self, now: float) -> None:
-        """Look for decisions when it is time. What waits since the last look is looked up anew, so that it is never stale."""
+        """Poll for decided copies if a poll is due. The result replaces the waiting copies, so that none becomes stale."""
         self._blocked = False
         if self._history is None or now < self._poll_at or self._in_flight.stopping:
             return
         self._poll_at = now + POLL_INTERVAL
         try:
             decided = self._poll(self._history)
-        except HistoryUnavailableError:  # whoever has something to tell it finds out too, and says so
+        except HistoryUnavailableError:  # the next history exchange detects and reports the outage
             return
         self._waiting = [parked for parked in decided if (parked.id, parked.source) not in self._active]
         self._pending = {(parked.id, parked.source) for parked in decided} | self._active
         self._predecessors = {(parked.id, parked.source): key for parked in decided if (key := predecessor_of(parked)) is not None}
 
     def _poll(self, history: DocumentHistory) -> list[ParkedMessage]:
-        """List decided copies, and enough of them to include the first of a large batch."""
+        """List the decided copies. Raise the limit until the list includes the first message of a large batch."""
         limit = POLL_LIMIT
         while len(decided := history.decided(self._declaration.name, limit=limit)) == limit and all(map(predecessor_of, decided)):
             limit *= 2
         return decided
 
     def poll_now(self) -> None:
-        """Somebody may have decided about a copy: do not wait for the next look."""
+        """Poll in the next loop iteration, because a copy may have a new decision."""
         self._poll_at = 0.0
 
     def deadlines(self) -> list[float]:
         return [] if self._history is None or self._in_flight.stopping else [self._poll_at]
 
     def take(self, limit: int, may_run: Callable[[Arrival], bool] | None = None) -> list[Arrival]:
-        """Up to `limit` decided copies, oldest first. Those of which `may_run` is not true wait for a later turn."""
+        """Return up to `limit` decided copies, oldest first. Copies that `may_run` rejects wait for a later iteration."""
         taken: list[Arrival] = []
         blocked: list[ParkedMessage] = []
         while self._waiting and len(taken) < limit:
@@ -110,7 +110,7 @@ class DecidedCopies(Receiver):
         if predecessor is None or self._history is None:
             return False
         if predecessor not in self._pending:
-            with suppress(HistoryUnavailableError):  # it waits for the next look
+            with suppress(HistoryUnavailableError):  # the copy waits for the next poll
                 if not has_sends_pending(self._history.lookup_many(self._declaration.name, [predecessor])[0]):
                     return False
             self._pending.add(predecessor)
@@ -122,7 +122,7 @@ class DecidedCopies(Receiver):
         try:
             is_set = parked.source == SET_SOURCE
             content = SetContent(parked.id, parked.envelope) if is_set else decode(parked.envelope)
-        except MessageFormatError as error:  # stays in hand: it is said once
+        except MessageFormatError as error:  # the copy stays in `_active`, so the error is logged only once
             name = self._declaration.name
             text = f"trigger {name!r}: the parked copy of {parked.id!r} cannot be read: {error}"
             emit("trigger", "parked_unreadable", text, level=logging.ERROR, trigger=name, id=parked.id)
@@ -134,10 +134,10 @@ class DecidedCopies(Receiver):
     # -- as the receiver of these arrivals ----------------------------------------------------------------------------
 
     def request(self, count: int) -> None:
-        """Nothing is asked for: `watch` looks."""
+        """Do nothing, because `tick` polls for copies."""
 
     def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
-        """The copies may be found again, unless they were completed."""
+        """Mark the copies as inactive. The next poll finds them again unless they were completed."""
         for arrival in arrivals:
             arrival.settled = True
             key = arrival.tag.id, arrival.tag.source
@@ -146,4 +146,4 @@ class DecidedCopies(Receiver):
         self._blocked = False
 
     def close(self, deadline: float | None) -> None:
-        """There is nothing to detach."""
+        """Do nothing, because this receiver has no link to close."""

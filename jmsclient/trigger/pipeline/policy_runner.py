@@ -38,13 +38,13 @@ from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 TIMER_SLACK = 0.001
-"""Seconds. Pauses that end within them end together, so that a batch stays one."""
+"""Waits that are due within this many seconds of each other end together, so that a batch is retried as a whole."""
 
 
 class PolicyRunner:
     """Drives one lane's policy generators.
 
-    Handler and resolver calls are added to `ready`. `delays` returns whether the broker can delay a redelivery.
+    Handler and resolver calls are added to `ready`. `can_delay` returns whether the broker can delay a redelivery.
     """
 
     def __init__(
@@ -80,10 +80,10 @@ class PolicyRunner:
         self._waits: dict[WorkItem, tuple[float, Wait]] = {}
         self._jitter_at, self._jitter = 0.0, 0.0
         self._resolver_deadlines: dict[ResolverCall, float] = {}
-        """Until when each call of the resolver is waited for."""
+        """The deadline of each running resolver call."""
 
     def begin(self, item: WorkItem, steps: PolicySteps) -> None:
-        """The message is on this way from here on, whatever it was on before."""
+        """Start a policy generator for the message, replacing any earlier one."""
         self._in_flight.track(item)
         item.policy_steps = steps
         self._resume(item, None)
@@ -96,24 +96,24 @@ class PolicyRunner:
             self.begin(item, self._duplicate_policy.without_history(item))
 
     def on_resolver_ended(self, call: ResolverCall) -> None:
-        """The resolver returned or raised. Where that took too long, the message was decided without the answer."""
+        """Pass a resolver's result to its policy, unless the call has timed out and the message is already decided."""
         self._counters.resolver_time += self._clock.monotonic() - call.started
         if not call.timed_out:
             del self._resolver_deadlines[call]
             self._resume(call.item, call)
 
     def forget(self, call: ResolverCall) -> None:
-        """The resolver was cancelled because the trigger ends: its message is on no way any more."""
+        """Stop waiting for a resolver call that was cancelled. Its policy is not resumed."""
         del self._resolver_deadlines[call]
 
     def tick(self, now: float) -> None:
-        """End the pauses that are over, and give up on a resolver that takes too long."""
+        """Resume the policies whose wait is over or whose resolver call has timed out."""
         for item, (due, _) in list(self._waits.items()):
             if due <= now + TIMER_SLACK:
                 del self._waits[item]
                 self._resume(item, True)
         for call, due in list(self._resolver_deadlines.items()):
-            if due <= now:  # its thread stays busy until it returns; the message does not wait for it
+            if due <= now:  # the resolver keeps its thread until it returns, but the message moves on
                 del self._resolver_deadlines[call]
                 call.timed_out = True
                 self._resume(call.item, call)
@@ -122,13 +122,13 @@ class PolicyRunner:
         return [due for due, _ in self._waits.values()] + list(self._resolver_deadlines.values())
 
     def interrupt(self) -> None:
-        """The trigger stops: end the pauses that it may end."""
+        """End the interruptible waits, because the trigger is stopping."""
         for item, (_, pause) in list(self._waits.items()):
             if pause.interruptible:
                 del self._waits[item]
                 self._resume(item, False)
 
-    # -- what a way waits for ---------------------------------------------------------------------------------------
+    # -- effects ----------------------------------------------------------------------------------------------------
 
     def _resume(self, item: WorkItem, result: Any) -> None:
         assert item.policy_steps is not None
@@ -153,9 +153,9 @@ class PolicyRunner:
                 self._waits[item] = (now + (seconds * self._jitter_factor(now) if jitter else seconds), effect)
 
     def _jitter_factor(self, now: float) -> float:
-        """How much of a pause is waited for: by chance, and the same for the messages of a batch."""
+        """Return a random factor between 0.75 and 1 for a delay. The messages of a batch get the same factor."""
         if now > self._jitter_at + TIMER_SLACK:
-            self._jitter_at, self._jitter = now, random()  # noqa: S311  no secret
+            self._jitter_at, self._jitter = now, random()  # noqa: S311  # not used for security
         return 1 - self._jitter / 4
 
     def _query_history(self, item: WorkItem, effect: QueryHistory) -> None:
@@ -180,7 +180,7 @@ class PolicyRunner:
         else:
             self._resume(item, reply)
 
-    # -- how a way ends ---------------------------------------------------------------------------------------------
+    # -- outcomes ---------------------------------------------------------------------------------------------------
 
     def _apply(self, item: WorkItem, action: FinalAction | MarkCompleted | Redeliver | Defer) -> None:
         in_flight, item.policy_steps = self._in_flight, None
@@ -211,8 +211,11 @@ class PolicyRunner:
             self._ready.append(item)
 
     def _redeliver(self, item: WorkItem, redelivery: Redeliver) -> None:
-        """Whoever can keep the message for as long as it has to wait does so (TR-67); the client where order was asked for, by a
-        serial trigger, by key or by a window of one, for then what is behind the message has to wait (IF-12)."""
+        """Release a message for redelivery after its delay (TR-67).
+
+        The broker applies the delay if it can. Otherwise the client holds the message. The client also holds it if later messages
+        have to wait for it: in a serial trigger, with `order_by`, or with a window of one (IF-12).
+        """
         in_flight, arrival = self._in_flight, item.arrival
         if redelivery.counted and not arrival.handed_over and not in_flight.detached:
             self._intake.handing_over([arrival])

@@ -20,7 +20,7 @@ from jmsclient.trigger.state.work_item import WorkItem
 
 
 class PendingSends:
-    """One lane's calls in the trigger's send queue. `wake` wakes the pipeline."""
+    """Tracks one lane's calls that are in the trigger's send queue. `wake` wakes the pipeline."""
 
     def __init__(self, declaration: Declaration, queue: SendQueue, wake: Callable[[], None]) -> None:
         self._queue = queue
@@ -60,7 +60,7 @@ class PendingSends:
         return ended
 
     def withdraw(self, *, force: bool) -> None:
-        """Stop sending: see `SendQueue.withdraw`."""
+        """Withdraw this lane's publications from the send queue. For `force`, see `SendQueue.withdraw`."""
         self._queue.withdraw(list(self._jobs), force=force)
 
     def _record_per_message(self, items: Sequence[WorkItem], publication: Publication) -> None:

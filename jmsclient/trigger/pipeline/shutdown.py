@@ -32,15 +32,18 @@ from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 DEFAULT_GRACE = 30.0
-"""Seconds that handlers have when a trigger stops, where nobody said how many."""
+"""The default number of seconds that handlers get to finish when a trigger stops."""
 CLOSE_TIMEOUT = 5.0
 STOPPED_WAITING = "the trigger stopped waiting for the broker before the commit"
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class TriggerReport:
-    """What became of a trigger's messages when it stopped. `unfinished` handlers outlasted the grace period: their messages are
-    not acknowledged and come back. `cut_short`: the grace period ended before all that was read ahead had run."""
+    """The outcome of a trigger's messages when it stopped.
+
+    `unfinished` counts the messages whose handlers outlasted the grace period. These are not acknowledged, and will be redelivered.
+    `cut_short` is whether the grace period ended before all read-ahead messages had run.
+    """
 
     trigger: str
     finished: int
@@ -51,7 +54,7 @@ class TriggerReport:
 
     @classmethod
     def combine(cls, reports: Sequence[TriggerReport]) -> TriggerReport:
-        """The sum of those of one trigger."""
+        """Add up the reports of one trigger's lanes."""
         return cls(
             trigger=reports[0].trigger,
             finished=sum(report.finished for report in reports),
@@ -97,9 +100,9 @@ class Shutdown:
         self._winds_down = False
         self._requested_at = 0.0
         self.requested = False
-        """Somebody wants the trigger to stop; `InFlight.stopping` follows with the next turn, or after the wind-down."""
+        """Whether a stop was requested. `InFlight.stopping` follows in the next loop iteration, or after the wind-down."""
         self.all_released = context.clock.wakeup()
-        """Rung when the provider has everything back, though a handler may still run."""
+        """Signalled when all messages have been released to the broker. A handler may still be running."""
         self._deadline: float | None = None
         self._has_default_grace = False
         self._detaches = False
@@ -114,7 +117,7 @@ class Shutdown:
     # -- from any thread --------------------------------------------------------------------------------------------
 
     def request(self, deadline: float | None, *, default_grace: bool = False, detach: bool = False) -> None:
-        """Somebody wants the trigger to stop: see `Pipeline.stop`, and for `detach` `Pipeline.detach`."""
+        """Request a stop. For `default_grace`, see `Pipeline.stop`. For `detach`, see `Pipeline.detach`."""
         self._detaches = detach
         if not self.requested:
             self._requested_at = self._clock.monotonic()
@@ -124,12 +127,12 @@ class Shutdown:
         self.requested = True
 
     def wait_until_released(self) -> None:
-        """Until the provider has everything back."""
+        """Wait until all messages have been released to the broker."""
         self.all_released.wait()
-        self.all_released.wake()  # for whoever else waits
+        self.all_released.wake()  # for any other waiting thread
 
     def report(self) -> TriggerReport:
-        """What became of it all. Closes the receiver, if that is not done yet."""
+        """Close the receiver if it is still open, and return the stop's report."""
         self._close_intake()
         return TriggerReport(
             trigger=self._declaration.name,
@@ -140,11 +143,13 @@ class Shutdown:
             cut_short=self._cut_short,
         )
 
-    # -- in the pipeline's turns ------------------------------------------------------------------------------------
+    # -- in the pipeline's loop -------------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """Begin, once it was asked for: no more demand; kept messages go back uncounted; taken ones are run first under DELIVER_ALL
-        (RA-16, TR-67)."""
+        """Begin a requested stop (RA-16, TR-67).
+
+        Withdraw the demand, and release kept messages without counting a delivery. Under DELIVER_ALL, taken messages still run.
+        """
         in_flight = self._in_flight
         if not self.requested or in_flight.stopping:
             return
@@ -173,12 +178,15 @@ class Shutdown:
         return self._requested_at + DEFAULT_GRACE if self._deadline is None else self._deadline
 
     def filter_taken(self, arrivals: list[Arrival]) -> list[Arrival]:
-        """The messages that are still run. The others came although demand was taken back, and go back at the end."""
+        """Return the taken messages, which still run.
+
+        The others arrived after demand was withdrawn, and are released at the end.
+        """
         self._late_arrivals += [arrival for arrival in arrivals if not arrival.settled]
         return [arrival for arrival in arrivals if arrival.settled]
 
     def has_ended(self) -> bool:
-        """Nothing is left to be done, or to be waited for."""
+        """Advance the stop, and return whether the pipeline has nothing left to do or wait for."""
         if not self.requested:
             return False
         in_flight = self._in_flight
@@ -218,15 +226,17 @@ class Shutdown:
         self._in_flight.release(item, RETRY)
 
     def roll_back_waiting_call(self) -> bool:
-        """At the end: fail a transacted call that waits for the broker and has not begun its commit. Return whether there is one.
+        """Fail a transacted call that is waiting for the broker and has not begun its commit. Return whether there was such a call.
 
-        Its messages are New when they come back, as after any rollback. A handler that is busy with its own work stays In Doubt."""
+        Its messages are New when they are redelivered, as after any rollback. If the handler is busy in its own code instead, its
+        messages stay In Doubt.
+        """
         if self._transaction is None:
             return False
         waiting = (RETURNED, SENDING, RUNNING) if self._transaction.is_in_session_call() else (RETURNED, SENDING)
         items = [item for item in self._in_flight.running.values() if item.call.state in waiting]
         error = TransactionRolledBackError(STOPPED_WAITING)
-        call = items[0].call if items else None  # a transacted lane has one at a time
+        call = items[0].call if items else None  # a transacted lane runs one call at a time
         if not isinstance(call, SharedCallRecord) or not call.fail_before_commit(error):
             return False
         self._unfinished += len(items)
@@ -238,11 +248,13 @@ class Shutdown:
         self._policy_runner.begin(item, self._failure_policy.handler_failed(item, error))
 
     def release_all(self, ready: Iterable[WorkItem | ResolverCall]) -> None:
-        """The last word on every delivery this pipeline still has, whatever ended it (TR-66). Those that still run are left to
-        the close of the receiver, which counts them."""
+        """Settle the pipeline's remaining messages when it ends, for whatever reason (TR-66).
+
+        Running messages are left to the closing of the receiver, which counts their delivery.
+        """
         try:
             self._in_flight.settle()
-            taken = self._taken_in_flight()  # before the others are settled, too
+            taken = self._taken_in_flight()  # before the release below, which marks the other messages as settled too
             unstarted = [item.arrival for item in self._claim_batcher.waiting.values()]
             unstarted += [job.item.arrival if isinstance(job, ResolverCall) else job.arrival for job in ready]
             unstarted += self._deferred.take_all() + self._late_arrivals
@@ -255,15 +267,15 @@ class Shutdown:
         except JmsClientError as error:
             emit("trigger", "give_back_failed", f"trigger {self._declaration.name!r}: {error}", level=logging.ERROR)
 
-    # -- the grace --------------------------------------------------------------------------------------------------
+    # -- the grace period -------------------------------------------------------------------------------------------
 
     @property
     def grace_is_over(self) -> bool:
-        """Whether turns are only taken to collect the handlers that have ended, so that no other may begin."""
+        """Whether the grace period has ended. The loop then only collects finished handlers and starts no new ones."""
         return self._cancelled_at is not None
 
     def _is_past_deadline(self) -> bool:
-        """The grace is over. One that nobody gave begins anew while there are messages that were taken ahead."""
+        """Return whether the grace period is over. A default grace period is extended while taken messages remain."""
         now = self._clock.monotonic()
         if self._deadline is None or now < self._deadline:
             return False
@@ -273,14 +285,16 @@ class Shutdown:
         return True
 
     def _taken_in_flight(self) -> list[Arrival]:
-        """Messages that were taken ahead, so that the provider has them no more, and that are neither in the buffer nor done."""
-        if self._declaration.transacted:  # nothing is taken ahead there: what is settled belongs to a transaction
+        """Return the taken messages that have left the buffer and are unfinished. The broker cannot redeliver these."""
+        if self._declaration.transacted:  # a transacted lane has no read ahead, and its settled messages belong to a transaction
             return []
         items = (*self._claim_batcher.waiting.values(), *self._in_flight.running.values())
         return [item.arrival for item in items if item.arrival.settled and item.parked is None]
 
     def _cancel_after_grace(self, now: float) -> bool:
-        """Async handlers are cancelled, and have a last moment to come back in. True when that is over."""
+        """Cancel the async handlers, and allow them `LAST_MOMENT` seconds to finish. Return True when there is no need to wait
+        more.
+        """
         if self._cancelled_at is None:
             self._cancelled_at = now
             self._cut_short = bool(self._intake.buffered_taken)
@@ -292,7 +306,7 @@ class Shutdown:
         return not waiting or now >= self._cancelled_at + CLEANUP_TIMEOUT
 
     def _close_receiver(self) -> None:
-        """The grace is over and a handler still runs: the provider gets everything back, the handler goes on."""
+        """Release all messages to the broker after the grace period, and let the running handlers continue."""
         self._deadline = None
         self._in_flight.settle()
         self._close_intake()

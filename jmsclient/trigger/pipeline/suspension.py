@@ -30,7 +30,7 @@ REASON = "retry_failure"
 
 
 class Suspension:
-    """The reasons why one lane takes nothing. True while there is any."""
+    """The reasons for which one lane is suspended. The object is true while there is at least one."""
 
     def __init__(
         self, context: TriggerContext, in_flight: InFlight, lane_group: LaneGroup, capabilities: Callable[[], Capabilities]
@@ -51,16 +51,18 @@ class Suspension:
 
     @property
     def blocks_buffer(self) -> bool:
-        """What is buffered is not run either."""
+        """Whether buffered messages must not run either, which is so for every reason except an application's request."""
         return bool(self._reasons) and any(reason != APPLICATION for reason in self._reasons)
 
     @property
     def reason(self) -> str | None:
-        """The oldest reason."""
+        """The oldest reason for the suspension, or None."""
         return next(iter(self._reasons), None)
 
     def begin(self, reason: str, text: str, *, actor: str = "trigger") -> None:
-        """Take nothing from now on; release the buffer, unless the application asked for this or a release counts."""
+        """Suspend the lane. Also release its buffer, unless the application requested the suspension or a release counts as a
+        delivery.
+        """
         if reason in self._reasons:
             return
         if self.lane_group.suspended.begin(reason, self):
@@ -73,7 +75,8 @@ class Suspension:
                 reason=reason,
                 actor=actor,
             )
-        self._reasons.append(reason)  # after the event: whoever sees every lane suspended can have heard of it
+        # After the event, so that a thread that sees all lanes suspended can rely on the event having been emitted.
+        self._reasons.append(reason)
         if reason == APPLICATION:
             self._demand.drain()
         else:
@@ -99,7 +102,7 @@ class Suspension:
             self._demand.drain_and_release()
 
     def end(self, reason: str, text: str, *, actor: str) -> None:
-        """A reason is gone; with the last one the trigger takes messages again."""
+        """Remove a reason for the suspension. Resume fetching if it was the last one."""
         if reason not in self._reasons:
             return
         self._reasons.remove(reason)
@@ -114,8 +117,11 @@ class Suspension:
 
 
 class MonitorPoller:
-    """`recovered` is called when the monitor said True. `asks` is False in all lanes of a trigger but one. Without a monitor
-    function the trigger waits for `resume` or a restart."""
+    """Polls the application's monitor function while the trigger is suspended after exhausted retries.
+
+    Calls `recovered` when the function returns True. Only one lane of a trigger has `polls` set. Without a monitor function, the
+    trigger waits for `resume` or a restart.
+    """
 
     def __init__(
         self,
@@ -141,7 +147,7 @@ class MonitorPoller:
         self._result: bool | None = None
 
     def tick(self, now: float) -> None:
-        """Ask when it is time; take the answer."""
+        """Start a call of the monitor function if one is due, or collect the result of the running call."""
         if self._function is None:
             return
         if REASON not in self._suspension or self._in_flight.stopping:

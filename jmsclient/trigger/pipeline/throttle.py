@@ -29,7 +29,7 @@ class Throttle:
         self._granted = 0
         self._fill_until: float | None = None
         self.wake_at: float | None = None
-        """When to try again, if the last iteration was limited."""
+        """The time at which to try again, if the last iteration was throttled."""
 
     def permits(self, now: float, free: int) -> int:
         """Return how many of `free` messages the rate limit allows."""

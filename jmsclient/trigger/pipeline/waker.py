@@ -7,7 +7,7 @@ from jmsclient.trigger.execution.watchdog import InlineWatchdog
 
 
 class Waker:
-    """The loop waits on `wakeup`. Any thread or signal handler may call `wake`."""
+    """Wakes a pipeline's loop, which waits on `wakeup`. Any thread or signal handler may call `wake`."""
 
     def __init__(self, wakeup: Wakeup, watchdog: InlineWatchdog | None) -> None:
         self.wakeup = wakeup
@@ -16,7 +16,7 @@ class Waker:
         """Whether the pipeline's thread has released the pipeline lock to run a handler."""
 
     def wake(self) -> None:
-        """Have the next loop iteration run at once."""
+        """Run the next loop iteration as soon as possible."""
         self.wakeup.wake()
         if self.in_handler and self.watchdog is not None:
             self.watchdog.wake()

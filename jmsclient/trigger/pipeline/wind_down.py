@@ -18,7 +18,9 @@ from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.in_flight import InFlight
 
 RESERVED_FRACTION = 0.2
-"""The last share of the grace period, in which no handler starts: a handler that is cut off leaves its message In Doubt."""
+"""The final fraction of the grace period, in which no handler starts, because an interrupted handler leaves its
+message In Doubt.
+"""
 DURATION_MARGIN = 1.5
 """A handler starts only if this multiple of its usual duration is left."""
 IN_TRANSIT_TIMEOUT = 0.2
@@ -47,7 +49,7 @@ class WindDown:
         self._released_before = 0
 
     def begin(self, requested_at: float, *, drains: bool) -> None:
-        """Stop fetching for good. `drains`: the broker can confirm that no message is in transit."""
+        """Stop fetching permanently. `drains` is whether the broker can confirm that no message is in transit."""
         self._started_at = requested_at
         self._released_before = self._intake.buffer.released
         expected = self._intake.buffer.granted
@@ -57,7 +59,7 @@ class WindDown:
             self._drained_at = self._clock.monotonic() + IN_TRANSIT_TIMEOUT
 
     def ends_at(self, deadline: float) -> float:
-        """Return when this phase ends as things stand, if the grace period ends at `deadline` (monotonic)."""
+        """Return the current estimate of when the wind-down ends, if the grace period ends at `deadline` (monotonic)."""
         if self._suspension.blocks_buffer:
             return 0.0
         last_start = deadline - max(

@@ -18,11 +18,14 @@ from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.execution.dead_letters import ORIGINAL_DESTINATION, TRIGGER
 
 _EXIT_QUEUE = Queue("DLQ")
-"""Not the queue's own dead letter route, which is usually the loop."""
+"""The queue for messages that leave a loop.
+
+The source queue's own dead letter route is unsuitable, because it usually is the loop.
+"""
 
 
 class DeadLetterLoop:
-    """The record that a delivery to `trigger` from `queue` carries of its earlier queues."""
+    """Reads the record of earlier queues that a message carries when `queue` delivers it to `trigger`."""
 
     def __init__(self, arrival: Arrival, trigger: str, queue: Destination) -> None:
         self._arrival, self._trigger, self._queue = arrival, trigger, queue
@@ -41,8 +44,9 @@ class DeadLetterLoop:
 
     @property
     def rounds(self) -> int:
-        """How often the message has failed here and come back by itself."""
-        if not self._deaths and not self._arrival.count_derived:  # RabbitMQ 3 shows no deaths, nor does a renewed message
+        """The number of times that the message has failed on this queue and returned through the loop."""
+        # RabbitMQ 3 records no deaths, and a renewed message has none either.
+        if not self._deaths and not self._arrival.count_derived:
             return 0
         counts = [
             death.get("count")
@@ -68,7 +72,7 @@ class DeadLetterLoop:
         return {ROUNDS: self.rounds + 1} if self._is_rabbitmq else {}
 
     def renewal_properties(self) -> dict[str, PropertyValue]:
-        """Return the properties of a copy to the message's own queue. It keeps its rounds, and gains no origin."""
+        """Return the properties for a copy that is sent to the message's own queue. They preserve its rounds and its origin."""
         return {ROUNDS: self.rounds or None, ORIGINAL_DESTINATION: self._properties().get(ORIGINAL_DESTINATION)}
 
     def _properties(self) -> Mapping[str, PropertyValue]:

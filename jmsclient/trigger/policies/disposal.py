@@ -52,26 +52,31 @@ from jmsclient.trigger.state.publication import Outgoing
 from jmsclient.trigger.state.work_item import WorkItem, body_hash
 
 COPY_RETRY_DELAY = 1.0
-"""Seconds until a copy that could not be sent is tried again."""
+"""Seconds before the first retry of a dead letter that could not be sent."""
 MAX_COPY_DELAY = 30.0
-"""Seconds up to which that delay doubles, and for which a missing or forbidden queue is not tried again."""
+"""The upper limit in seconds of the doubling retry delay. A missing or forbidden queue is also skipped for this long."""
 ENTRY_CHANGED_DELAY = 0.1
-"""Seconds until a message is decided again whose entry changed while it was parked."""
+"""Seconds before a message is classified again, if its history entry changed during an attempt to park it."""
 IN_DOUBT = "in_doubt: "
-"""What the reason of a dead letter begins with that was In Doubt."""
+"""The prefix of the dead letter reason for a message that was In Doubt."""
 COPY_REFUSED = "JMS_jmsclient_copy_refused"
-"""The property of a parked message that says why no error destination took it."""
+"""The property of a parked message that records why no error destination accepted it."""
 OWN_KEY_REASONS = ("id_reused", "unknown_version")
-"""Reasons to park under a key of its own, because the id's own entry is in use: by another message, by another version."""
+"""The reasons to park under a separate key, because another message or another format version occupies the id's own entry."""
 _UNACCEPTABLE = (MessageFormatError, MessageTooLargeError)
 _TOKEN = re.compile(r"[\w-]{1,64}", re.ASCII)
-"""What a token looks like. Any sender can set the property, and not every store takes every text."""
+"""The format of a valid token. Tokens are checked because any sender can set the property, and some stores reject some text."""
 
 
 class Disposal:
-    """`error_destination` is the trigger's or the provider's (None: neither is known); `fallback` is the provider's, used if the
-    trigger's refuses copies; `rejects` says whether the provider dead-letters by itself when told to; `entry_changed` is the way
-    of a message that the history refuses to park."""
+    """Dead-letters, parks and releases one lane's messages.
+
+    Args:
+        error_destination: The trigger's error destination, or else the broker's. None if neither is known.
+        fallback: The broker's error destination, used if the trigger's refuses copies.
+        rejects: Returns whether the broker dead-letters rejected messages itself.
+        entry_changed: The policy for a message that the history refuses to park.
+    """
 
     def __init__(
         self,
@@ -96,20 +101,24 @@ class Disposal:
             self._destinations.append(fallback)
         self._has_fallback = fallback is not None
         self._refusals: dict[Destination, tuple[float, JmsClientError]] = {}
-        """Until when a destination is skipped, and why. Some providers close the connection at every refusal."""
+        """The time until which each refusing destination is skipped, and its error. Some brokers disconnect at every refusal."""
         self._rejects = rejects
         self._entry_changed = entry_changed
         self._reported_refusals: set[str] = set()
         self.consumes_error_destination = (
             error_destination is not None and error_destination.address == self._declaration.destination.address
         )
-        """The trigger works on its own error destination: there is no other place, so its messages stay, whatever their count."""
+        """Whether the trigger consumes its own error destination. Its failed messages then stay there, at any delivery count."""
 
     # -- to the error destination (TR-45) ------------------------------------------------------------------------------
 
     def dead_letter(self, item: WorkItem, reason: str, error: BaseException | None = None) -> PolicySteps:
-        """Entry `failed`, a full copy with the reason and the token of the run to the error destination, `completed`, accept. A
-        delivery that finds `failed` goes on from there, so that a kill between two of these steps loses nothing."""
+        """Dead-letter a message.
+
+        Mark its entry `failed`, send a copy with the reason and the run's token to the error destination, mark the entry
+        `completed`, and acknowledge. A redelivery that finds a `failed` entry resumes at the copy, so a crash between these steps
+        loses nothing.
+        """
         _keep_failed_run(item)
         if self.consumes_error_destination and item.parked is None:
             return (yield from self.redeliver(item, error, delay_after_failures(item.arrival.delivery_count), reason))
@@ -133,7 +142,10 @@ class Disposal:
         return self.dead_letter(item, reason if reason and reason.startswith(IN_DOUBT) else "unfinished")
 
     def dead_letter_in_doubt(self, item: WorkItem, reason: str) -> PolicySteps:
-        """A copy to the error destination, then accept. The entry stays as it is, for the message has not failed (TR-34)."""
+        """Copy an In Doubt message to the error destination, and acknowledge it.
+
+        Its history entry stays unchanged, because the message has not failed (TR-34).
+        """
         _keep_failed_run(item)
         reason = IN_DOUBT + reason
         if self.consumes_error_destination:
@@ -144,7 +156,7 @@ class Disposal:
         return (yield from self._copy(item, destinations, reason)) or FinalAction.ACCEPT
 
     def loop_of(self, item: WorkItem) -> DeadLetterLoop:
-        """Return what the message shows of its way through dead letter exchanges."""
+        """Return the record of the message's passages through dead letter exchanges."""
         return DeadLetterLoop(item.arrival, self._declaration.name, self._declaration.destination)
 
     def _loop_has_ended(self, item: WorkItem) -> bool:
@@ -157,7 +169,7 @@ class Disposal:
     def _reject_or_park(
         self, item: WorkItem, reason: str, error: BaseException | None = None, refused: JmsClientError | None = None
     ) -> PolicySteps:
-        """Have the provider dead-letter the message, or park it, because no queue takes a copy."""
+        """Reject the message so that the broker dead-letters it, or else park it, because no queue accepts a copy."""
         if item.parked is None and self._may_reject():
             yield from self.release(item, State.FAILED)
             return self._reject(item, reason, error)
@@ -178,8 +190,10 @@ class Disposal:
         return Redeliver(RETRY, delay_after_failures(item.arrival.delivery_count), counted=True)
 
     def _may_reject(self) -> bool:
-        """Trust a rejection only if the provider has built-in dead letter storage. One that routes rejected messages to an
-        ordinary queue deletes them if no route is configured, and does not report it."""
+        """Return whether it is safe to reject a message, which requires a broker with built-in dead letter storage.
+
+        A broker that routes rejected messages to an ordinary queue silently deletes them if no route is configured.
+        """
         return not self._has_fallback and self._rejects()
 
     def _copy(
@@ -237,8 +251,11 @@ class Disposal:
         return refused
 
     def _reject(self, item: WorkItem, reason: str, error: BaseException | None = None) -> Redeliver:
-        """The provider dead-letters the message by itself, and may not say which run failed. So the entry is open afterwards, and
-        whoever puts the message back has it run."""
+        """Reject the message, so that the broker dead-letters it.
+
+        The broker's copy may lack the token of the failed run. The entry is therefore set to `retrying` afterwards, so that the
+        message runs if it is requeued.
+        """
         after_release = None
         if (run := self._failed_run_token(item)) is not None:
             item.token = run
@@ -250,21 +267,22 @@ class Disposal:
         )
 
     def _failed_run_token(self, item: WorkItem) -> str | None:
-        """The token that the history has for the run of this message which failed, or which nobody knows the end of."""
+        """Return the history's token for the message's failed or abandoned run, or None."""
         if item.claimed or item.unrecorded:
             return None if _stays_without_token(item) else item.token
         entry = item.entry
         if entry is None or entry.state is not State.PROCESSING or entry.lease_alive:
             return None
-        is_another = item.body_hash is not None and entry.body_hash not in (None, item.body_hash)  # TR-47
+        # A different message has reused the id (TR-47).
+        is_another = item.body_hash is not None and entry.body_hash not in (None, item.body_hash)
         return None if is_another else entry.token
 
-    # -- into the history (TR-34) --------------------------------------------------------------------------------------
+    # -- parking in the history (TR-34) --------------------------------------------------------------------------------
 
     def report_in_doubt(
         self, item: WorkItem, reason: str, policy: str, level: int = logging.WARNING, error: BaseException | None = None
     ) -> None:
-        """Emit `in_doubt`. For a message that is about to be parked, the text says how to resolve it."""
+        """Emit `in_doubt`. For a message that is about to be parked, the text includes instructions for resolving it."""
         text = in_doubt_text.describe(reason, policy)
         history = self._declaration.history
         if policy == "park" and history is not None:
@@ -279,9 +297,12 @@ class Disposal:
         *,
         properties: dict[str, PropertyValue] | None = None,
     ) -> PolicySteps:
-        """Store a full copy with the properties `properties`, and any unconfirmed `outgoing` messages, in one step; then accept."""
+        """Store a copy of the message in the history, and acknowledge the message.
+
+        The copy gets the added `properties`. Any unconfirmed `outgoing` messages are stored with it atomically.
+        """
         item.renew_at = None
-        if item.id is None:  # each such copy gets an id of its own (TR-32)
+        if item.id is None:  # each parked message without an id gets a generated one (TR-32)
             item.id, item.source = f"none:{new_token()}", "made-up"
         elif reason in OWN_KEY_REASONS:
             item.id, item.source = _parked_id(item, reason), reason
@@ -305,16 +326,19 @@ class Disposal:
             return envelope
         return with_source(envelope, self._declaration.destination, join)
 
-    # -- back to the provider (TR-46) ----------------------------------------------------------------------------------
+    # -- release to the broker (TR-46) ---------------------------------------------------------------------------------
 
     def redeliver(
         self, item: WorkItem, error: BaseException | None, wait: float = 0.0, reason: str = "handler_failed"
     ) -> PolicySteps:
-        """Back to the provider as a planned redelivery, to come `wait` seconds later: New, whatever its count says (TR-46). What
-        nobody could read goes back counted too, or it would come for ever."""
+        """Release the message for a planned redelivery after `wait` seconds, which is New at any delivery count (TR-46).
+
+        The delivery counts even if no handler saw the message, because an unreadable message would otherwise be redelivered
+        forever.
+        """
         if self._in_flight.stopping:
             return (yield from self.postpone(item))
-        if self._loop_has_ended(item):  # the broker's own limit would send it round again
+        if self._loop_has_ended(item):  # the broker's own delivery limit would only route it through the loop again
             return (yield from self.dead_letter(item, reason, error))
         description = reason if error is None else type(error).__name__
         outcome = replace(RETRY, reason=description, properties=self._failure_properties(item, reason, error))
@@ -332,20 +356,22 @@ class Disposal:
         return (yield from self.park(item, "not_committed"))
 
     def postpone(self, item: WorkItem, error: BaseException | None = None) -> PolicySteps:
-        """A planned redelivery because the trigger stops or is suspended, no fault of the message's: it uses up no limit."""
+        """Release the message because the trigger is stopping or suspended. The redelivery is planned, and uses up no limit."""
         yield from self.release(item, State.RETRYING)
         return Redeliver(RELEASE if error is None else replace(RELEASE, reason=type(error).__name__))
 
     def release(self, item: WorkItem, to: State, *, lease: float = 0.0, reason: str | None = None) -> Step:
-        """Write what is planned for the message. A `lease` (seconds) is kept and renewed; without one the lease is over. Without a
-        claim there is nothing to write."""
+        """Set the entry of a claimed message to the state `to`. Do nothing if the message is not claimed.
+
+        With a `lease` in seconds, the lease is kept and renewed. Without one, the lease ends.
+        """
         if not lease:
             item.renew_at = None
         if item.claimed:
             yield QueryHistory(self._context.commands.release(item, to, lease, reason))
             self._emit("released", item, DETAIL_LEVEL, f"is {to.value}", state=to.value)
 
-    # -- telling -------------------------------------------------------------------------------------------------------
+    # -- reporting -----------------------------------------------------------------------------------------------------
 
     def _failure_properties(self, item: WorkItem, reason: str, error: BaseException | None) -> dict[str, PropertyValue]:
         address = None if isinstance(item.arrival.content, SetContent) else _origin(item, self._declaration.destination)
@@ -357,7 +383,7 @@ class Disposal:
         return {**properties, TRIGGER: self._declaration.name, **self.loop_of(item).dead_letter_properties()}
 
     def _report_parked(self, item: WorkItem, reason: str) -> None:
-        """Emit `parked`. A failed message has no `in_doubt` event, so this one says how to resolve it."""
+        """Emit `parked`. For a failed message, which has no `in_doubt` event, include instructions for resolving it."""
         level, text, history = DETAIL_LEVEL, "is parked", self._declaration.history
         if reason == "failed" and history is not None:
             instructions = in_doubt_text.instructions(history, self._declaration.name, item.id, reason)
@@ -365,7 +391,7 @@ class Disposal:
         self._emit("parked", item, level, text, reason=reason)
 
     def _warn_of_refusal(self, destination: Destination, refused: JmsClientError, destinations: list[Destination]) -> None:
-        """Warn once per destination, and say what happens to failed messages instead."""
+        """Warn once per destination that it refuses dead letters, and explain what happens to failed messages instead."""
         if destination.address in self._reported_refusals:
             return
         self._reported_refusals.add(destination.address)
@@ -409,7 +435,10 @@ def _envelope(content: Content, added: dict[str, PropertyValue] | None) -> bytes
 
 
 def _origin(item: WorkItem, source: Destination) -> str:
-    """Return the address to requeue to. For a composite (`a,b`) it is the message's own queue, or every member would get a copy."""
+    """Return the address to which a dead letter is requeued.
+
+    For a composite destination (`a,b`), return the message's own queue, because otherwise every member queue would get a copy.
+    """
     if isinstance(source, Topic) and source.queue_manager:  # on IBM MQ, that part of a URI is the topic's first level
         return Topic(source.name, queue_manager=source.queue_manager).route
     if "," not in source.name:
@@ -420,14 +449,19 @@ def _origin(item: WorkItem, source: Destination) -> str:
 
 
 def _keep_failed_run(item: WorkItem) -> None:
-    """A dead letter that was put back while the history is away goes on under the token that it came with. Its entry still has that
-    one, so a copy that named a new run would be a Duplicate when it is put back in turn (TR-70)."""
+    """Reuse the token of a dead letter that was requeued during a history outage (TR-70).
+
+    The history entry still has that token. A new dead letter with a different token would count as a Duplicate when it is requeued.
+    """
     if item.unrecorded and not item.claimed and item.failed_run and _TOKEN.fullmatch(item.failed_run):
         item.token = item.failed_run
 
 
 def _stays_without_token(item: WorkItem) -> bool:
-    """A dead letter that comes without a token while the history is away gets none, for its entry could not learn it (TR-70)."""
+    """Return whether this is a requeued dead letter without a token, running during a history outage.
+
+    Its next dead letter gets no token either, because the history entry could not record one (TR-70).
+    """
     return item.unrecorded and not item.claimed and item.failed_run == ""
 
 
@@ -436,12 +470,12 @@ def _parked_id(item: WorkItem, reason: str) -> str | None:
     if item.id is not None and reason in OWN_KEY_REASONS and item.source != reason:
         return stored_id(f"{item.id}#{_digest(item)}")
     if reason == "join_taken" and item.failed_run is not None and item.parked is None and not item.claimed:
-        return stored_id(f"{item.id}#{item.failed_run}")  # a requeued member's own entry is completed, and takes no copy
+        return stored_id(f"{item.id}#{item.failed_run}")  # a requeued member's own entry is completed, and cannot hold a copy
     return item.id
 
 
 def _digest(item: WorkItem) -> str:
-    """A few characters that are the same for every copy of one message, so that it is parked once."""
+    """Return a short hash that is equal for all copies of a message, so that the message is parked only once."""
     try:
         return (item.body_hash or body_hash(item.message)).hex()[:16]
     except MessageFormatError:

@@ -1,7 +1,7 @@
-"""Decides whether a message is New, a Duplicate or In Doubt, starting from the reply to its claim (`found`).
+"""Decides whether a message is New, a Duplicate or In Doubt, starting from the reply to its claim (`DuplicatePolicy.decide`).
 
-Each policy is a generator that yields effects and returns an outcome (`state/effects.py`); `PolicyRunner` performs both.
-Policies use no thread, store or broker, so tests can step through them.
+Each policy is a generator that yields effects and returns an outcome (`state/effects.py`). `PolicyRunner` performs both. Policies
+use no thread, store or broker, so tests can step through them.
 
 Rules: TR-30 to TR-36, TR-49, TR-55, TR-56, TR-58, TR-70.
 """
@@ -46,7 +46,7 @@ from jmsclient.trigger.state.parked_sends import SEND_AGAIN
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 REDELIVERY_DELAY = 1.0
-"""Seconds after which a message that is In Doubt comes again, under the policy `redeliver`."""
+"""Seconds before an In Doubt message is redelivered under the policy `redeliver`."""
 
 
 class DuplicatePolicy:
@@ -84,18 +84,21 @@ class DuplicatePolicy:
         self.join_spec: JoinSpec | None = (
             declaration.join if declaration.join is not None and declaration.join.collects_sets else None
         )
-        """The join whose sets messages are added to instead of being run."""
+        """The trigger's AND or XOR join, or None. With such a join, messages are added to sets instead of being run."""
         self.max_deliveries = maxsize if self.disposal.consumes_error_destination else declaration.max_deliveries
-        """A message that was delivered more often is not run (TR-58)."""
+        """The highest delivery count at which a message still runs (TR-58)."""
 
-    # -- what a message is found to be (TR-30 to TR-36) ----------------------------------------------------------------
+    # -- classification (TR-30 to TR-36) -------------------------------------------------------------------------------
 
     def decide(self, item: WorkItem, reply: Reply | None) -> PolicySteps:
-        """From the answer to its claim to a handler or to its end. `reply` None: the message is not claimed, for there is no
-        history, or the history has nothing to say about it."""
+        """Decide what happens to a message, given the reply to its claim.
+
+        `reply` is None if the message was not claimed, because the trigger has no history or does not check this message.
+        """
         if reply is not None and reply.done:
             previous_state = reply.entry.called if reply.entry is not None else None
-            if previous_state not in (None, State.RETRYING.value):  # no retry goes on: somebody decided, or a worker died
+            # Not a retry: an operator decided to run the message, or its worker died.
+            if previous_state not in (None, State.RETRYING.value):
                 item.earlier_runs = item.attempt - 1
             self._emit("claimed", item, DETAIL_LEVEL, "is claimed", over=previous_state, fencing_token=reply.fencing_token)
             self._count_abandoned(item, reply)
@@ -103,12 +106,12 @@ class DuplicatePolicy:
                 self._report_decision(item)
                 if reply.entry is not None and reply.entry.decision == SEND_AGAIN:
                     return (yield from self.failure_policy.send_policy.send_again(item))
-            elif self.join_spec is not None and reply.entry is not None:  # a requeued member has to begin its set anew (TR-70)
+            elif self.join_spec is not None and reply.entry is not None:  # a requeued member has to restart its set (TR-70)
                 item.failed_run = failed_run(item.arrival.content.properties())
             return (yield from self._new(item))
         if reply is not None and reply.entry is not None and item.failed_run is None and item.parked is None:
             item.failed_run = failed_run(item.arrival.content.properties())
-            if item.failed_run is not None:  # a dead letter that somebody put back: perhaps that run's (TR-70)
+            if item.failed_run is not None:  # a requeued dead letter, which may run again if it names the entry's run (TR-70)
                 return (yield from self._claim_again(item))
         if reply is not None and reply.entry is None and reply.cautious and self._in_flight.unseen.explains(item.arrival):
             text = "is New despite its delivery count: the connection was lost before any handler received it"
@@ -116,14 +119,17 @@ class DuplicatePolicy:
             return (yield from self._claim_again(item, despite_loss=True))
         if reply is not None:
             self._count_abandoned(item, reply)
-            if item.parked is not None and reply.entry is None:  # settled, and forgotten, since it was found
+            # The copy was settled and its entry removed after the poll found it.
+            if item.parked is not None and reply.entry is None:
                 return Redeliver(RELEASE)
         return (yield from self._apply_decision(item, self._classify(item, reply)))
 
     def _claim_again(
         self, item: WorkItem, *, take_over: bool = False, despite_loss: bool = False, decided: bool = False
     ) -> PolicySteps:
-        """Claims the message with what is known by now. When the claim is refused, another worker was faster."""
+        """Repeat the claim with new options, and decide on the reply. A refusal means that another worker claimed the message
+        first.
+        """
         claim = self._context.commands.claim(item, take_over=take_over, despite_loss=despite_loss, decided=decided)
         return (yield from self.decide(item, (yield QueryHistory(claim, resend=False))))
 
@@ -131,7 +137,8 @@ class DuplicatePolicy:
         match decision:
             case New():
                 return (yield from self._new(item))
-            case Duplicate(unfinished=True) if self._in_flight.is_being_dead_lettered(item):  # or two copies would be sent
+            # Wait, to avoid sending two dead letters.
+            case Duplicate(unfinished=True) if self._in_flight.is_being_dead_lettered(item):
                 return (yield from self._in_progress(item, self._declaration.options.in_progress_delay))
             case Duplicate(unfinished=True):
                 _adopt_claim(item)
@@ -141,7 +148,7 @@ class DuplicatePolicy:
                 _adopt_claim(item)
                 return MarkCompleted("decided: duplicate")
             case Duplicate() if self.join_spec is not None and item.failed_run is not None and _has_joined(item):
-                return (yield from self._join_policy.join(item, self.join_spec))  # perhaps its set was dead-lettered (TR-70)
+                return (yield from self._join_policy.join(item, self.join_spec))  # its set may have been dead-lettered (TR-70)
             case Duplicate():
                 self._counters.duplicate += 1
                 self._emit("duplicate", item, logging.INFO, "was processed before: acknowledged, not run")
@@ -160,20 +167,25 @@ class DuplicatePolicy:
                 return (yield from self._resolve(item, decision))
 
     def _may_be_first_delivery(self, item: WorkItem) -> bool:
-        """Return False while the history is unavailable, because an earlier delivery may have run under a claim."""
+        """Return whether a message that is flagged as redelivered may be on its first delivery.
+
+        Return False while the history is unavailable, because an earlier delivery may have run under a claim.
+        """
         return not item.unrecorded and self.disposal.loop_of(item).may_be_first_delivery
 
     def _renew(self, item: WorkItem, decision: InDoubt | AskResolver) -> PolicySteps:
-        """Replace a message whose redelivered flag says nothing with a copy on the same queue, whose flag is reliable.
+        """Replace a message whose redelivered flag is unreliable with a copy on the same queue, whose flag is reliable.
 
-        Its first delivery and a redelivery are identical, so no handler gets either. Therefore it cannot have run."""
+        The original's first delivery cannot be distinguished from a redelivery, so neither is ever passed to a handler. The
+        original therefore cannot have run.
+        """
         self._in_flight.replacing += 1
         try:
             refused = yield SendCopy(Queue(self._declaration.destination.name), self.disposal.loop_of(item).renewal_properties())
         finally:
             self._in_flight.replacing -= 1
         if refused is None:
-            return FinalAction.REPLACED  # or a handler that crashes on the copy would bring the original back
+            return FinalAction.REPLACED  # acknowledge at once, because a crash in the copy's handler would redeliver the original
         if is_outage(refused) or is_backpressure(refused):
             return Redeliver(RELEASE, COPY_RETRY_DELAY)
         if isinstance(decision, AskResolver):
@@ -196,7 +208,10 @@ class DuplicatePolicy:
         )
 
     def _new(self, item: WorkItem) -> PolicySteps:
-        """To a handler, or into its set; unless the message was delivered too often (TR-58) and nobody decided to run it."""
+        """Run a New message, or add it to its join set.
+
+        A message beyond the delivery limit is disposed of instead, unless it is a parked copy with a decision to run it (TR-58).
+        """
         count = item.arrival.delivery_count
         if count > self.max_deliveries and item.parked is None and not self._may_be_first_delivery(item):
             self._emit(
@@ -210,7 +225,8 @@ class DuplicatePolicy:
             return (yield from self.failure_policy.timed_out(item))
         self._counters.new += 1
         text = f"is New: attempt {item.attempt}" + (", but the history may have lost its entry" if item.history_lost else "")
-        previous_state = item.entry.called if item.entry is not None else None  # TR-36: it may have run before, and is run again
+        # Shows whether the message may have run before (TR-36).
+        previous_state = item.entry.called if item.entry is not None else None
         self._emit(
             "new",
             item,
@@ -229,7 +245,7 @@ class DuplicatePolicy:
         return FinalAction.RUN
 
     def _in_progress(self, item: WorkItem, until: float) -> PolicySteps:
-        """Another delivery of the message runs now (TR-35)."""
+        """Defer a message, or treat it as In Doubt, because another delivery of it is running (TR-35)."""
         if item.parked is not None:
             return Redeliver(RELEASE)
         self._counters.in_progress += 1
@@ -249,16 +265,17 @@ class DuplicatePolicy:
         return Defer(delay)
 
     def without_history(self, item: WorkItem) -> PolicySteps:
-        """The history does not answer, and `history_unavailable` says how the message is decided all the same (TR-49)."""
+        """Decide on a message according to `history_unavailable`, because the history is not responding (TR-49)."""
         policy = self._declaration.history_unavailable
         text = f"cannot be checked because the history is unavailable; applying history_unavailable={policy}"
         self._emit("history_unavailable", item, logging.WARNING, text)
         item.unrecorded = True
-        item.failed_run = failed_run(item.arrival.content.properties())  # or a dead letter that was put back seems a Duplicate
+        # Otherwise a requeued dead letter would look like a Duplicate.
+        item.failed_run = failed_run(item.arrival.content.properties())
         decision: Decision
         if policy == "in_doubt":
             decision = InDoubt("history_unavailable")
-        elif item.resolved:  # the resolver said NEW, then the claim could not be made: it is not asked twice (TR-56)
+        elif item.resolved:  # the resolver returned NEW before the claim failed, and is not called twice (TR-56)
             decision = New()
         elif policy == "resolver":
             decision = AskResolver("history_unavailable")
@@ -269,7 +286,7 @@ class DuplicatePolicy:
     # -- the resolver (TR-55, TR-56) -----------------------------------------------------------------------------------
 
     def _resolve(self, item: WorkItem, pending: AskResolver) -> PolicySteps:
-        """The resolver is asked, at most once a delivery; what it says is written down where somebody may ask again."""
+        """Call the resolver, at most once per delivery. Record its result in the history if a later delivery could need it."""
         self._counters.resolver_calls += 1
         call: ResolverCall = yield Resolve(
             ResolverRequest(
@@ -289,13 +306,13 @@ class DuplicatePolicy:
             item.resolved = True
             decided = item.parked is not None
             return (yield from self._claim_again(item, take_over=True, despite_loss=True, decided=decided))
-        if isinstance(decision, Duplicate) and item.entry is not None:  # so that no further copy has to ask
+        if isinstance(decision, Duplicate) and item.entry is not None:  # record it, so that later copies need no resolver call
             _adopt_claim(item)
             return MarkCompleted("resolver: duplicate")
         return (yield from self._apply_decision(item, decision))
 
     def _resolver_decision(self, item: WorkItem, pending: AskResolver, call: ResolverCall) -> Decision:
-        """What the resolver said, and In Doubt where it said nothing of use; counted and told."""
+        """Convert the resolver's result to a decision, and count and log it. An error, timeout or invalid result gives In Doubt."""
 
         def failed(name: str, text: str, error: BaseException | None = None) -> InDoubt:
             self._counters.resolver_errors += 1
@@ -308,11 +325,11 @@ class DuplicatePolicy:
             text = f"could not be resolved: the resolver raised {type(call.error).__name__}: {describe_error(call.error)}"
             return failed("resolver_failed", text, call.error)
         if isinstance(call.result, Coroutine):
-            call.result.close()  # of a plain function that returned it: nobody will await it
+            call.result.close()  # a plain resolver returned a coroutine, which will never be awaited
         status, *extras = call.result if isinstance(call.result, tuple) and call.result else (call.result,)
         try:
             decision = pending.after_resolver(status)
-        except BaseException as error:  # noqa: BLE001  IllegalStateError, or what the answer's own repr raises
+        except BaseException as error:  # noqa: BLE001  # IllegalStateError, or an error from the result's `__repr__`
             return failed("resolver_failed", f"could not be resolved: {describe_error(error)}")
         counter = f"resolver_{status.value}"
         setattr(self._counters, counter, getattr(self._counters, counter) + 1)
@@ -324,13 +341,18 @@ class DuplicatePolicy:
     # -- In Doubt (TR-34) ----------------------------------------------------------------------------------------------
 
     def in_doubt(self, item: WorkItem, reason: str) -> PolicySteps:
-        """What the trigger's policy says. `reason` is `parked` for a further copy of a parked message, which is counted only. A
-        parked copy that is In Doubt again is parked again, whatever the policy: the history has the only one."""
-        if item.parked is not None and reason in ("parked", "unknown_version"):  # somebody else has written to it since
+        """Apply the trigger's `in_doubt` policy.
+
+        The reason `parked` marks a further delivery of a message that is already parked, which is not reported again. A parked copy
+        that is In Doubt again is parked again under any policy, because the history has the only copy.
+        """
+        # Another process has changed the entry since the poll.
+        if item.parked is not None and reason in ("parked", "unknown_version"):
             return Redeliver(RELEASE)
-        timed_out = reason == "parked" and item.entry is not None and item.entry.reason == "timeout"  # its thread may still run
+        # The timed-out handler may still be running.
+        timed_out = reason == "parked" and item.entry is not None and item.entry.reason == "timeout"
         policy = self._declaration.policy if item.parked is None and not timed_out else "park"
-        if policy == "run" and reason == "join_taken":  # a member cannot run alone, and its set has no place for it
+        if policy == "run" and reason == "join_taken":  # a member cannot run alone, and its slot in the set is occupied
             policy = "park"
         if reason != "parked":
             self._counters.in_doubt += 1
@@ -342,7 +364,7 @@ class DuplicatePolicy:
                 return (yield from self.disposal.park(item, reason))
             case "acknowledge":
                 return FinalAction.ACCEPT
-            case "redeliver":  # counted, so that the provider's limit ends it
+            case "redeliver":  # count the delivery, so that the broker's limit ends the redeliveries
                 if reason == "join_taken":  # no handler has run, and the next delivery would wait for the lease
                     yield from self.disposal.release(item, State.RETRYING)
                 return Redeliver(replace(RETRY, reason=reason), REDELIVERY_DELAY, counted=True)
@@ -352,27 +374,30 @@ class DuplicatePolicy:
                 return (yield from self.disposal.dead_letter_in_doubt(item, reason))
 
     def _entry_changed(self, item: WorkItem, reply: Reply) -> PolicySteps:
-        """The message could not be parked, for its entry is not what it was taken to be."""
+        """Decide again on a message that could not be parked because its history entry has changed."""
         decision = self._classify(item, reply)
         runs_in_progress = self._declaration.in_progress == "in_doubt" and self._declaration.policy == "run"
         if runs_in_progress and isinstance(decision, InProgress):  # the policy would run a message that has to be parked
             return (yield from self.disposal.park(item, "in_progress"))
         settled = isinstance(decision, Duplicate | InProgress)
-        if not settled and self._declaration.in_progress == "in_doubt":  # that setting would try the same parking again
+        # With `in_progress="in_doubt"`, InProgress would retry the same parking at once.
+        if not settled and self._declaration.in_progress == "in_doubt":
             return Defer(ENTRY_CHANGED_DELAY)
         return (yield from self._apply_decision(item, decision if settled else InProgress(ENTRY_CHANGED_DELAY)))
 
-    # -- telling -------------------------------------------------------------------------------------------------------
+    # -- reporting -----------------------------------------------------------------------------------------------------
 
     def _count_abandoned(self, item: WorkItem, reply: Reply) -> None:
-        """The last run of the message has not ended, and its lease is over: counted once a delivery, however that is decided
-        (TR-65)."""
+        """Count the message as abandoned if its last run never ended and its lease has expired.
+
+        Counts once per delivery (TR-65).
+        """
         entry = reply.entry
         if entry is not None and entry.state is State.PROCESSING and not entry.lease_alive and not item.resolved:
             self._counters.abandoned += 1
 
     def _report_decision(self, item: WorkItem) -> None:
-        """What is carried out, and who decided it."""
+        """Count and log the decision on a parked message, with the name of its author."""
         entry = item.entry
         assert entry is not None
         self._counters.decided += 1
@@ -381,11 +406,11 @@ class DuplicatePolicy:
 
 
 def _has_joined(item: WorkItem) -> bool:
-    """The message is known as a member of a set."""
+    """Return whether the history records the message as a member of a join set."""
     return item.entry is not None and item.entry.state is State.JOINED
 
 
 def _adopt_claim(item: WorkItem) -> None:
-    """Finish what another run of the message left, under that run's token."""
+    """Adopt the token of the entry's earlier run, so that this delivery can finish that run's work."""
     item.token = item.entry.token if item.entry else item.token
     item.claimed = True

@@ -55,7 +55,7 @@ class FailurePolicy:
         self.send_policy = SendPolicy(context, in_flight, disposal)
 
     def handler_failed(self, item: WorkItem, error: BaseException) -> PolicySteps:
-        """The handler raised, or what it sent or wrote did not come through."""
+        """Choose and run the policy for a call whose handler raised, or whose sends or commit failed."""
         declaration = self._declaration
         steps: PolicySteps
         if item.call.state is ABANDONED:
@@ -74,21 +74,22 @@ class FailurePolicy:
         return (yield from steps)
 
     def failed(self, item: WorkItem, error: BaseException) -> PolicySteps:
-        """The handler raised `error`, or the message cannot be read: what `on_error` says."""
+        """Log the failure and apply `on_error`, because the handler raised or the message is unreadable."""
         in_flight, on_error = self._in_flight, self._declaration.on_error
         self._counters.failed += 1
         failure = in_flight.failures.record(item.arrival, error)
         is_redelivered = on_error == "redeliver" or (on_error == "dead_letter" and self._disposal.consumes_error_destination)
         level = (
             DETAIL_LEVEL if is_redelivered and not failure.is_new else logging.ERROR
-        )  # what does not come again is named, each by its id
+        )  # log a repeated error quietly only if the message will be redelivered
         text = f"failed: {type(error).__name__}: {describe_error(error)}{self._explain_no_retry(item, error)}"
         traced = error if failure.with_traceback and not _is_invalid_body_error(error) else None
         self._emit("handler_failed", item, level, text, error=error, traceback_of=traced, at=frames_of(error))
         match on_error:
             case "dead_letter":
                 return (yield from self._disposal.dead_letter(item, "handler_failed", error))
-            case "redeliver" if item.parked is not None:  # no provider would limit or delay it: back to whoever decides
+            # No broker would limit or delay a parked copy, so park it for a new decision.
+            case "redeliver" if item.parked is not None:
                 return (yield from self._disposal.park(item, "failed"))
             case "redeliver":
                 return (yield from self._disposal.redeliver(item, error, failure.delay))
@@ -108,7 +109,10 @@ class FailurePolicy:
         return (yield from self._disposal.dead_letter(item, "delivery_limit"))
 
     def timed_out(self, item: WorkItem, error: BaseException | None = None) -> PolicySteps:
-        """Set aside a message whose call was abandoned. A policy that would run it again gives way to the default."""
+        """Apply the In Doubt policy to a message whose call was abandoned.
+
+        The policies `run` and `redeliver` are replaced by the default, because the abandoned handler may still be running.
+        """
         policy = self._declaration.policy
         if item.parked is not None or policy in ("run", "redeliver"):
             policy = "park" if self._declaration.durable else "dead_letter"
@@ -124,23 +128,23 @@ class FailurePolicy:
     # -- retries (TR-57) -----------------------------------------------------------------------------------------------
 
     def report_retry_successes(self, items: list[WorkItem]) -> None:
-        """Name each message whose handler has ended well in a retry, for the log has said so far only that it failed."""
+        """Log each message that succeeded in a retry, because the log so far shows only its failure."""
         for item in items:
             if item.retries:
                 self._emit("retry_succeeded", item, logging.INFO, f"succeeded in attempt {item.attempt}")
 
     def _is_retryable(self, error: BaseException) -> bool:
-        """Whether a retry makes sense: the work may succeed later, and is known not to have done so this time (TR-57)."""
+        """Return whether the error may be temporary and the failed attempt is known to have had no effect (TR-57)."""
         retry = self._declaration.retry
         return not _unlisted_errors(error, TRANSIENT_ERRORS if retry is None else retry.on) and not _is_outcome_unknown(error)
 
     def _retries_left(self, item: WorkItem) -> int:
-        """Retries that the message still has. The history counts its runs, whichever worker they were in."""
+        """Return the number of retries that the message has left. The history counts its runs across all workers."""
         retry = self._declaration.retry
         return 0 if retry is None else max(0, retry.times + 1 - item.attempt + item.earlier_runs)
 
     def _explain_no_retry(self, item: WorkItem, error: BaseException) -> str:
-        """For whoever set `retry` and wonders."""
+        """Return a log suffix that explains why `retry` did not apply, or "" if no retries are configured."""
         retry = self._declaration.retry
         if retry is None or not retry.times:
             return ""
@@ -151,8 +155,11 @@ class FailurePolicy:
         return f"; its {retry.times} {'retry is' if retry.times == 1 else 'retries are'} exhausted"
 
     def _retry(self, item: WorkItem, error: BaseException) -> PolicySteps:
-        """Run the message once more before it is settled (TR-57). Meanwhile its entry is `retrying` and keeps its lease: a copy
-        elsewhere waits, and a worker that dies here leaves a message that is New, not In Doubt."""
+        """Run the message again after a delay, without settling it (TR-57). If its retries are exhausted, suspend the trigger.
+
+        During the delay, the entry is `retrying` and keeps its lease. A copy on another worker therefore waits, and a crash leaves
+        the message New instead of In Doubt.
+        """
         in_flight, declaration = self._in_flight, self._declaration
         retry = declaration.retry
         if retry is None or not self._retries_left(item):
@@ -166,7 +173,8 @@ class FailurePolicy:
         number = item.attempt - item.earlier_runs
         delay = retry.pause(number) if requested_delay is None else requested_delay
         until = item.arrival.locked_until
-        if until is not None and redeliverable and delay > (until - self._clock.monotonic()) / 2:  # RA-15
+        # The delay would come too close to the broker's hold limit (RA-15).
+        if until is not None and redeliverable and delay > (until - self._clock.monotonic()) / 2:
             text = (
                 f"failed ({describe_error(error)}): it will be redelivered in {delay:g} s, because the broker does not "
                 "allow holding it that long"
@@ -195,33 +203,42 @@ class FailurePolicy:
             while not reply.done:
                 if reply.entry is not None:
                     return FinalAction.LEASE_LOST
-                # The store lost the entry and is cautious; but this run is known to have ended.
+                # The store lost the entry and refuses the claim as a precaution, but the previous run is known to have ended.
                 reply = yield QueryHistory(self._context.commands.claim(item, take_over=True, despite_loss=True))
             if in_flight.stopping and redeliverable:
                 return (yield from self._disposal.postpone(item, error))
         return FinalAction.RUN
 
     def _change_token(self, item: WorkItem) -> Step:
-        """A `retrying` that the history did not answer may still be on its way. Under the same token it would say that the next run
-        has ended too, and after a kill the message would run again unseen (TR-57)."""
+        """Give the next run a new token, because an unconfirmed `retrying` write may still reach the history (TR-57).
+
+        Under the same token, that late write would mark the next run as ended too. After a crash, the message would then run again
+        without being reported as In Doubt.
+        """
         yield from self._disposal.release(item, State.RETRYING)
         item.token = self._in_flight.awaited.new_token()
 
     def _is_redeliverable(self, item: WorkItem) -> bool:
-        """False for a message that was taken ahead, for nobody else has it; a stop drops it only where it is told to (RA-16)."""
+        """Return whether a stop may release the message.
+
+        Return False for a taken message, which the broker no longer has, unless DELIVER_CURRENT allows discarding it (RA-16).
+        """
         policy = self._declaration.destination.read_ahead_close_policy
         return not item.arrival.settled or item.parked is not None or policy is ReadAheadClosePolicy.DELIVER_CURRENT
 
     # -- transactions and sends (TR-36, TR-37) -------------------------------------------------------------------------
 
     def _ended_the_transaction(self, error: BaseException) -> bool:
-        """While its handler ran, the session may have been closed under it (TR-61), which any call of that session then says."""
+        """Return whether the error means that the handler's transaction has ended.
+
+        Disabling a trigger closes the session of a running handler (TR-61), whose calls then raise IllegalStateError.
+        """
         if isinstance(error, RolledBackError | TransactionRolledBackError | TransactionInDoubtError):
             return True
         return self._in_flight.detached and isinstance(error, IllegalStateError)
 
     def _not_committed(self, item: WorkItem, error: BaseException) -> PolicySteps:
-        """A transacted handler's transaction was rolled back, or nobody knows (TR-37)."""
+        """Handle a transacted call whose transaction was rolled back or is in doubt (TR-37)."""
         if isinstance(error, RolledBackError):
             return (yield from self._disposal.redeliver(item, error))
         if isinstance(error, TransactionInDoubtError):
@@ -235,11 +252,11 @@ class FailurePolicy:
             yield from self._disposal.release(item, State.RETRYING, reason=ROLLED_BACK)
         return (
             FinalAction.SETTLED if item.arrival.settled else Redeliver(RETRY)
-        )  # only the commit takes the message into the transaction
+        )  # the message is settled only if the commit had begun
 
 
 def _is_invalid_body_error(error: BaseException) -> bool:
-    """The body was refused before any code of the application ran, so a traceback would add nothing to the error's text."""
+    """Return whether the body was rejected before any application code ran, so that a traceback would add nothing."""
     return isinstance(error, MessageFormatError) and is_library_only(error) and isinstance(error.__cause__, JSONDecodeError | None)
 
 
@@ -260,7 +277,7 @@ def _requested_delay(error: BaseException) -> float | None:
 
 
 def _is_outcome_unknown(error: BaseException) -> bool:
-    """Whether what the handler did took effect is not known: to run it again might do it twice."""
+    """Return whether the failed operation may have taken effect, so that a retry could repeat it."""
     if isinstance(error, BaseExceptionGroup):
         return any(map(_is_outcome_unknown, error.exceptions))
     if isinstance(error, SendError):
@@ -269,7 +286,7 @@ def _is_outcome_unknown(error: BaseException) -> bool:
 
 
 def _to_seconds(value: object) -> float | None:
-    """What a TransientError says about its pause. The application says it, so it may be anything."""
+    """Convert a `retry_after` value to seconds. Return None if the application supplied an invalid value."""
     if isinstance(value, timedelta):
         value = value.total_seconds()
     if isinstance(value, bool) or not isinstance(value, int | float) or not math.isfinite(value):

@@ -22,11 +22,13 @@ from jmsclient.trigger.state.work_item import WorkItem
 
 REASON = "history_refused"
 MAX_RERUNS = 20
-"""A message whose transaction fails more often, although the history responds in between, is probably the cause. Its further
-runs count as deliveries, so that the delivery limit ends them."""
+"""The number of failed history transactions after which the message itself is the likely cause.
+
+Further runs count as deliveries, so that the delivery limit ends them.
+"""
 MAX_RERUN_DELAY = 5.0
 STANDSTILL_ATTEMPT = 3
-"""From this attempt on, failed transactions are a standstill. An outage explains the earlier ones, and is reported by itself."""
+"""The attempt from which failed transactions count as a standstill. Earlier failures may be an outage, which has its own report."""
 
 
 class HistoryFailurePolicy:
@@ -37,7 +39,9 @@ class HistoryFailurePolicy:
         self._in_flight = in_flight
         self._disposal = disposal
         self._stalled: tuple[Standstill, int, float] | None = None
-        """A standstill, with the count of completed messages at its start and the time by which its next failure is due."""
+        """The current standstill, the count of completed messages at its start, and the time at which it expires without a new
+        failure.
+        """
 
     @property
     def standstill(self) -> Standstill | None:
@@ -48,13 +52,15 @@ class HistoryFailurePolicy:
         return standstill if completed == self._context.counters.completed and self._context.clock.monotonic() < until else None
 
     def refused(self, item: WorkItem, command: Command | None, error: HistoryDataError) -> PolicySteps:
-        """Set aside a message whose key, copy or outgoing messages the history cannot store. `on_error` does not apply, because
-        the handler has not failed."""
+        """Dead-letter a message whose key, copy or outgoing messages the history cannot store.
+
+        `on_error` does not apply, because the handler has not failed.
+        """
         item.call = CallRecord()  # the dead letter's completion must not carry the refused messages
         self._context.counters.failed += 1
         text = f"cannot be stored in the history: {describe_error(error)}"
         self._in_flight.emit(REASON, item, logging.ERROR, text, error=error)
-        if isinstance(command, Park):  # dead-lettering may be what parked it
+        if isinstance(command, Park):  # dead-lettering could try to park the message again
             return Redeliver(RETRY, delay_after_failures(item.arrival.delivery_count), counted=True)
         return (yield from self._disposal.dead_letter(item, REASON, error))
 

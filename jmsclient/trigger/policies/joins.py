@@ -46,14 +46,16 @@ class JoinPolicy:
         self._set_completed = set_completed
 
     def join(self, item: WorkItem, join: JoinSpec) -> PolicySteps:
-        """Add the message to the set of its activation id, instead of running it. A complete set is found by the worker that
-        looks for decided copies, and is run from them, once; one that waited too long is parked."""
+        """Add the message to the set of its activation id, instead of running it.
+
+        A worker finds a complete set when it polls for decided copies, and runs the set once. A set that expires is parked.
+        """
         try:
             activation = join.activation_of(item.message)
             envelope = encode(item.arrival.content)
             if item.parked is None:
                 envelope = with_source(envelope, self._declaration.destination, join)
-        except BaseException as error:  # noqa: BLE001  the application's function, or a message that cannot be read
+        except BaseException as error:  # noqa: BLE001  # the activation function raised, or the message is unreadable
             return (yield from self._failure_policy.failed(item, error))
         if activation is None:
             self._emit("no_activation", item, logging.ERROR, "has no activation id, which this join requires, and is dead-lettered")
@@ -76,14 +78,14 @@ class JoinPolicy:
         return MarkCompleted("joined")
 
     def _slot(self, item: WorkItem, join: JoinSpec) -> str:
-        """Where the message came from: a parked copy by what it says, for any lane may be given it."""
+        """Return the address that the message came from. A parked copy's header is used, because any lane may process the copy."""
         lane_address = self._declaration.destination.address
         stored_address = item.arrival.content.header("destination") if item.parked is not None else lane_address
         return stored_address if stored_address in [destination.address for destination in join.destinations] else lane_address
 
 
 def _can_restart_set(reply: Reply, failed_run: str) -> bool:
-    """The set waits, or did not run since this run of it failed."""
+    """Return whether a requeued member may join: its set is still waiting, or has not run again since `failed_run`."""
     entry = reply.entry
     assert entry is not None
     return entry.state is State.IN_DOUBT or (reply.done and entry.state is State.COMPLETED and entry.is_left_by(failed_run))

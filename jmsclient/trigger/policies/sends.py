@@ -1,6 +1,6 @@
-"""Decides what follows when a handler has returned and the broker has not confirmed its messages, and how they are sent again.
+"""Handles outgoing messages that the broker has not confirmed after their handler returned, and sends them again later.
 
-Rules: TR-34, TR-36.
+Rules: TR-34, TR-36, TR-79.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class SendPolicy:
         self._warned = False
 
     def unconfirmed(self, item: WorkItem, error: SendInDoubtError) -> PolicySteps:
-        """Apply the trigger's In Doubt policy at once. The resolver is not asked: it would only find that the handler ran."""
+        """Apply the trigger's In Doubt policy at once. Skip the resolver, which could only confirm that the handler ran."""
         if item.call.state is not UNCONFIRMED:  # sent inside a history transaction, whose rollback has undone the handler's work
             self._emit(REASON, item, logging.ERROR, f"is rolled back, because its send was not confirmed ({error})", error=error)
             return (yield from self._disposal.redeliver_uncommitted(item, error, reason=REASON))
@@ -41,7 +41,7 @@ class SendPolicy:
             (message.destination, message.content) for message in item.call.outgoing_of(item.token) if not message.confirmed
         ]
         policy = self._declaration.policy if item.parked is None and not item.call.is_follow_up else "park"
-        if item.call.is_follow_up and item.id is not None:  # the message's own entry is completed, and takes no copy
+        if item.call.is_follow_up and item.id is not None:  # the message's own entry is completed, and cannot hold a copy
             item.id = stored_id(f"{item.id}#{item.token}")
         withdrawn = isinstance(error, SendWithdrawnError)
         if withdrawn and policy == "park":
@@ -63,7 +63,10 @@ class SendPolicy:
         return (yield from self._disposal.dead_letter(item, IN_DOUBT + REASON, error))
 
     def continue_after_commit(self, item: WorkItem, follow_up: CallRecord) -> None:
-        """Go on with the sends of a commit callback, as for an unclaimed message: the commit has completed its entry."""
+        """Switch the item to the sends of its commit callbacks.
+
+        The item is now unclaimed, because the commit completed its entry.
+        """
         item.call, item.claimed, item.renew_at = follow_up, False, None
         if not self._warned:
             self._warned = True

@@ -21,7 +21,7 @@ from jmsclient.trigger.state.publication import OutgoingMessage, Publication
 
 
 class CallState(StrEnum):
-    """How far a handler call has come."""
+    """The progress of a handler call."""
 
     CLAIMED = auto()
     """The call waits for a thread or task, or its middleware is being entered."""
@@ -31,7 +31,7 @@ class CallState(StrEnum):
     SENDING = auto()
     COMMITTING = auto()
     COMMITTED = auto()
-    """The transaction has committed, and the history does not have the completion."""
+    """The transaction has committed, but the completion is not yet recorded in the history."""
     RECORDED = auto()
     """The history's transaction has committed together with the completion."""
     SUCCEEDED = auto()
@@ -40,11 +40,11 @@ class CallState(StrEnum):
     SUPPRESSED = auto()
     """Middleware has suppressed the error, so the message is completed without its sends."""
     UNCONFIRMED = auto()
-    """The handler's work stands, but the broker has not confirmed all of its messages."""
+    """The handler's work has taken effect, but the broker has not confirmed all of its outgoing messages."""
     ABANDONED = auto()
     """The call timed out, and a thread may still be doing its work."""
     CANCELLED = auto()
-    """The task was cancelled from outside, so the error says nothing about the message."""
+    """The task was cancelled from outside, so the message is not at fault."""
 
 
 CLAIMED, RUNNING, RETURNED = CallState.CLAIMED, CallState.RUNNING, CallState.RETURNED
@@ -74,7 +74,7 @@ class CallPhase(StrEnum):
     """The part of a call that failed."""
 
     HANDLER = auto()
-    """The handler, its arguments or its middleware. Only these errors are the application's to replace or suppress."""
+    """The handler, its arguments or its middleware. Middleware may replace or suppress only the errors of this phase."""
     SEND = auto()
     TRANSACTION = auto()
 
@@ -83,22 +83,25 @@ _PHASES = {SENDING: CallPhase.SEND, COMMITTING: CallPhase.TRANSACTION}
 
 
 class CallRecord:
-    """One call of a handler. It belongs to one thread at a time, and has no reference to its messages, which refer to it."""
+    """The state of one handler call, used by one thread at a time.
+
+    Work items refer to their record. The record does not refer back to them.
+    """
 
     # Defaults belong to the class, so that a call stores only what it changes.
     state = CLAIMED
     error: BaseException | None = None
     failed_in: CallPhase | None = None
     message_errors: Mapping[str, BaseException] = MappingProxyType({})
-    """The errors of single messages of a batch, by token. The call goes on without these messages."""
+    """The errors of individual messages of a batch, by token. The call continues without these messages."""
     outgoing: Sequence[OutgoingMessage] = ()
     """The call's outgoing messages, in order. A failure empties it."""
     publication: Publication | None = None
-    """The send queue's position in `outgoing`, unless an outbox or a broker transaction takes the messages."""
+    """The progress of sending `outgoing`. None if an outbox or a broker transaction handles the messages."""
     predecessor: tuple[str, str] | None = None
-    """The id and source of the previous message of the batch whose sends are unconfirmed too, and have to go out first."""
+    """The id and source of the previous message in the batch whose sends are also unconfirmed and must be sent first."""
     follow_up: CallRecord | None = None
-    """The sends of the transaction's commit callbacks. The pipeline goes on with this record once the call has ended."""
+    """The record for sends from the transaction's commit callbacks. The pipeline continues with it after the call has ended."""
     is_follow_up = False
     thread: int = 0
     """The id of the thread that runs the handler, or its event loop."""
@@ -125,7 +128,9 @@ class CallRecord:
         return True
 
     def overrule(self, error: BaseException | None) -> None:
-        """Replace the error of a failed call, or suppress it with None. Only an exception of the handler phase gives way."""
+        """Replace the error of a failed call, or suppress it with None. Only an `Exception` from the handler phase can be
+        overruled.
+        """
         if self.state is FAILED and self.failed_in is CallPhase.HANDLER and isinstance(self.error, Exception):
             if error is None:
                 self.advance(SUPPRESSED)
@@ -136,13 +141,13 @@ class CallRecord:
         return self._by_token.get(token, ()) if self.outgoing else ()
 
     def part_of(self, token: str) -> CallRecord:
-        """Return a record of its own for one message of the call, in the same state."""
+        """Return a separate record for one message of the call, in the same state."""
         part = CallRecord()
         part.state, part.is_follow_up, part.outgoing = self.state, self.is_follow_up, self.outgoing_of(token)
         return part
 
     def send_after_commit(self, message: OutgoingMessage) -> None:
-        """Add a message to the sequel."""
+        """Add a commit callback's message to the follow-up record."""
         if self.follow_up is None:
             self.follow_up = CallRecord()
             self.follow_up.state, self.follow_up.is_follow_up, self.follow_up.outgoing = RETURNED, True, []
@@ -157,7 +162,10 @@ class CallRecord:
 
 
 class SharedCallRecord(CallRecord):
-    """The record of a call that another thread may fail, at a timeout or a stop. That or the call's next step takes effect."""
+    """The record of a call that another thread may fail, at a timeout or a stop.
+
+    A lock decides the race, so that either the failure or the call's next step takes effect.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()  # guards changes of state

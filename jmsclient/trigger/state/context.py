@@ -14,7 +14,7 @@ from jmsclient.trigger.state.stuck_calls import StuckCalls
 
 @dataclass(frozen=True, slots=True)
 class TriggerContext:
-    """One per lane, fixed for its lifetime. `history` is None without duplicate detection."""
+    """A lane's settings and services, fixed for its lifetime. `history` is None without duplicate detection."""
 
     declaration: Declaration
     clock: Clock

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, fields
 
 @dataclass(slots=True)
 class Counters:
-    """The attributes count since the start and only rise; `as_dict` since the last `reset`. Times are seconds."""
+    """One lane's counters. The attributes count from the start and never decrease. Times are in seconds."""
 
     new: int = 0
     duplicate: int = 0
@@ -38,17 +38,19 @@ class Counters:
     _at_reset: dict[str, float] = field(default_factory=dict, repr=False)
 
     def since_start(self) -> dict[str, float]:
-        """Every counter since the start, whatever was reset since."""
+        """Return all counters since the start, ignoring resets."""
         return {name: getattr(self, name) for name in NAMES}
 
     def as_dict(self) -> dict[str, float]:
-        """Every counter since the last reset."""
+        """Return all counters since the last reset."""
         at_reset = self._at_reset
         return {name: getattr(self, name) - at_reset.get(name, 0) for name in NAMES}
 
     def reset(self) -> dict[str, float]:
-        """Count from zero again; returns the old values. The attributes are left to their one writer, so that nothing that is
-        counted meanwhile is lost."""
+        """Restart the counts of `as_dict` from zero, and return their previous values.
+
+        The attributes are not changed, because only the pipeline may write them. A concurrent increment is therefore not lost.
+        """
         now = self.since_start()
         before, self._at_reset = self._at_reset, now
         return {name: value - before.get(name, 0) for name, value in now.items()}
@@ -58,5 +60,5 @@ NAMES = tuple(counter.name for counter in fields(Counters) if not counter.name.s
 
 
 def total(parts: Sequence[dict[str, float]]) -> dict[str, float]:
-    """The sum of what several lanes have counted."""
+    """Return the sums of several lanes' counters."""
     return {name: sum(part[name] for part in parts) for name in NAMES}

@@ -33,7 +33,10 @@ class Demand:
         self._end(self._intake.end_demand)
 
     def drain_and_release(self) -> int:
-        """Drain, then release the buffered messages and return their number. In the other order they would come back at once."""
+        """Drain, then release the buffered messages and return their number.
+
+        The drain comes first, because outstanding demand would fetch the released messages again.
+        """
         self.drain()
         return self._intake.release_buffered()
 

@@ -18,11 +18,11 @@ from jmsclient.trigger.delivery import ResolverRequest
 
 @dataclass(frozen=True, slots=True)
 class QueryHistory:
-    """Send a history command and receive its Reply.
+    """Sends a history command. The policy receives the `Reply`.
 
-    If another owner holds the entry, the policy ends and the message is released. A `resend` command is resent until the
-    history responds. For any other, an outage ends the policy: `without_history` starts, or the trigger is suspended and the
-    message released.
+    If another owner holds the entry, the policy ends and the message is released. With `resend`, the command is repeated until the
+    history responds. Without it, an outage ends the policy: `without_history` starts, or the trigger is suspended and the message
+    released.
 
     Rules: TR-39.
     """
@@ -33,14 +33,14 @@ class QueryHistory:
 
 @dataclass(frozen=True, slots=True)
 class Resolve:
-    """The resolver; sent back is the ResolverCall, which has ended or was given up."""
+    """Calls the resolver. The policy receives the `ResolverCall` after it has ended or timed out."""
 
     request: ResolverRequest
 
 
 @dataclass(frozen=True, slots=True)
 class SendCopy:
-    """A full copy to the error destination; sent back is None, or why it could not be sent."""
+    """Sends a copy of the message with added properties. The policy receives None on success, or else the error."""
 
     destination: Destination
     properties: dict[str, PropertyValue]
@@ -48,8 +48,10 @@ class SendCopy:
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """Time, in seconds; sent back is True. An `interruptible` pause ends when the trigger stops; sent back is False then. One that
-    may be `jitter` is, by up to a quarter, so that not all end together."""
+    """Waits for `seconds`. The policy receives True, or False if a stop ended an `interruptible` wait.
+
+    With `jitter`, the wait is randomly shortened by up to a quarter, so that retries spread out.
+    """
 
     seconds: float
     interruptible: bool
@@ -60,18 +62,18 @@ class Wait:
 
 
 class FinalAction(Enum):
-    """The ends of which nothing more is to be said."""
+    """The policy outcomes that need no parameters."""
 
     RUN = "run"
-    """A handler has the message next. Where that raises, `handler_failed` begins."""
+    """Run the handler. If the handler raises, `FailurePolicy.handler_failed` takes over."""
     ACCEPT = "accept"
-    """The provider may forget the message."""
+    """Acknowledge the message."""
     REPLACED = "replaced"
-    """A copy is on the same queue. The provider must forget the message before another handler starts."""
+    """Acknowledge the message before another handler starts, because a copy has replaced it on the same queue."""
     SETTLED = "settled"
-    """The provider has the message back, or has forgotten it: its handler's transaction decided that."""
+    """Stop tracking the message, because its handler's transaction has already consumed or requeued it."""
     LEASE_LOST = "lease_lost"
-    """Another owner has the message (TR-39)."""
+    """Release the message, because another worker owns its claim (TR-39)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,8 +87,8 @@ class MarkCompleted:
 class Redeliver:
     """Release the message for redelivery after at least `wait` seconds.
 
-    `counted` counts the delivery even if no handler saw it. `in_order` makes later messages of an ordered trigger wait. `after_release`
-    is sent to the history after the release.
+    `counted` counts the delivery even if no handler saw it. `in_order` makes later messages of an ordered trigger wait.
+    `after_release` is a command that is sent to the history after the release.
     """
 
     outcome: Outcome

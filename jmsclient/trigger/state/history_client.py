@@ -41,47 +41,54 @@ OnReplies = Callable[[Sequence[WorkItem], Sequence[Reply]], None]
 OnUnconfirmed = Callable[[WorkItem], None]
 OnRefused = Callable[[WorkItem, Command, HistoryDataError], None]
 QueuedCommands = tuple[CommandBatch, Sequence[WorkItem], OnReplies, OnUnconfirmed | None]
-"""What is asked, about whom, and who is to be told."""
+"""A batch of commands, their messages, the callback for the replies, and the callback for an outage."""
 
 DEAD_OWNER_DELAY = 5.0
-"""Seconds in which what a process wrote before it died is sure to reach the history (TR-69)."""
+"""Seconds within which a process's last writes before its death are sure to reach the history (TR-69)."""
 MAX_BACKGROUND_WRITES = 1000
 MIN_GROUP_SIZE = 64
-"""Commands that are worth a call of their own, sent while more are gathered; twice as many are the next time, up to `MAX_GROUP_SIZE`."""
+"""The number of queued commands that are sent early, while more are collected. It doubles per call, up to `MAX_GROUP_SIZE`."""
 MAX_GROUP_SIZE = 128
 MAX_CALLS_IN_FLIGHT = 8
-"""Calls on their way at once, for each takes a connection."""
+"""The maximum number of concurrent calls to the store, each of which needs a connection."""
 
 
 class HistoryClient:
-    """One trigger's connection to `history`."""
+    """Queues one lane's history commands, and sends them in groups."""
 
     def __init__(self, history: DocumentHistory, clock: Clock) -> None:
         self._history = history
         self._clock = clock
         self._spent = 0.0
         self._waiting: list[QueuedCommands] = []
-        self._command_count = 0  # of the commands that wait
+        self._command_count = 0  # the number of commands in `_waiting`
         self._sent: deque[tuple[list[QueuedCommands], Sent]] = deque()
         self._send_threshold = MIN_GROUP_SIZE if history.sends_ahead else math.inf
-        """When this many commands wait, they are sent ahead."""
+        """The number of queued commands at which they are sent without waiting for `exchange`."""
 
     def __len__(self) -> int:
         return self._command_count + len(self._sent)
 
     def add(self, command: Command, item: WorkItem, on_reply: OnReply, on_unconfirmed: OnUnconfirmed | None = None) -> None:
-        """Send a command about a message with the next group. `on_reply` is called with both and may add further commands;
-        `on_unconfirmed` (of a claim) is called instead when the store did not answer."""
+        """Queue a command about a message for the next group.
+
+        `on_reply` receives the item and the reply, and may add further commands. For a claim, `on_unconfirmed` is called instead if
+        the store does not respond.
+        """
         self.add_all(CommandBatch.of(command), [item], lambda items, replies: on_reply(items[0], replies[0]), on_unconfirmed)
 
     def add_all(
         self, batch: CommandBatch, items: Sequence[WorkItem], on_replies: OnReplies, on_unconfirmed: OnUnconfirmed | None = None
     ) -> None:
-        """Send commands about many messages. `on_replies` is called with as many as one call to the store is about, `on_unconfirmed`
-        with each."""
+        """Queue one command for each of several messages.
+
+        The commands may be split over several calls to the store. `on_replies` is called once per call, and `on_unconfirmed` once
+        per message.
+        """
         start, number = 0, len(items)
         while self._command_count + number - start >= self._send_threshold:
-            end = start + max(0, int(self._send_threshold) - self._command_count)  # none of these, where as many notes wait already
+            # Adds none if background writes already fill the group.
+            end = start + max(0, int(self._send_threshold) - self._command_count)
             if end > start:
                 self._enqueue(batch.part(start, end), items[start:end], on_replies, on_unconfirmed)
             self._send()
@@ -96,24 +103,26 @@ class HistoryClient:
         self._command_count += len(queued[1])
 
     def time_spent(self) -> float:
-        """Seconds in the store since it was asked last."""
+        """Return the seconds spent waiting for the store since the previous call of this method."""
         spent, self._spent = self._spent, 0.0
         return spent
 
     @property
     def awaits_reply(self) -> bool:
-        """Somebody waits for an answer."""
+        """Whether any queued command has a callback that waits for its reply."""
         return any(on_replies is not _ignore_replies for _, _, on_replies, _ in self._waiting)
 
     def write_later(self, command: Command, item: WorkItem) -> None:
-        """Tell the store when it answers again, if not too much waits by then: nobody needs to know. Takes the place of what
-        waits for the same token."""
+        """Queue a best-effort write whose reply is ignored, replacing any queued command with the same token.
+
+        The write is sent when the store responds again. It is dropped if too many commands are already queued.
+        """
         self.forget(command.token)
         if self._command_count < MAX_BACKGROUND_WRITES:
             self._enqueue(CommandBatch.of(command), [item], _ignore_replies, None)
 
     def forget(self, token: str) -> bool:
-        """Drop the command that waits for this token, for it was given up (TR-50). True if there was one."""
+        """Remove the queued commands with this token (TR-50). Return whether there were any."""
         before, waiting = self._command_count, self._waiting
         self._waiting, self._command_count = [], 0
         for batch, items, on_replies, on_unconfirmed in waiting:
@@ -126,10 +135,13 @@ class HistoryClient:
         return self._command_count < before
 
     def exchange(self, on_refused: OnRefused | None = None) -> None:
-        """Send all that waits, and what the answers ask for in turn, until nothing does.
+        """Send all queued commands, including those that the reply callbacks add, until none is left.
 
         `on_refused` is called instead of a command's callback if the store refuses its data. Without it, a refusal counts as an
-        outage. Raises HistoryUnavailableError when all who wanted to be told of that were told, in the order asked.
+        outage.
+
+        Raises:
+            HistoryUnavailableError: The store did not respond. The `on_unconfirmed` callbacks have been called first, in order.
         """
         while self._waiting or self._sent:
             if self._waiting:
@@ -193,7 +205,7 @@ class HistoryClient:
         return self._history.begin([queued[0] for queued in group]).replies()
 
     def _requeue_unconfirmed(self, group: list[QueuedCommands]) -> None:
-        """The store did not answer this group, nor those that were sent after it: all are asked again."""
+        """Requeue a group that the store did not confirm, and all groups sent after it. Call their `on_unconfirmed` callbacks."""
         later, self._waiting, self._command_count = self._waiting, [], 0
         for other, sent in self._sent:
             sent.abandon()
@@ -213,7 +225,7 @@ def _has_new_data(command: Command) -> bool:
 
 
 def _to_resend(queued: QueuedCommands) -> QueuedCommands:
-    """What is sent when the store answers again: the same commands, or the release of claims that may have been made."""
+    """Return the commands to send after an outage: the same ones, or releases for claims that may have succeeded unnoticed."""
     batch, items, _, on_unconfirmed = queued
     if on_unconfirmed is None:
         return queued
@@ -225,11 +237,11 @@ def _to_resend(queued: QueuedCommands) -> QueuedCommands:
 
 
 def _ignore_replies(_: Sequence[WorkItem], __: Sequence[Reply]) -> None:
-    """Nobody waits for the answer: to a claim whose asker was told that there is none, or to a note."""
+    """Ignore the replies to a background write, or to the release of an unconfirmed claim."""
 
 
 class HistoryCommands:
-    """Makes the commands of one trigger. `worker` is the owner that a claim names."""
+    """Builds the history commands of one trigger. `worker` is the owner that claims record."""
 
     def __init__(self, declaration: Declaration, worker: str = "") -> None:
         self._trigger = declaration.name
@@ -241,7 +253,7 @@ class HistoryCommands:
         self._templates: dict[tuple[object, ...], Command] = {}
 
     def claims(self, items: Sequence[WorkItem], *, take_over: bool, despite_loss: bool) -> CommandBatch:
-        """Claims of messages whose ids have one source, whose delivery counts are equal, and whose bodies are not checked."""
+        """Return the claims for messages that have the same id source and delivery count, and no body check."""
         first = items[0]
         cache_key = (first.source, first.arrival.delivery_count, take_over, despite_loss)
         template = self._templates.get(cache_key)
@@ -250,13 +262,13 @@ class HistoryCommands:
         return _batch_from_template(template, items)
 
     def claim(self, item: WorkItem, *, take_over: bool, despite_loss: bool, decided: bool = False) -> Claim:
-        """A claim of one message."""
+        """Return the claim for one message."""
         command = self._claim(item, take_over, despite_loss)
         command.decided = decided
         return command
 
     def completions(self, items: Sequence[WorkItem], outcome: str) -> CommandBatch:
-        """Completions of messages whose ids have one source."""
+        """Return the completions for messages that have the same id source."""
         cache_key = (items[0].source, outcome)
         template = self._templates.get(cache_key)
         if template is None:
@@ -267,29 +279,29 @@ class HistoryCommands:
         return completions
 
     def complete(self, item: WorkItem, outcome: str) -> Complete:
-        """The completion of one message."""
+        """Return the command that marks one message as completed."""
         return Complete(**self.key(item), history_ttl=self._ttl, outcome=outcome)
 
     def release(self, item: WorkItem, to: State, lease: float, reason: str | None = None) -> Release:
-        """The claim is given up for what is planned; a `lease` (seconds) is kept."""
+        """Return the command that moves a claimed entry to the state `to`, keeping a lease of `lease` seconds."""
         return Release(**self.key(item), history_ttl=self._ttl, to=to, lease=lease, reason=reason or to.value)
 
     def renew(self, item: WorkItem) -> Renew:
-        """The lease begins anew."""
+        """Return the command that renews the message's lease."""
         return Renew(**self.key(item), history_ttl=self._ttl, lease=self._lease)
 
     def abandon(self, item: WorkItem, entry: Entry) -> Abandon:
-        """The message is another's, who is dead."""
+        """Return the command that shortens the lease of an entry whose owner has died."""
         return Abandon(**{**self.key(item), "token": entry.token}, lease=DEAD_OWNER_DELAY)
 
     def park(self, item: WorkItem, reason: str, envelope: bytes) -> Park:
-        """The message waits in the history for a decision, with a full copy."""
+        """Return the command that stores a copy of the message in the history, to await a decision."""
         owner = item.entry.owner if item.entry else None
         count = item.arrival.delivery_count
         return Park(**self.key(item), history_ttl=self._ttl, envelope=envelope, reason=reason, delivery_count=count, owner=owner)
 
     def join(self, item: WorkItem, join: JoinSpec, activation: str, slot: str, envelope: bytes) -> Join:
-        """The message takes its place in the set of its activation id, with a full copy."""
+        """Return the command that stores a copy of the message in a slot of its activation's set."""
         return Join(
             trigger=self._trigger,
             id=stored_id(activation),
@@ -305,7 +317,7 @@ class HistoryCommands:
         )
 
     def key(self, item: WorkItem) -> dict[str, Any]:
-        """What every command about a message begins with."""
+        """Return the fields that identify the message in every command."""
         assert item.id is not None
         return {"trigger": self._trigger, "id": item.id, "source": item.source, "token": item.token}
 
@@ -318,18 +330,18 @@ class HistoryCommands:
             take_over=take_over,
             owner=self._worker,
             body_hash=item.body_hash,
-            despite_loss=despite_loss or self._same_transaction,  # the handler's writes were lost with the entry
+            despite_loss=despite_loss or self._same_transaction,  # if the entry was lost, the handler's writes were lost with it
             brief=item.body_hash is None and item.failed_run is None,
             failed_run=item.failed_run,
         )
 
 
 def unclaimed_completion(declaration: Declaration, item: WorkItem) -> Complete:
-    """Return a completion that stores the outgoing messages of an unclaimed message. Its entry makes repeating it harmless."""
+    """Return a completion that stores the outgoing messages of an unclaimed message. Its own entry makes it idempotent."""
     token, ttl = f"{item.token}-sequel" if item.call.is_follow_up else item.token, declaration.history_ttl
     return Complete(trigger=declaration.name, id=token, source="outbox", token=token, history_ttl=ttl, outgoing=item.outgoing)
 
 
 def _batch_from_template(template: Command, items: Sequence[WorkItem]) -> CommandBatch:
-    ids: Any = [item.id for item in items]  # each has one
+    ids: Any = [item.id for item in items]  # claimed messages always have an id
     return CommandBatch(template, ids, [item.token for item in items], lasting=True)

@@ -33,7 +33,7 @@ FLUSH_TIMEOUT = 5.0
 _METRIC_EVENTS = frozenset({"new", "duplicate", "in_doubt", "completed", "retrying", "handler_failed"})
 """The events that become metrics by destination."""
 DETAIL_LEVEL = logging.DEBUG
-"""The level of what happens to every message: for a journal, not for a log."""
+"""The level of the events that occur for every message. These are meant for a journal, not for a log."""
 
 
 class UnseenMessages:
@@ -47,11 +47,12 @@ class UnseenMessages:
     def __init__(self, trigger: str, history: DocumentHistory | None) -> None:
         self._trigger = trigger
         self._history = history
-        self._last_loss: object = None  # when the history had last lost something, as it said then
-        self._ids: frozenset[str | None] = frozenset()  # of the messages, replaced whole: two losses raise a count twice
+        self._last_loss: object = None  # the history's last data loss, as known when the connection was lost
+        # Replaced at each connection loss, because a second loss raises the delivery count again.
+        self._ids: frozenset[str | None] = frozenset()
 
     def lost(self, arrivals: Sequence[Arrival]) -> None:
-        """The link that brought these is lost. They were kept, and no handler had them."""
+        """Remember the kept messages that no handler had received when their connection was lost."""
         if self._history is not None:
             self._last_loss = self._history.lost_at(self._trigger)
             self._ids = frozenset(
@@ -59,7 +60,7 @@ class UnseenMessages:
             )
 
     def explains(self, arrival: Arrival) -> bool:
-        """This is the second delivery of one of them, and the history has lost nothing since."""
+        """Return whether this is the second delivery of a remembered message, and the history has lost no data since."""
         message_id = arrival.content.message_id
         if self._history is None or message_id is None or message_id not in self._ids or arrival.delivery_count != 2:
             return False
@@ -81,9 +82,18 @@ class InFlight:
         commit: Callable[[], None] | None,
         is_handler_running: Callable[[], bool],
     ) -> None:
-        """`copy_waiters` tracks the copies that wait for a message, in any lane (TR-67). `flush` waits until the broker has processed
-        the settlements. In a transacted lane, `commit` commits the messages that were accepted without a handler. That waits while
-        `is_handler_running`, because it would commit part of the handler's transaction too (TR-37)."""
+        """Create an empty tracker.
+
+        Args:
+            context: The lane's settings and services.
+            intake: The lane's buffer, through which messages are settled.
+            unseen: The messages that no handler had seen when the connection was lost.
+            copy_waiters: Tracks the copies in any lane that wait for a running message (TR-67).
+            peer: Returns the connected broker, for tracing.
+            flush: Waits until the broker has processed the settlements.
+            commit: In a transacted lane, commits the messages that were accepted without a handler.
+            is_handler_running: Delays `commit` while true, because it would also commit part of the handler's transaction (TR-37).
+        """
         self._context = context
         self.intake = intake
         declaration = context.declaration
@@ -92,20 +102,20 @@ class InFlight:
         self.failures = FailureTracker()
         self.running: dict[int, WorkItem] = {}
         self.finished = 0
-        """Messages whose handlers have ended, and are not tried again in place."""
+        """The number of messages whose handlers have ended and will not be retried in place."""
         self.copy_waiters = copy_waiters
         self.stopping = False
-        """The trigger stops: no new message is run any more."""
+        """Whether the trigger is stopping, and so starts no new messages."""
         self.detached = False
-        """The receiver is closed and the provider has everything back; what still runs is only recorded (TR-61)."""
+        """Whether the receiver is closed and all messages are released. Running handlers then only record their results (TR-61)."""
         self.flush = flush
         self.replacing = 0
-        """Messages that are being replaced by a copy on their own queue. The copy can arrive before its confirmation."""
+        """The number of messages being replaced by a copy on their own queue. The copy can arrive before its send is confirmed."""
         self.has_debug_listeners = is_event_enabled("trigger", DETAIL_LEVEL)
-        """Somebody listens to what happens to every message; looked at once a turn."""
+        """Whether per-message events have a listener. Updated once per loop iteration."""
         self.has_info_listeners = is_event_enabled("trigger", logging.INFO)
         self.released_heads: list[Arrival] = []
-        """Messages that go back with this turn, to come again: what has to wait behind them must not be run before."""
+        """The ordered messages that this iteration releases for redelivery. The messages behind them must not run first."""
         self._order_key, self._serial = declaration.order_key, declaration.serial
         self.key_of = declaration.order_key_function()
         self._peer = peer
@@ -116,28 +126,27 @@ class InFlight:
         self._settlements: list[tuple[Arrival, Outcome]] = []
         self._after_release: list[tuple[WorkItem, Command]] = []
 
-    # -- who has it -------------------------------------------------------------------------------------------------
+    # -- tracking ---------------------------------------------------------------------------------------------------
 
     def track(self, item: WorkItem) -> None:
-        """The message is in flight from here on."""
+        """Add the message to the running messages."""
         self.running[id(item)] = item
 
     def untrack(self, item: WorkItem) -> None:
-        """The message is not in flight any more; whoever calls this puts it somewhere else."""
+        """Remove the message from the running messages. The caller must settle it or store it elsewhere."""
         self.running.pop(id(item), None)
 
     def is_being_dead_lettered(self, item: WorkItem) -> bool:
-        """Another delivery of the same message is being dead-lettered: its copy is on its way, or was sent and the delivery is
-        about to be settled."""
+        """Return whether another delivery of the same message is being dead-lettered and is not settled yet."""
         return any(other.copying and other.id == item.id and other.source == item.source for other in self.running.values())
 
-    # -- the order (TR-62, TR-71) -----------------------------------------------------------------------------------
+    # -- ordering (TR-62, TR-71) ------------------------------------------------------------------------------------
 
     def is_ordered(self, arrival: Arrival) -> bool:
-        """Others have to wait behind this message."""
+        """Return whether later messages have to wait for this one."""
         return self._serial or (self._order_key is not None and self.key_of(arrival) is not None)
 
-    # -- how it leaves ----------------------------------------------------------------------------------------------
+    # -- settling ---------------------------------------------------------------------------------------------------
 
     def accept(self, item: WorkItem) -> None:
         self.untrack(item)
@@ -159,27 +168,30 @@ class InFlight:
         running = self.running
         for item in items:
             running.pop(id(item), None)
-        if self.copy_waiters.callbacks:  # somebody has begun to wait before they left
+        if self.copy_waiters.callbacks:  # another lane registered a waiting copy after the check above
             for item in items:
                 self._notify_copies(item)
         self._accepted += [item.arrival for item in items]
 
     def mark_settled(self, item: WorkItem) -> None:
-        """Whatever became of the message, the provider knows already, for the handler's transaction took it."""
+        """Stop tracking a message that its handler's transaction has already settled with the broker."""
         self.untrack(item)
         if self.copy_waiters.callbacks:
             self._notify_copies(item)
         self.intake.settle([item.arrival], ACCEPT)
 
     def release(self, item: WorkItem, outcome: Outcome, *, after_release: Command | None = None) -> None:
-        """Have the provider deliver the message again. One that no handler saw goes back uncounted, whatever `outcome` says of
-        retrying. `after_release`: what the history is told as soon as the provider has the message."""
+        """Release the message to the broker with `outcome`.
+
+        If no handler saw the message, a retry outcome does not count as a delivery. `after_release` is sent to the history once the
+        broker has processed the release.
+        """
         self.untrack(item)
         if self.copy_waiters.callbacks:
             self._notify_copies(item)
         if (
             item.arrival.settled and not self._context.declaration.transacted
-        ):  # taken, or pre-settled: the provider has forgotten it (IF-39)
+        ):  # taken or pre-settled, so the broker no longer has the message (IF-39)
             text = f"is lost ({outcome.reason or 'its trigger is stopping'}): read ahead had already acknowledged it"
             self.emit(
                 "taken_message_gone",
@@ -206,7 +218,10 @@ class InFlight:
         )
 
     def queue_settlement(self, arrival: Arrival, outcome: Outcome, *, head: bool = False) -> None:
-        """Settle this with the turn. `head`: the message comes again, and what has to wait behind it has to come after it."""
+        """Queue a settlement for this loop iteration.
+
+        With `head`, an ordered message is redelivered before the messages behind it.
+        """
         if self.detached:
             return
         if head and self.is_ordered(arrival):
@@ -214,12 +229,13 @@ class InFlight:
         self._settlements.append((arrival, outcome))
 
     def _notify_copies(self, item: WorkItem) -> None:
-        """Copies of this message need not wait any longer."""
+        """Notify the deferred copies of this message that they need not wait any longer."""
         self.copy_waiters.notify((item.id, item.source))
 
     def settle(self) -> None:
-        """All accepts of this turn in one call; the rest one by one."""
-        if self.detached:  # the provider has back what was accepted while a handler had the session
+        """Send this iteration's settlements: all acknowledgements in one call, and the other outcomes individually."""
+        # Closing the receiver has released the messages whose acknowledgement was waiting for a handler's transaction.
+        if self.detached:
             self._accepted, self._unreported = [], []
         if self._accepted and (self._commit is None or not self._is_handler_running()):
             accepted, self._accepted = self._accepted, []
@@ -244,17 +260,17 @@ class InFlight:
 
     @contextmanager
     def _keeping_order(self, heads: Sequence[Arrival]) -> Iterator[None]:
-        """Have `heads`, which the block releases, redelivered before the messages that wait behind them (TR-62, TR-71).
+        """Ensure that `heads`, which the block releases, are redelivered before the messages behind them (TR-62, TR-71).
 
-        Those messages are released too, or they would run first: the whole buffer of a serial trigger, otherwise the messages
-        with the same keys. Fetching resumes only after the broker has requeued them all.
+        Those later messages are released too, because they would otherwise run first. A serial trigger releases its whole buffer,
+        and other triggers the messages with the same keys. Fetching resumes only after the broker has requeued them all.
         """
         intake, clock, was_fetching = self.intake, self._context.clock, self.intake.running
         keys = {self.key_of(head) for head in heads}
         is_blocked = None if self._serial else lambda arrival: self.key_of(arrival) in keys
         self.demand.withdraw()
         yield
-        with suppress(JmsClientError):  # only the order is lost then
+        with suppress(JmsClientError):  # a failure here loses only the order, not a message
             intake.release_buffered(is_blocked)
             self.flush(clock.monotonic() + DRAIN_TIMEOUT)
             if intake.release_buffered(is_blocked):  # some brokers cannot report the messages in transit
@@ -275,8 +291,10 @@ class InFlight:
             tracer.settling(self._peer(), self._context.declaration.destination, arrivals, outcome)
 
     def _write_after_release(self) -> None:
-        """What the history may know only when the provider has carried out what was settled. Where the link is lost before that, it
-        is not told: the message comes again, or its dead letter does."""
+        """Queue the history commands that must wait until the broker has processed the settlements.
+
+        If the connection is lost first, drop the commands. Either the message is then redelivered, or its dead letter exists.
+        """
         commands, self._after_release = self._after_release, []
         assert self._context.history is not None
         with suppress(JmsClientError):
@@ -284,17 +302,17 @@ class InFlight:
             for item, command in commands:
                 write_later = partial(
                     self._context.history.write_later, command
-                )  # when the history answers again; no stop waits for that
+                )  # after an outage, write it in the background, so that a stop does not wait
                 self._context.history.add(command, item, lambda item, reply: None, write_later)
 
-    # -- what the history is told before it leaves --------------------------------------------------------------------
+    # -- completing in the history ------------------------------------------------------------------------------------
 
     def owner_died(self, entry: Entry) -> bool:
-        """The process that runs the message is known to be dead, and its lease does not end soon by itself (TR-69)."""
+        """Return whether the entry's owner is known to be dead while its lease still has a long time to run (TR-69)."""
         return entry.lease_left > DEAD_OWNER_DELAY and is_dead(entry.owner)
 
     def complete(self, item: WorkItem, outcome: str) -> None:
-        """Write `completed`, then accept. Without a claim there is nothing to write."""
+        """Mark the message's entry `completed` if it is claimed, and then acknowledge the message."""
         item.renew_at = None
         item.outcome = outcome
         if item.call.state is RECORDED:
@@ -312,7 +330,7 @@ class InFlight:
         self._context.history.add(self._context.commands.complete(item, outcome), item, self._completed)
 
     def complete_all(self, items: Sequence[WorkItem]) -> None:
-        """Handlers have ended well: `complete` for each, those that are alike together."""
+        """Complete the messages of successful calls, in groups with the same id source."""
         group: list[WorkItem] = []
         for item in items:
             if item.call.state is RECORDED or not item.claimed:
@@ -359,12 +377,12 @@ class InFlight:
             relay.wake()
 
     def lease_lost(self, item: WorkItem) -> None:
-        """Another owner holds the entry: nothing is acknowledged, and the message goes back (TR-39, TR-66)."""
+        """Release the message without acknowledging it, because another worker owns its entry (TR-39, TR-66)."""
         self._context.counters.lease_lost += 1
         self.emit("lease_lost", item, logging.ERROR, "lost its lease to another worker and is released to the broker")
         self.release(item, Outcome(verb=Verb.RETRY, reason="lease_lost"))
 
-    # -- telling ----------------------------------------------------------------------------------------------------
+    # -- events -----------------------------------------------------------------------------------------------------
 
     def emit(
         self,
@@ -378,7 +396,7 @@ class InFlight:
         by: str | None = None,
         **fields: Any,
     ) -> None:
-        """Emit an event about a message. `text` goes on after "message ID", `fields` are further fields."""
+        """Emit an event about a message. `text` follows "message ID" in the log line, and `fields` are added to the event."""
         if is_event_enabled("trigger", level):
             if name in _METRIC_EVENTS and self._context.declaration.join is None:
                 fields["destination"] = self._context.declaration.destination.address

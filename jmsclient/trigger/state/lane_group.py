@@ -13,40 +13,43 @@ from jmsclient.trigger.state.stuck_calls import StuckCalls
 from jmsclient.trigger.state.work_item import WorkItem
 
 Key = tuple[str | None, str | None]
-"""An id and where it came from."""
+"""A message's history id and the source of that id."""
 
 
 class CopyWaiters:
-    """Knows of which messages copies wait, by id, and who is to be told when such a message has left the trigger. Thread-safe.
+    """Notifies deferred copies when the message that they wait for leaves any lane of the trigger. Thread-safe.
 
-    A message leaves its lane before that looks whom to tell, and whoever has a copy asks to be told before looking whether the
-    message is still here: so one of the two sees the other.
+    Two lanes can race. The lane with the original first removes the message and then checks for callbacks. The lane with the copy
+    first registers its callback and then checks whether the original is still running. At least one lane therefore sees the other's
+    change, and no copy misses the notification.
     """
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()  # guards changes to `told` and `_lanes`; held for that only
+        self._lock = threading.Lock()  # guards changes to `callbacks` and `_lanes`; never held during a callback
         self.callbacks: dict[Key, list[Callable[[Key], None]]] = {}
-        """Who is to be told, by id; looked at once a message, so without a call."""
+        """The callbacks by message key. Public, so that the check for each message needs no method call."""
         self._token_prefix, self.new_token = token_factory()
         self._lanes: list[tuple[dict[int, WorkItem], dict[str, WorkItem]]] = []
 
     def add_lane(self, running: dict[int, WorkItem], claiming: dict[str, WorkItem]) -> None:
-        """A lane takes part. Each of its messages is in one of these from before its claim is sent until it leaves (in the
-        second by token)."""
+        """Register a lane's running messages, and its pending claims by token.
+
+        Each of the lane's messages must be in one of the two from before its claim is sent until it leaves the lane.
+        """
         with self._lock:
             self._lanes = [*self._lanes, (running, claiming)]
 
     def remove_lane(self, running: dict[int, WorkItem]) -> None:
-        """Undo `join` for a lane that has ended."""
+        """Unregister a lane that has ended."""
         with self._lock:
             self._lanes = list(filter(lambda lane: lane[0] is not running, self._lanes))
 
     def has_run_ended(self, token: str) -> bool:
-        """The message that was claimed with this token was in one of the lanes, and is not any more."""
+        """Return whether this trigger issued the token, and no lane has the token's message any more."""
         if not token.startswith(self._token_prefix):
             return False
         for running, claiming in self._lanes:
-            if token in claiming or any(item.token == token for item in running.copy().values()):  # a copy is one step
+            if token in claiming or any(item.token == token for item in running.copy().values()):  # `copy()` is atomic
                 return False
         return True
 
@@ -55,7 +58,7 @@ class CopyWaiters:
             self.callbacks.setdefault(key, []).append(callback)
 
     def remove(self, key: Key, callback: Callable[[Key], None]) -> None:
-        """Tell `callback` no longer, if that has not happened yet."""
+        """Unregister a callback, if it has not been called yet."""
         with self._lock:
             waiting = self.callbacks.get(key, [])
             if callback in waiting:
@@ -64,7 +67,7 @@ class CopyWaiters:
                 self.callbacks.pop(key, None)
 
     def notify(self, key: Key) -> None:
-        """A message with this id has left: tell whoever waits for that."""
+        """Call and remove the callbacks that wait for the message with this key."""
         with self._lock:
             waiting = self.callbacks.pop(key, ())
         for callback in waiting:
@@ -72,10 +75,10 @@ class CopyWaiters:
 
 
 class LaneReasons:
-    """Reasons of all lanes of one trigger, so that each change is told once. Thread-safe."""
+    """Collects the suspension or outage reasons of a trigger's lanes, so that each change is reported once. Thread-safe."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()  # guards the list; held for that only
+        self._lock = threading.Lock()  # guards `_reasons`
         self._reasons: list[tuple[str, object]] = []
 
     @property
@@ -86,14 +89,14 @@ class LaneReasons:
         return reason in dict(self._reasons)
 
     def begin(self, reason: str, lane: object) -> bool:
-        """True: it is the first lane with this reason."""
+        """Add a lane's reason. Return whether no other lane has this reason."""
         with self._lock:
             first = all(known != reason for known, _ in self._reasons)
             self._reasons.append((reason, lane))
             return first
 
     def end(self, reason: str, lane: object) -> bool:
-        """True: it was the last lane with any."""
+        """Remove a lane's reason. Return whether no lane has any reason left."""
         with self._lock:
             self._reasons.remove((reason, lane))
             return not self._reasons
@@ -106,11 +109,14 @@ class LaneReasons:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class LaneGroup:
-    """The suspensions, history outages and awaited messages of all lanes of a trigger.
+    """The state that all lanes of a trigger share, and their callbacks to the trigger.
 
-    Callbacks: `failed` (a pipeline ended unexpectedly), `retries_exhausted` (retries are exhausted, with a reason), `recovered` (the
-    monitor returned True), `set_completed` (a join set may be complete) and `occupied` (a lane that holds one message at a time
-    has one).
+    Attributes:
+        failed: Called when a pipeline ends unexpectedly.
+        retries_exhausted: Called with a reason when a message's retries are exhausted.
+        recovered: Called when the monitor returns True.
+        set_completed: Called when a join set may be complete.
+        occupied: Called when a lane that holds one message at a time has a message.
     """
 
     failed: Callable[[], None]
@@ -119,13 +125,13 @@ class LaneGroup:
     set_completed: Callable[[], None]
     occupied: Callable[[], None] = lambda: None
     begins_suspended_by: str | None = None
-    """Who has suspended the trigger before it began, so that its lanes ask for no message at all."""
+    """The actor that suspended the trigger before it started, or None. The lanes of such a trigger request no messages."""
     begins_exhausted: bool = False
-    """Retries were used up in the lanes that these replace, so these ask for no message either."""
+    """Whether the lanes start suspended, because the lanes that they replace had exhausted their retries."""
     suspended: LaneReasons = field(default_factory=LaneReasons)
     outages: LaneReasons = field(default_factory=LaneReasons)
     history_standstills: dict[object, Standstill] = field(default_factory=dict)
-    """Since when and why each lane cannot use the history. A lane changes only its own item."""
+    """The current history standstill of each lane. A lane changes only its own entry."""
     copy_waiters: CopyWaiters = field(default_factory=CopyWaiters)
     rate_limiter: RateLimiter | None = None
     stuck_calls: StuckCalls = field(default_factory=StuckCalls)

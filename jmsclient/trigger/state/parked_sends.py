@@ -1,8 +1,8 @@
-"""Stores a handler's unconfirmed messages inside the parked copy of the message that it handled.
+"""Stores a handler's unconfirmed outgoing messages inside the parked copy of the message that it handled.
 
-They are the envelope header's field `outgoing`: a list of destination URIs with base64 envelopes. The first member holds them for
-a join's set. The field `follows` keeps the order of a batch: it names the parked message whose outgoing messages go first.
-Releases that do not know these fields ignore and preserve them.
+The envelope header's field `outgoing` holds them as a list of destination URIs with base64 envelopes. For a join set, the first
+member holds them. The field `follows` keeps the order of a batch by naming the parked message whose outgoing messages go first.
+Older releases ignore and preserve these fields.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from jmsclient.trigger.declaration.joins import SET_SOURCE
 from jmsclient.trigger.state.publication import Outgoing
 
 SEND_AGAIN = "send"
-"""The decision that has a worker send the stored messages and complete the entry without running the handler."""
+"""The decision that makes a worker send the stored messages and complete the entry, without running the handler."""
 _LENGTH = struct.Struct(">I")
 _SIGNATURE_BYTES = 3
 
@@ -97,7 +97,8 @@ def _restored(uri: str, envelope: bytes) -> Outgoing:
         priority=stored.header("priority"),
     )
     content.expiration, content.delivery_time = stored.header("expiration"), stored.header("delivery_time")
-    content._properties = dict(stored.properties()) or None  # it is the same message, so it keeps what a forward drops
+    # Keep the properties that forwarding would drop, because this is the same message.
+    content._properties = dict(stored.properties()) or None
     return destination, content
 
 

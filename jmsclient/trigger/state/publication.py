@@ -75,27 +75,27 @@ def by_destination(messages: Iterable[OutgoingMessage]) -> deque[PublicationPart
 
 
 class Publication:
-    """Sends a call's messages. From its submission until `on_done` is called, the send queue's lock guards it."""
+    """The progress of sending one call's messages. The send queue's lock guards it from submission until `on_done` is called."""
 
     error: BaseException | None = None
     on_done: Callable[[Publication], None] | None = None
-    """Set while the send queue has the publication."""
+    """The completion callback, set only while the publication is in the send queue."""
     repeatable = False
-    """The trigger accepts duplicates, so a message in doubt is sent again."""
+    """Whether the trigger tolerates duplicates, so that a message in doubt is sent again."""
     confirmed = 0
     """The number of confirmed messages."""
     maybe_sent = False
-    """A message may have arrived without a confirmation, or an earlier worker has sent some."""
+    """Whether a message may have arrived without a confirmation, or may have been sent by an earlier worker."""
     refused: Mapping[str, BaseException] = MappingProxyType({})
-    """The errors of single messages of a batch, by token. The publication goes on without their outgoing messages."""
+    """The errors of individual messages of a batch, by token. The publication continues without their outgoing messages."""
     withdrawn = False
     one_at_a_time = False
-    """An attempt for several received messages was refused, so each further attempt is for one."""
+    """Whether each attempt covers only one received message, because the broker refused an attempt for several."""
     refused_at: float | None = None
     attempted: list[OutgoingMessage]
-    """The messages of the latest attempt, which are the first of the first part."""
+    """The messages of the latest attempt, which are at the front of `parts[0]`."""
     window = MAX_WINDOW
-    """The most messages in the next attempt. It shrinks at a refusal, so that a full queue does not make the cost quadratic."""
+    """The maximum size of the next attempt. It shrinks after a refusal, so that a full queue does not make the cost quadratic."""
 
     def __init__(self, messages: Sequence[OutgoingMessage]) -> None:
         self._messages = messages
@@ -114,7 +114,7 @@ class Publication:
         return self.maybe_sent or any(message.confirmed for message in self._messages if message.token == token)
 
     def refuse(self, token: str, error: BaseException) -> bool:
-        """Go on without the outgoing messages of one received message. Return False, and change nothing, if no others are left."""
+        """Drop the outgoing messages of one received message. Return False, and change nothing, if no others would be left."""
         if all(message.token == token for part in self.parts for message in part.messages):
             return False
         self.refused, self.refused_at = {**self.refused, token: error}, None

@@ -8,21 +8,24 @@ import threading
 from jmsclient.trigger.declaration.rates import Rate
 
 TOLERANCE = 0.01
-"""Seconds of lateness that are made up for. Without this, imprecise timers would cap a high rate."""
+"""Seconds of lateness that the limiter compensates for. Without this, imprecise timers would cap a high rate."""
 
 
 class RateLimiter:
-    """Each message moves `next_at` on by one interval. Idle time earns no burst. Thread-safe."""
+    """Grants permits at even intervals.
+
+    Each permit advances `next_at` by one interval, and idle time allows no burst. Thread-safe.
+    """
 
     def __init__(self, rate: Rate, batch: int) -> None:
         self.per_second = rate.messages / rate.seconds
         self.burst_size = max(1, min(batch, int(rate.messages)), int(self.per_second * TOLERANCE))
-        """The most messages that start together."""
+        """The maximum number of messages that start together."""
         self.next_at = -math.inf
         self._lock = threading.Lock()  # guards `next_at`
 
     def acquire(self, now: float, requested: int) -> int:
-        """Return how many of the wanted messages may start now."""
+        """Return how many of the requested messages may start now."""
         with self._lock:
             if now < self.next_at:
                 return 0

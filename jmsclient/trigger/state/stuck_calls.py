@@ -11,7 +11,7 @@ OVERDUE_TIMEOUT = 120.0
 
 
 class StuckCalls:
-    """One per trigger. Thread-safe, because writers change single keys and readers take a copy."""
+    """A trigger's abandoned and overdue calls. Thread-safe, because writers change single keys and readers take a copy."""
 
     def __init__(self) -> None:
         self.abandoned: dict[object, Sequence[WorkItem]] = {}

@@ -37,16 +37,18 @@ _PLACEHOLDER = re.compile(
 
 
 def is_usable_id(text: str) -> bool:
-    """Return whether an id can tell messages apart. A placeholder cannot, nor can text whose invalid bytes a decoder replaced."""
+    """Return whether an id can distinguish messages. Placeholders cannot, and neither can text with replaced invalid bytes."""
     return "\ufffd" not in text and _PLACEHOLDER.fullmatch(text) is None
 
 
 def history_id(content: Content) -> tuple[str, str] | None:
-    """Return the id that a history knows a message by, and its source (TR-32): the `uuid` property if it is usable, else
-    JMSMessageID if that is, else None. Raises MessageFormatError if the properties cannot be decoded."""
+    """Return a message's history id and the source of that id, or None if it has no usable id (TR-32).
+
+    The `uuid` property takes precedence over JMSMessageID. Raises MessageFormatError if the properties cannot be decoded.
+    """
     uuid = content.properties().get("uuid")
     if type(uuid) is str and uuid.isascii() and len(uuid) <= MAX_ID_BYTES and uuid >= "!" and uuid[0] not in "s0I":
-        return uuid, "uuid"  # the common case: neither a hash nor a placeholder begins like this
+        return uuid, "uuid"  # fast path: neither a hashed id nor a placeholder starts with such a character
     scalar = math.isfinite(uuid) if isinstance(uuid, float) else isinstance(uuid, str | int) and not isinstance(uuid, bool)
     if scalar and is_usable_id(str(uuid)):
         return stored_id(str(uuid)), "uuid"
@@ -56,7 +58,7 @@ def history_id(content: Content) -> tuple[str, str] | None:
 
 
 def body_hash(message: Message, parts: bool | Callable[[Message], bytes | str] = True) -> bytes:
-    """What stands for the body in the history, or for the parts of the message that a function chooses (TR-47)."""
+    """Return the SHA-256 hash of the body, or of the data that the function `parts` selects from the message (TR-47)."""
     if isinstance(parts, bool):
         return hashlib.sha256(message.kind.value.encode() + b"\0" + encode_body(message.content.body())).digest()
     chosen = parts(message)
@@ -64,43 +66,43 @@ def body_hash(message: Message, parts: bool | Callable[[Message], bytes | str] =
 
 
 class WorkItem:
-    """The state of one delivery. What its handler did is in `call`.
+    """The state of one delivery. `call` holds the result of its handler call.
 
-    `id` and `source` are None if the message has no id or is not checked. `token` owns its claim while `claimed`."""
+    `id` and `source` are None if the message has no id or is not checked. While `claimed` is true, `token` identifies the claim.
+    """
 
     # Defaults belong to the class, so that a message stores only what it changes.
     attempt: int = 1
     body_hash: bytes | None = None
     call = CallRecord()
-    """The record of the latest handler call. The default stands for none, and never changes."""
+    """The record of the latest handler call. The shared default means that there was no call yet, and is never modified."""
     claimed: bool = False
     copying: bool = False
-    """The message is not settled before its dead letter is confirmed."""
+    """Whether the message's dead letter is being sent. The message is not settled until that send is confirmed."""
     unsendable: bool = False
-    """The broker can never accept the dead letter, so a serial trigger does not wait for it."""
+    """Whether the broker can never accept the dead letter, so that a serial trigger does not wait for it."""
     entry: Entry | None = None
     failed_run: str | None = None
-    """The run that failed, where this is a dead letter that somebody put back: its token, as the message says; empty where the
-    dead letter is older than that."""
+    """For a requeued dead letter, the token of the run that failed. Empty if the dead letter names no run."""
     fencing_token: int = 0
     freed: bool = False
-    """An operator has given the message back while its handler still runs (OP-11)."""
+    """Whether an operator has released the message while its handler is still running (OP-11)."""
     history_lost: bool = False
-    """There was no entry, and the store may have lost one (TR-53)."""
+    """Whether the claim found no entry in a store that may have lost data (TR-53)."""
     outcome: str = "done"
-    """What the `completed` entry says, or would say."""
+    """The outcome to record in the `completed` entry."""
     parked: ParkedMessage | None = None
-    """The stored copy that the message was made from (TR-34)."""
+    """The parked copy from which the message was restored, or None (TR-34)."""
     renew_at: float | None = None
     renew_until: float | None = None
     resolved: bool = False
-    """The resolver said that the message is New."""
+    """Whether the resolver has classified the message as New."""
     retries: int = 0
     earlier_runs: int = 0
-    """Runs of the message that do not count as retries of this one."""
+    """The number of earlier runs that do not count against the retry limit."""
     started: float = 0.0
     unrecorded: bool = False
-    """The message runs although the history is unavailable."""
+    """Whether the message runs although the history is unavailable."""
     policy_steps: PolicySteps | None = None
     """The policy generator that decides about the message."""
 
@@ -113,7 +115,7 @@ class WorkItem:
 
     @property
     def items(self) -> Sequence[WorkItem]:
-        """The messages of its call, as `WorkBatch` has them."""
+        """This item as a sequence of one, so that it can be used like a `WorkBatch`."""
         return (self,)
 
     @property
@@ -123,7 +125,7 @@ class WorkItem:
 
     @property
     def sent_at(self) -> float | None:
-        """When the message was sent, in seconds since 1970, if that can be read."""
+        """The message's timestamp in seconds since 1970, or None if it is unreadable."""
         try:
             return self.message.timestamp
         except MessageFormatError:
@@ -131,10 +133,10 @@ class WorkItem:
 
 
 class ResolverCall:
-    """A question to the trigger's resolver about `item`; it travels between the threads as a `WorkItem` does.
+    """One call of the trigger's resolver for `item`. Like a `WorkItem`, it is used by one thread at a time.
 
-    `answer` is what the resolver returned, `error` what it raised; `timed_out`: the resolver took too long, and nobody waits for
-    it.
+    `result` is the resolver's return value, and `error` is its exception. `timed_out` means that the pipeline has stopped waiting
+    for the call.
     """
 
     result: Any = None
