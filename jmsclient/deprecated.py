@@ -222,8 +222,8 @@ FORWARDERS: dict[str, dict[str, str]] = {
     "jmsclient.history.sqlite": {"SWEPT_AT_ONCE": "jmsclient.history.sql.sqlite:SWEEP_BATCH_SIZE"},
     # testing
     "jmsclient.testing.conformance": {"Trial": "jmsclient.testing.conformance:CheckContext"},
-    "jmsclient.testing.conformance.trial.Harness": {"patience": "wait_timeout"},
-    "jmsclient.testing.conformance.trial.CheckContext": {"left": "consume_remaining", "wait_for(what)": "description"},
+    "jmsclient.testing.conformance.check_context.Harness": {"patience": "wait_timeout"},
+    "jmsclient.testing.conformance.check_context.CheckContext": {"left": "consume_remaining", "wait_for(what)": "description"},
     # worker
     "jmsclient.worker.shutdown.Signals": {"tell": "dispatch_requests"},
     "jmsclient.worker.worker.Worker": {

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from jmsclient.testing.conformance.trial import CheckContext
+from jmsclient.testing.conformance.check_context import CheckContext
 from jmsclient.transport.contract import Arrival, Receiver
 
 

@@ -14,7 +14,7 @@ from jmsclient.testing.conformance.check import (
     check,
     send_and_receive,
 )
-from jmsclient.testing.conformance.trial import CheckContext
+from jmsclient.testing.conformance.check_context import CheckContext
 from jmsclient.transport.contract import ACCEPT, RETRY, Receiver
 
 

@@ -10,7 +10,7 @@ from jmsclient.errors import RequestTimeoutError, UnsupportedFeatureError
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.conversion import Byte, Float, Int, Short
 from jmsclient.testing.conformance.check import allowed_counts, check
-from jmsclient.testing.conformance.trial import CheckContext
+from jmsclient.testing.conformance.check_context import CheckContext
 from jmsclient.transport.contract import Arrival, Receiver
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from jmsclient.errors import UnsupportedFeatureError
 from jmsclient.testing.conformance.check import allowed_counts, check, send_and_receive
-from jmsclient.testing.conformance.trial import CheckContext
+from jmsclient.testing.conformance.check_context import CheckContext
 from jmsclient.transport.contract import ACCEPT, EXPIRE, RELEASE, RETRY, Arrival, Outcome, Receiver, Verb
 
 

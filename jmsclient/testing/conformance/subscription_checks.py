@@ -7,7 +7,7 @@ import pytest
 from jmsclient.destination import Topic
 from jmsclient.errors import InvalidDestinationError, UnsupportedFeatureError
 from jmsclient.testing.conformance.check import allowed_counts, check
-from jmsclient.testing.conformance.trial import CheckContext, RecordingSink
+from jmsclient.testing.conformance.check_context import CheckContext, RecordingSink
 from jmsclient.transport.contract import ACCEPT, Receiver, ReceiverSpec, SubscriptionKind
 
 NAME_PREFIX = "conformance"

@@ -19,7 +19,15 @@ from collections.abc import Iterator
 
 import pytest
 
-_CHECKS = ("check", "trial", "closing_checks", "delivery_checks", "settlement_checks", "subscription_checks", "transaction_checks")
+_CHECKS = (
+    "check",
+    "check_context",
+    "closing_checks",
+    "delivery_checks",
+    "settlement_checks",
+    "subscription_checks",
+    "transaction_checks",
+)
 # Makes failed assertions show their values.
 pytest.register_assert_rewrite(*(f"jmsclient.testing.conformance.{name}" for name in _CHECKS))
 
@@ -31,7 +39,7 @@ from jmsclient.testing.conformance import (  # noqa: E402  # importing a module 
     transaction_checks,  # noqa: F401
 )
 from jmsclient.testing.conformance.check import CHECKS, Check  # noqa: E402
-from jmsclient.testing.conformance.trial import CheckContext, Harness, RecordingListener, RecordingSink  # noqa: E402
+from jmsclient.testing.conformance.check_context import CheckContext, Harness, RecordingListener, RecordingSink  # noqa: E402
 
 __all__ = ["CHECKS", "Check", "CheckContext", "ConformanceSuite", "Harness", "RecordingListener", "RecordingSink"]
 

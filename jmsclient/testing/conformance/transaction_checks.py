@@ -11,7 +11,7 @@ import pytest
 
 from jmsclient.errors import IllegalStateError, InvalidDestinationError, TransactionRolledBackError, UnsupportedFeatureError
 from jmsclient.testing.conformance.check import allowed_counts, check
-from jmsclient.testing.conformance.trial import CheckContext, RecordingSink
+from jmsclient.testing.conformance.check_context import CheckContext, RecordingSink
 from jmsclient.transport.contract import ACCEPT, RELEASE, Arrival, Receiver, ReceiverSpec, TransportSession
 
 
