@@ -10,6 +10,7 @@ from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import open_history
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.message import envelope
+from jmsclient.worker.worker import current_run
 from tests.support.amqp.dead_letters import count, failing_worker
 from tests.support.amqp.rabbitmq import channel_to, depth, publish, reconnect, texts
 from tests.support.waiting import wait_until
@@ -82,7 +83,7 @@ def test_a_delayed_message_that_was_running_is_in_doubt(url, channel, kind, conc
     @worker.trigger(name, error_destination=f"{name}.failed", concurrency=concurrency)
     def remind(delivery: Delivery) -> None:
         runs.append(delivery.message.body)
-        reconnect(worker)
+        reconnect(current_run(worker).transport)
 
     publish(channel, "", f"{name}.wait", "first")
     with worker:

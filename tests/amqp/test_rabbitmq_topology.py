@@ -169,7 +169,7 @@ def test_a_stream_redelivers_only_unacknowledged_messages(connection, channel, s
     session.recover()
     again = consumer.receive(20)
     assert (again.body, again.delivery_count) == ("a", 2)
-    reconnect(connection)
+    reconnect(connection._core.transport)
     publish(channel, "", stream, "d")
     messages = [consumer.receive(20) for _ in range(3)]
     assert [(one.body, one.delivery_count) for one in messages] == [("a", 3), ("c", 1), ("d", 1)]
@@ -182,7 +182,7 @@ def test_a_recreated_stream_is_reported(connection, channel, stream, heard, bodi
     assert [consumer.receive(20).body for _ in "abc"] == list("abc")
     channel.queue_delete(stream)
     channel.queue_declare(stream, durable=True, arguments={"x-queue-type": "stream"})
-    reconnect(connection)
+    reconnect(connection._core.transport)
     publish(channel, "", stream, *bodies)
     wait_until(lambda: any("created again" in text for text in texts(heard, "stream_position")))
 
@@ -212,11 +212,11 @@ def test_consumers_start_and_reconnect_during_an_alarm(rabbitmq42, name, heard):
         subscriber = early.create_session().create_consumer(Topic(name))
         rabbitmq42.evaluate("rabbit_alarm:set_alarm({{resource_limit,memory,node()},[]}).")
         try:
-            reconnect(early)
+            reconnect(early._core.transport)
             with connect(rabbitmq42.url) as late:
                 assert late.create_session().create_consumer(name, prefetch=0).receive(20).body == "a"
             consumer = early.create_session().create_consumer(f"{name}?bind={name}/key", prefetch=0)
-            reconnect(early)
+            reconnect(early._core.transport)
             assert consumer.receive(20).body == "b"
             for queue in (name, f"{name}-missing"):
                 with pytest.raises(ResourceAllocationError, match="blocks publishers"):

@@ -31,7 +31,7 @@ def texts(heard, event):
     return [one.text for one in heard if one.name == event]
 
 
-def reconnect(connection):
-    before = connection._core.transport.present
+def reconnect(transport):
+    before = transport.present
     cut(before)
-    wait_until(lambda: connection._core.transport.present not in (before, None))
+    wait_until(lambda: transport.present not in (before, None))
