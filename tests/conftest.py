@@ -22,9 +22,9 @@ from hypothesis import HealthCheck, settings
 from jmsclient.events import logger_of
 from jmsclient.settings import CONFIG_VARIABLE, VARIABLES
 from jmsclient_embedded import registry
-from tests.embedded.shutdown import close_broker
 from tests.support.brokers.fixtures import *  # noqa: F403  fixtures for all tests
 from tests.support.brokers.launching import mortal
+from tests.support.embedded.shutdown import close_broker
 from tests.support.environment import free_port, unavailable
 from tests.support.hang_watchdog import (  # noqa: F401  hooks
     pytest_configure,

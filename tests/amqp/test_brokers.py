@@ -29,7 +29,7 @@ from jmsclient.errors import (
 )
 from jmsclient.message import Message, MessageKind
 from jmsclient.transport.contract import ACCEPT
-from tests.amqp.faults import cut
+from tests.support.amqp.faults import cut
 from tests.support.amqp.transport import Client, wait_for
 from tests.support.signals import lightning
 from tests.support.waiting import TIMEOUT

@@ -12,7 +12,7 @@ import jmsclient
 from jmsclient import AcknowledgeMode, Connection
 from jmsclient.destination import Queue
 from jmsclient.transport.contract import ACCEPT, Outcome, Verb
-from tests.amqp.faults import cut
+from tests.support.amqp.faults import cut
 from tests.support.amqp.transport import Client, wait_for
 from tests.support.waiting import TIMEOUT
 

@@ -10,7 +10,7 @@ from jmsclient.destination import Destination, Queue, Topic
 from jmsclient.testing.conformance import ConformanceSuite, Harness
 from jmsclient.transport.contract import Transport, TransportListener
 from jmsclient.transport.registry import find_backend, parse_url
-from tests.amqp.faults import cut
+from tests.support.amqp.faults import cut
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
 _numbers = count()

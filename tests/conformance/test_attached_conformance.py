@@ -14,7 +14,7 @@ from jmsclient.transport.registry import find_backend, parse_url
 from jmsclient_embedded.attach.connector import attach
 from jmsclient_embedded.attach.remote import RemoteTransport
 from jmsclient_embedded.transport import EmbeddedTransport
-from tests.embedded.invariants import check
+from tests.support.embedded.invariants import check
 
 
 class AttachedHarness(Harness):

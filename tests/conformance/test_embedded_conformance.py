@@ -12,7 +12,7 @@ from jmsclient.testing.conformance import ConformanceSuite, Harness
 from jmsclient.transport.contract import Transport, TransportListener
 from jmsclient.transport.registry import find_backend, parse_url
 from jmsclient_embedded.transport import EmbeddedTransport, simulate_connection_loss
-from tests.embedded.shutdown import close_broker
+from tests.support.embedded.shutdown import close_broker
 
 
 class EmbeddedHarness(Harness):

@@ -13,9 +13,9 @@ from jmsclient import connect as connect_public
 from jmsclient.clock import SYSTEM_CLOCK, Clock
 from jmsclient.events import Event, subscribe
 from jmsclient.testing import ManualClock
-from tests.embedded.invariants import check
-from tests.embedded.shutdown import close_broker
 from tests.support.embedded.client import Client, Connect
+from tests.support.embedded.invariants import check
+from tests.support.embedded.shutdown import close_broker
 
 
 @pytest.fixture

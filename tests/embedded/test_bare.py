@@ -22,7 +22,7 @@ from jmsclient_embedded.queues.queue import MessageQueue
 from jmsclient_embedded.queues.selection import Selection
 from jmsclient_embedded.settings import QueueSettings
 from jmsclient_embedded.states import MessageState
-from tests.embedded.invariants import check_queue
+from tests.support.embedded.invariants import check_queue
 from tests.support.random_cases import tries
 
 NOW, WALL = 50.0, 1000.0

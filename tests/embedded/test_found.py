@@ -12,9 +12,9 @@ from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT, RELEASE, Outcome, ReceiverSpec, Verb
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
 from jmsclient_embedded.transport import simulate_connection_loss
-from tests.embedded.invariants import check
-from tests.embedded.shutdown import close_broker
 from tests.support.embedded.client import Client, Connect, RecordingSink, content, hand, in_thread
+from tests.support.embedded.invariants import check
+from tests.support.embedded.shutdown import close_broker
 from tests.support.waiting import wait_until
 
 

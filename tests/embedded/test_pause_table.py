@@ -13,8 +13,8 @@ from jmsclient.errors import DestinationPausedError, IllegalStateError, Resource
 from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT, RETRY, Outcome, Verb
 from jmsclient_embedded.pauses import PAUSE_TABLE, PAUSED_ERROR, Effect, PauseKind
-from tests.embedded.invariants import check
 from tests.support.embedded.client import Background, Client, Connect, content
+from tests.support.embedded.invariants import check
 from tests.support.waiting import wait_until
 
 

@@ -13,8 +13,8 @@ from jmsclient.destination import Queue
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Arrival, Outcome, ReceiverSpec, Verb
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
 from jmsclient_embedded.transport import simulate_connection_loss
-from tests.embedded.invariants import check
 from tests.support.embedded.client import Client, Connect, RecordingSink, content, hand
+from tests.support.embedded.invariants import check
 from tests.support.signals import GUARDED, SWALLOWED, lightning
 from tests.support.waiting import TIMEOUT
 

@@ -25,9 +25,9 @@ from jmsclient.errors import (
 from jmsclient.options import DefaultReadAhead
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Outcome, ReceiverSpec, Verb
 from jmsclient_embedded.broker.core import Broker
-from tests.embedded.invariants import check
-from tests.embedded.shutdown import close_broker
 from tests.support.embedded.client import Client, RecordingSink, content, hand
+from tests.support.embedded.invariants import check
+from tests.support.embedded.shutdown import close_broker
 
 pytestmark = pytest.mark.slow
 

@@ -12,8 +12,8 @@ import pytest
 from jmsclient import AcknowledgeMode, Connection
 from jmsclient import connect as connect_public
 from jmsclient.errors import JmsClientError
-from tests.embedded.invariants import check
 from tests.support.embedded.client import Background, Client, Connect
+from tests.support.embedded.invariants import check
 from tests.support.signals import GUARDED, SWALLOWED, Season, lightning
 from tests.support.waiting import wait_until
 

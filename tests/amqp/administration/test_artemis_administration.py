@@ -26,7 +26,7 @@ from jmsclient.errors import (
 )
 from jmsclient.transport.administration import Administration
 from jmsclient_amqp.administration.artemis.control import BROKER, ArtemisControl
-from tests.amqp.faults import cut
+from tests.support.amqp.faults import cut
 from tests.support.brokers.artemis import CLERK, VISITOR
 from tests.support.waiting import TIMEOUT, wait_until
 

@@ -35,8 +35,8 @@ from jmsclient.message import MessageKind, PlainContent
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, RETRY_ELSEWHERE, Outcome, ReceiverSpec, Verb
 from jmsclient_amqp import transport as amqp
 from jmsclient_amqp.primitives import NULL, Described, binary, described, encode_list, symbol, text, uint
-from tests.amqp.faults import cut
 from tests.support.amqp import transport as tools
+from tests.support.amqp.faults import cut
 from tests.support.amqp.peer import (
     ACCEPTED,
     ATTACH,

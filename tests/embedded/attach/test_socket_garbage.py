@@ -18,9 +18,9 @@ from jmsclient.transport.contract import ACCEPT
 from jmsclient_embedded.attach import server, server_connection
 from jmsclient_embedded.attach.frames import FRAME_LIMIT, HELLO_LIMIT, encode
 from jmsclient_embedded.attach.requests import REQUEST_NAMES
-from tests.embedded.invariants import check
 from tests.support.embedded.attach import Attached, Heard, Raw, fresh_name, holding, threads_named
 from tests.support.embedded.client import Client, Connect, content, in_thread
+from tests.support.embedded.invariants import check
 from tests.support.random_cases import tries
 from tests.support.waiting import wait_until
 

@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from jmsclient.transport.contract import ACCEPT
-from tests.embedded.shutdown import close_broker
 from tests.support.embedded.attach import Attached, fresh_name, holding
 from tests.support.embedded.client import Client
+from tests.support.embedded.shutdown import close_broker
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.slow

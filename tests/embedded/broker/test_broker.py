@@ -19,8 +19,8 @@ from jmsclient.testing.manual_clock import ManualClock
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, RETRY_ELSEWHERE, Arrival, Outcome, Verb
 from jmsclient_embedded.registry import open_broker, release_broker
 from jmsclient_embedded.transport import simulate_connection_loss
-from tests.embedded.invariants import check
 from tests.support.embedded.client import Client, Connect, content, hand, in_thread
+from tests.support.embedded.invariants import check
 from tests.support.waiting import TIMEOUT, wait_until
 
 # -- owners and counts ---------------------------------------------------------------------------------------------------

@@ -18,8 +18,8 @@ from jmsclient.errors import (
 )
 from jmsclient.transport.contract import ACCEPT
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
-from tests.embedded.invariants import check
 from tests.support.embedded.client import Background, Client, Connect, RecordingSink, in_thread
+from tests.support.embedded.invariants import check
 from tests.support.waiting import wait_until
 
 

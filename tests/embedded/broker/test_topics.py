@@ -17,8 +17,8 @@ from jmsclient.errors import (
 )
 from jmsclient.transport.contract import ACCEPT
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
-from tests.embedded.invariants import check
 from tests.support.embedded.client import Client, Connect, RecordingSink, content
+from tests.support.embedded.invariants import check
 from tests.support.fork_server import run_python
 
 T = "topic:///t"

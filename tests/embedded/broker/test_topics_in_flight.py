@@ -17,8 +17,8 @@ from jmsclient.errors import (
 from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
-from tests.embedded.invariants import check
 from tests.support.embedded.client import Background, Client, Connect, RecordingSink, content
+from tests.support.embedded.invariants import check
 from tests.support.waiting import wait_until
 
 T = "topic:///t"

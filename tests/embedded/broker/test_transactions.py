@@ -14,8 +14,8 @@ from jmsclient.errors import (
     UnsupportedFeatureError,
 )
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Outcome, Verb
-from tests.embedded.invariants import check
 from tests.support.embedded.client import Client, Connect, content
+from tests.support.embedded.invariants import check
 
 
 @pytest.fixture

@@ -19,8 +19,8 @@ from jmsclient.errors import (
     ResourceAllocationError,
     TransactionRolledBackError,
 )
-from tests.embedded.invariants import check
 from tests.support.embedded.client import Background, Client
+from tests.support.embedded.invariants import check
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow

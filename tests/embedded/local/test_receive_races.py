@@ -27,8 +27,8 @@ from jmsclient.transport.contract import ACCEPT, RETRY, Arrival, ReceiverSpec
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
 from jmsclient_embedded.local.session import EmbeddedSession
 from jmsclient_embedded.transport import simulate_connection_loss
-from tests.embedded.invariants import check
 from tests.support.embedded.client import Background, Client, Connect, RecordingSink, content, hand
+from tests.support.embedded.invariants import check
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.slow

@@ -14,7 +14,7 @@ from jmsclient_embedded.queues.entry import MessageOwner, QueueEntry
 from jmsclient_embedded.queues.queue import MessageQueue
 from jmsclient_embedded.settings import QueueSettings
 from jmsclient_embedded.states import MessageState
-from tests.embedded.invariants import check_queue
+from tests.support.embedded.invariants import check_queue
 
 NOW = 100.0
 WALL = 1_000_000.0

@@ -19,8 +19,8 @@ from jmsclient.errors import (
 from jmsclient.message import PlainContent
 from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT, RETRY
-from tests.embedded.invariants import check
 from tests.support.embedded.client import Background, Client, Connect, content
+from tests.support.embedded.invariants import check
 from tests.support.waiting import wait_until
 
 BODY = "x" * 100

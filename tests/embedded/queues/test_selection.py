@@ -23,7 +23,7 @@ from jmsclient_embedded.queues.entry import MessageOwner, QueueEntry
 from jmsclient_embedded.queues.queue import MessageQueue
 from jmsclient_embedded.settings import QueueSettings
 from jmsclient_embedded.states import MessageState
-from tests.embedded.invariants import check, check_queue
+from tests.support.embedded.invariants import check, check_queue
 from tests.support.random_cases import tries
 
 Client = Any

@@ -18,8 +18,8 @@ from jmsclient.transport.registry import parse_url
 from jmsclient_embedded.store.database import Store
 from jmsclient_embedded.store.lock import APPLICATION_ID, FORMAT
 from jmsclient_embedded.transport import EmbeddedBackend
-from tests.embedded.invariants import check
 from tests.support.embedded.client import Client, Connect, content, hand, stored
+from tests.support.embedded.invariants import check
 from tests.support.fork_server import run_python
 from tests.support.waiting import TIMEOUT
 

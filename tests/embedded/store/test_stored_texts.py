@@ -23,8 +23,8 @@ from jmsclient.transport.contract import ACCEPT, RETRY
 from jmsclient_embedded.queues.entry import MessageOwner, QueueEntry
 from jmsclient_embedded.queues.queue import MessageQueue
 from jmsclient_embedded.settings import QueueSettings
-from tests.embedded.invariants import check, check_queue
 from tests.support.embedded.client import Client, Connect, content
+from tests.support.embedded.invariants import check, check_queue
 from tests.support.fork_server import run_python
 from tests.support.random_cases import tries
 from tests.support.waiting import TIMEOUT

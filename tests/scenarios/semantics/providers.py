@@ -18,10 +18,10 @@ from jmsclient.jms.connection import connect_to
 from jmsclient.testing import ManualClock
 from jmsclient.transport.registry import parse_url
 from jmsclient_embedded.transport import EmbeddedTransport
-from tests.embedded.invariants import check
 from tests.scenarios.semantics.faces import Face, synchronous
 from tests.scenarios.semantics.model import Delivery
 from tests.scenarios.semantics.table import Place
+from tests.support.embedded.invariants import check
 
 Counts = Literal["exact", "derived", "none"]
 

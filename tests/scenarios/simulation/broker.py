@@ -30,11 +30,11 @@ from jmsclient.transport.contract import Arrival, Outcome, ReceiverSpec, Sink, T
 from jmsclient_embedded.broker.core import Broker
 from jmsclient_embedded.settings import QueueSettings
 from jmsclient_embedded.transport import EmbeddedTransport
-from tests.embedded import invariants
 from tests.scenarios.simulation.handler import OVERSIZED
 from tests.scenarios.simulation.network import Link, UnansweredError
 from tests.scenarios.simulation.scheduler import Process
 from tests.scenarios.simulation.world import World
+from tests.support.embedded import invariants
 
 
 class BrokerClock(SystemClock):

@@ -2,7 +2,7 @@
 
 from contextlib import contextmanager
 
-from tests.amqp.faults import cut
+from tests.support.amqp.faults import cut
 from tests.support.waiting import wait_until
 
 

@@ -20,9 +20,9 @@ from jmsclient_embedded.attach.frames import Frame, FrameReader, encode
 from jmsclient_embedded.attach.handshake import greeting
 from jmsclient_embedded.attach.remote import RemoteSession, RemoteTransport
 from jmsclient_embedded.attach.remote_receiver import RemoteReceiver
-from tests.embedded.invariants import check
-from tests.embedded.shutdown import close_broker
 from tests.support.embedded.client import Client, Listener, RecordingSink, content
+from tests.support.embedded.invariants import check
+from tests.support.embedded.shutdown import close_broker
 from tests.support.waiting import TIMEOUT
 
 _numbers = itertools.count(1)

@@ -25,7 +25,7 @@ from jmsclient_embedded.local.administration import EmbeddedAdministration
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
 from jmsclient_embedded.local.session import EmbeddedSession
 from jmsclient_embedded.transport import EmbeddedBackend, EmbeddedTransport
-from tests.embedded.invariants import check
+from tests.support.embedded.invariants import check
 from tests.support.waiting import TIMEOUT
 
 _numbers = itertools.count(1)

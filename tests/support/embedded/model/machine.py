@@ -26,12 +26,12 @@ from jmsclient_embedded.broker.core import Broker
 from jmsclient_embedded.local.administration import EmbeddedAdministration
 from jmsclient_embedded.settings import QueueSettings
 from jmsclient_embedded.transport import EmbeddedBackend
-from tests.embedded.invariants import check
-from tests.embedded.shutdown import close_broker
 from tests.support.embedded.client import Listener
+from tests.support.embedded.invariants import check
 from tests.support.embedded.model.cast import Actor, Cast, ModelSink, Reader
 from tests.support.embedded.reference.broker import Reference, TopicModel
 from tests.support.embedded.reference.place import Message, Place, Session, Taker
+from tests.support.embedded.shutdown import close_broker
 from tests.support.waiting import TIMEOUT
 
 T = TypeVar("T")

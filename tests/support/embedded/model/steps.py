@@ -12,12 +12,12 @@ from hypothesis import strategies as st
 from hypothesis.stateful import invariant, rule
 
 from jmsclient.transport.contract import Outcome, Verb
-from tests.embedded.shutdown import close_broker
 from tests.support.embedded.client import hand
 from tests.support.embedded.model.cast import Cast
 from tests.support.embedded.model.machine import nothing
 from tests.support.embedded.model.managing import ManagingSteps
 from tests.support.embedded.model.sending import NUMBER
+from tests.support.embedded.shutdown import close_broker
 from tests.support.waiting import TIMEOUT
 
 
