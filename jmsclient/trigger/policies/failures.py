@@ -216,7 +216,7 @@ class FailurePolicy:
         without being reported as In Doubt.
         """
         yield from self._disposal.release(item, State.RETRYING)
-        item.token = self._in_flight.awaited.new_token()
+        item.token = self._in_flight.copy_waiters.new_token()
 
     def _is_redeliverable(self, item: WorkItem) -> bool:
         """Return whether a stop may release the message.
