@@ -9,6 +9,6 @@ from jmsclient_embedded.broker.core import Broker
 def close_broker(broker: Broker) -> None:
     """Stop a broker even if it still has users. Messages that are not stored are lost."""
     with registry._lock:
-        if broker in registry._users:
+        if broker in registry._user_counts:
             registry._forget(broker)
     registry._end(broker, None)
