@@ -55,9 +55,9 @@ class Opaque(NamedTuple):
     data: bytes
 
 
-def truncation_error(at: int) -> MessageFormatError:
+def truncation_error(offset: int) -> MessageFormatError:
     """The bytes end too early."""
-    return MessageFormatError(f"AMQP data ends in the middle of a value at byte {at}")
+    return MessageFormatError(f"AMQP data ends in the middle of a value at byte {offset}")
 
 
 # -- skipping -----------------------------------------------------------------------------------------------------------
@@ -66,27 +66,27 @@ _WIDTHS = {0x4: 1, 0x5: 2, 0x6: 3, 0x7: 5, 0x8: 9, 0x9: 17}
 _u32 = struct.Struct(">I").unpack_from
 
 
-def skip(raw: bytes | memoryview, at: int) -> int:
-    """Where the value at `at` ends; that may be beyond the data, which the caller checks. Raises MessageFormatError or
+def skip(raw: bytes | memoryview, offset: int) -> int:
+    """Where the value at `offset` ends; that may be beyond the data, which the caller checks. Raises MessageFormatError or
     IndexError."""
-    return _skip(raw, at, 0)
+    return _skip(raw, offset, 0)
 
 
-def _skip(raw: bytes | memoryview, at: int, depth: int) -> int:
-    code = raw[at]
+def _skip(raw: bytes | memoryview, offset: int, depth: int) -> int:
+    code = raw[offset]
     if code == 0:  # a descriptor, which is a value, and then the value
         if depth > _MAX_DEPTH:
             raise MessageFormatError("AMQP data is nested too deeply")
-        return _skip(raw, _skip(raw, at + 1, depth + 1), depth + 1)
-    form = code >> 4
-    if form in (0xA, 0xC, 0xE):
-        return at + 2 + raw[at + 1]
-    if form in (0xB, 0xD, 0xF):
-        return at + 5 + int.from_bytes(raw[at + 1 : at + 5], "big")
-    width = _WIDTHS.get(form)
+        return _skip(raw, _skip(raw, offset + 1, depth + 1), depth + 1)
+    subcategory = code >> 4
+    if subcategory in (0xA, 0xC, 0xE):
+        return offset + 2 + raw[offset + 1]
+    if subcategory in (0xB, 0xD, 0xF):
+        return offset + 5 + int.from_bytes(raw[offset + 1 : offset + 5], "big")
+    width = _WIDTHS.get(subcategory)
     if width is None:
-        raise MessageFormatError(f"byte {at}: 0x{code:02x} is not an AMQP type")
-    return at + width
+        raise MessageFormatError(f"byte {offset}: 0x{code:02x} is not an AMQP type")
+    return offset + width
 
 
 # -- reading ------------------------------------------------------------------------------------------------------------
@@ -135,56 +135,56 @@ class ElementBudget:
             raise MessageFormatError(f"AMQP data has more than {MAX_EMPTY_ELEMENTS} zero-width array elements; send them as a list")
 
 
-def read(raw: bytes, at: int = 0, budget: ElementBudget | None = None) -> tuple[Any, int]:
-    """The value at `at`, and where it ends. Raises MessageFormatError for whatever is wrong with it.
+def read(raw: bytes, offset: int = 0, budget: ElementBudget | None = None) -> tuple[Any, int]:
+    """The value at `offset`, and where it ends. Raises MessageFormatError for whatever is wrong with it.
 
     Pass one `budget` to all reads of a loop whose length the peer decides.
     """
     try:
-        return _read(raw, at, 0, budget or ElementBudget())
+        return _read(raw, offset, 0, budget or ElementBudget())
     except (IndexError, struct.error) as error:
-        raise truncation_error(at) from error
+        raise truncation_error(offset) from error
     except (ValueError, OverflowError, TypeError) as error:  # not UTF-8, no character, a map as the key of a map
         if isinstance(error, MessageFormatError):
             raise
-        raise MessageFormatError(f"byte {at}: {error}") from error
+        raise MessageFormatError(f"byte {offset}: {error}") from error
 
 
-def _read(raw: bytes, at: int, depth: int, budget: ElementBudget) -> tuple[Any, int]:
-    code = raw[at]
+def _read(raw: bytes, offset: int, depth: int, budget: ElementBudget) -> tuple[Any, int]:
+    code = raw[offset]
     if code == 0:
         if depth > _MAX_DEPTH:
             raise MessageFormatError("AMQP data is nested too deeply")
-        descriptor, at = _read(raw, at + 1, depth + 1, budget)
-        value, at = _read(raw, at, depth + 1, budget)
-        return Described(descriptor, value), at
-    return _read_as(code, raw, at + 1, depth, budget)
+        descriptor, offset = _read(raw, offset + 1, depth + 1, budget)
+        value, offset = _read(raw, offset, depth + 1, budget)
+        return Described(descriptor, value), offset
+    return _read_as(code, raw, offset + 1, depth, budget)
 
 
-def _read_as(code: int, raw: bytes, at: int, depth: int, budget: ElementBudget) -> tuple[Any, int]:
-    """The value whose constructor was `code`; its data begin at `at`."""
+def _read_as(code: int, raw: bytes, offset: int, depth: int, budget: ElementBudget) -> tuple[Any, int]:
+    """The value whose constructor was `code`; its data begin at `offset`."""
     fixed = _FIXED_WIDTH_READERS.get(code)
     if fixed is not None:
-        reader, make = fixed
-        value = reader.unpack_from(raw, at)[0]
-        return (value if make is None else make(value)), at + reader.size
+        reader, convert = fixed
+        value = reader.unpack_from(raw, offset)[0]
+        return (value if convert is None else convert(value)), offset + reader.size
     if code in _ZERO_WIDTH_VALUES:
-        return _ZERO_WIDTH_VALUES[code], at
+        return _ZERO_WIDTH_VALUES[code], offset
     if code == 0x45:
-        return [], at
-    form = code >> 4
-    if form == 0xA:
-        start, size = at + 1, raw[at]
-    elif form in (0xB, 0xD, 0xF):
-        start, size = at + 4, _u32(raw, at)[0]
-    elif form in (0xC, 0xE):
-        start, size = at + 1, raw[at]
+        return [], offset
+    subcategory = code >> 4
+    if subcategory == 0xA:
+        start, size = offset + 1, raw[offset]
+    elif subcategory in (0xB, 0xD, 0xF):
+        start, size = offset + 4, _u32(raw, offset)[0]
+    elif subcategory in (0xC, 0xE):
+        start, size = offset + 1, raw[offset]
     else:
-        raise MessageFormatError(f"byte {at - 1}: 0x{code:02x} is not an AMQP type")
+        raise MessageFormatError(f"byte {offset - 1}: 0x{code:02x} is not an AMQP type")
     end = start + size
     if end > len(raw):
-        raise truncation_error(at)
-    if form in (0xA, 0xB):
+        raise truncation_error(offset)
+    if subcategory in (0xA, 0xB):
         return _read_variable(code & 0xF, raw[start:end]), end
     if depth > _MAX_DEPTH:
         raise MessageFormatError("AMQP data is nested too deeply")
@@ -204,23 +204,23 @@ def _read_variable(kind: int, data: bytes) -> Any:
 def _read_compound(code: int, raw: bytes, start: int, end: int, depth: int, budget: ElementBudget) -> Any:
     wide = code >= 0xD0 and code != 0xE0
     count = _u32(raw, start)[0] if wide else raw[start]
-    at = start + (4 if wide else 1)
+    offset = start + (4 if wide else 1)
     if code in (0xE0, 0xF0):
-        values, at = _read_array(raw, at, count, depth, budget)
+        values, offset = _read_array(raw, offset, count, depth, budget)
     else:
         values = []
-        if count > end - at:
-            raise MessageFormatError(f"byte {start}: {count} elements in {end - at} bytes")
+        if count > end - offset:
+            raise MessageFormatError(f"byte {start}: {count} elements in {end - offset} bytes")
         for _ in range(count):
-            first = raw[at]  # nulls and short strings make up most headers, and cost a third without the calls
-            if first == 0x40:
-                value, at = None, at + 1
-            elif first == 0xA1 and (stop := at + 2 + raw[at + 1]) <= end:
-                value, at = raw[at + 2 : stop].decode(), stop
+            constructor = raw[offset]  # nulls and short strings make up most headers, and cost a third without the calls
+            if constructor == 0x40:
+                value, offset = None, offset + 1
+            elif constructor == 0xA1 and (stop := offset + 2 + raw[offset + 1]) <= end:
+                value, offset = raw[offset + 2 : stop].decode(), stop
             else:
-                value, at = _read(raw, at, depth, budget)
+                value, offset = _read(raw, offset, depth, budget)
             values.append(value)
-    if at != end:
+    if offset != end:
         raise MessageFormatError(f"byte {start}: the elements do not match the declared size")
     if code in (0xC0, 0xD0, 0xE0, 0xF0):
         return values
@@ -234,23 +234,23 @@ def _read_compound(code: int, raw: bytes, start: int, end: int, depth: int, budg
     raise MessageFormatError(f"byte {start}: 0x{code:02x} is not an AMQP type")
 
 
-def _read_array(raw: bytes, at: int, count: int, depth: int, budget: ElementBudget) -> tuple[list[Any], int]:
+def _read_array(raw: bytes, offset: int, count: int, depth: int, budget: ElementBudget) -> tuple[list[Any], int]:
     """The elements of an array share one constructor; a descriptor before it is dropped."""
-    code = raw[at]
-    at += 1
+    code = raw[offset]
+    offset += 1
     if code == 0:
-        _, at = _read(raw, at, depth, budget)
-        code = raw[at]
-        at += 1
+        _, offset = _read(raw, offset, depth, budget)
+        code = raw[offset]
+        offset += 1
     if 0x40 <= code <= 0x45:
         budget.spend(count)
-    elif count > len(raw) - at:
-        raise MessageFormatError(f"an array of {count} elements in {len(raw) - at} bytes")
+    elif count > len(raw) - offset:
+        raise MessageFormatError(f"an array of {count} elements in {len(raw) - offset} bytes")
     values = []
     for _ in range(count):
-        value, at = _read_as(code, raw, at, depth, budget)
+        value, offset = _read_as(code, raw, offset, depth, budget)
         values.append(value)
-    return values, at
+    return values, offset
 
 
 # -- writing ------------------------------------------------------------------------------------------------------------

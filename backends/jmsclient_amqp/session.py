@@ -348,7 +348,7 @@ class AmqpSession(TransportSession):
         self._context.sessions.leave(self)
         self._transport.forget(self)
         if self._end_future is None:
-            self._error = session_ended(self.handle.condition, ours=self.handle.failed)
+            self._error = session_ended(self.handle.condition, protocol_violation=self.handle.failed)
             self._context.fail_attaches(None if self.handle.failed else self.handle.condition, self._error, self)
         error = self._error or ConnectionLostError("the session has ended")
         self._fail_links(error, notify_sink=self._end_future is None)

@@ -55,14 +55,14 @@ class MetricsAggregator(Collector):
         self._gauges: dict[_Series, list[float]] = defaultdict(list)
         self._processes = self._restarts = 0
 
-    def aggregate(self, answers: Mapping[int, ProcessMetrics], *, restarts: int) -> bytes:
-        """The text for all, from the `answers` of those that gave one, by the number of the process."""
+    def aggregate(self, responses: Mapping[int, ProcessMetrics], *, restarts: int) -> bytes:
+        """The text for all, from the `responses` of those that gave one, by the number of the process."""
         self._gauges.clear()
-        self._processes, self._restarts = len(answers), restarts
-        for number, answer in answers.items():
-            if number not in self._last_seen or self._last_seen[number][0] != answer.pid:
-                self._last_seen[number] = answer.pid, {}
-            for family in text_string_to_metric_families(answer.text):
+        self._processes, self._restarts = len(responses), restarts
+        for number, response in responses.items():
+            if number not in self._last_seen or self._last_seen[number][0] != response.pid:
+                self._last_seen[number] = response.pid, {}
+            for family in text_string_to_metric_families(response.text):
                 self._add(number, family)
         return generate_latest(self)
 
@@ -90,4 +90,4 @@ class MetricsAggregator(Collector):
 
 
 def _combine_gauge(family: str, values: list[float]) -> float:
-    return next((combine(values) for beginning, combine in _GAUGE_COMBINERS.items() if family.startswith(beginning)), values[0])
+    return next((combine(values) for prefix, combine in _GAUGE_COMBINERS.items() if family.startswith(prefix)), values[0])

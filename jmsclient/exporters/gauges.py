@@ -29,13 +29,13 @@ def gauges(worker: HasTriggers) -> dict[str, dict[str, float]]:
     """Return the available `GAUGES` by trigger. Waits at most `QUERY_TIMEOUT` for the histories. Thread-safe."""
     triggers = dict(worker.triggers)
     runs = {name: _refresh(trigger) for name, trigger in triggers.items()}
-    found = {}
+    values = {}
     for name, run in runs.items():
-        found[name] = {"handler.longest": max((seconds for _, seconds in triggers[name].running_for(0)), default=0.0)}
+        values[name] = {"handler.longest": max((seconds for _, seconds in triggers[name].running_for(0)), default=0.0)}
         # A failed or late query reports nothing, because a zero would resolve an alert.
         if run is not None and run.wait(QUERY_TIMEOUT) and run.future.exception() is None:
-            found[name] |= run.future.result()
-    return found
+            values[name] |= run.future.result()
+    return values
 
 
 def _refresh(trigger: RunningTrigger) -> QueryRun[dict[str, float]] | None:
@@ -51,5 +51,5 @@ def _refresh(trigger: RunningTrigger) -> QueryRun[dict[str, float]] | None:
 
 
 def _in_doubt(history: DocumentHistory, trigger: str) -> dict[str, float]:
-    ages = [one.age for one in history.in_doubt(trigger)]
+    ages = [entry.age for entry in history.in_doubt(trigger)]
     return {"in_doubt.messages": len(ages), "in_doubt.oldest": max(ages, default=0.0)}

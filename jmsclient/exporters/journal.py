@@ -119,11 +119,11 @@ class Journal:
     def _wait_for_batch(self) -> None:
         """Let lines gather; a stop ends it."""
         end = self._clock.monotonic() + FLUSH_INTERVAL
-        while not self._stopping and (left := end - self._clock.monotonic()) > 0:
-            self._wakeup.wait(left)
+        while not self._stopping and (remaining := end - self._clock.monotonic()) > 0:
+            self._wakeup.wait(remaining)
 
-    def _format_line(self, when: float, event: Event) -> bytes:
-        line: dict[str, Any] = {"time": round(when, 6), "run": self.run, "event": event.name, "area": event.area}
+    def _format_line(self, timestamp: float, event: Event) -> bytes:
+        line: dict[str, Any] = {"time": round(timestamp, 6), "run": self.run, "event": event.name, "area": event.area}
         if event.text and event.level >= logging.INFO:
             line["text"] = event.text
         for name, value in event.fields.items():
@@ -135,7 +135,7 @@ class Journal:
         data = b"".join(lines)
         if not data:
             return
-        whole = 0
+        complete_lines = 0
         try:
             if self._was_rotated():
                 self._close()
@@ -145,26 +145,26 @@ class Journal:
             written = os.write(self._file, data)
             self._ends_mid_line = written < len(data)
             self._failing = False
-            whole = data.count(b"\n", 0, written) - data.startswith(b"\n") if self._ends_mid_line else len(lines)
+            complete_lines = data.count(b"\n", 0, written) - data.startswith(b"\n") if self._ends_mid_line else len(lines)
         except OSError as error:
             self._ends_mid_line = True
             if not self._failing:
                 self._failing = True
                 text = f"the journal {str(self.path)!r} cannot be written: {error.strerror}; its lines are dropped until it can"
                 emit("journal", "journal_failed", text, level=logging.ERROR)
-        if self._drops_in_batch and whole:
+        if self._drops_in_batch and complete_lines:
             self._drops_recorded += self._drops_in_batch
-        self.dropped += len(lines) - whole - (self._drops_in_batch > 0 and not whole)
+        self.dropped += len(lines) - complete_lines - (self._drops_in_batch > 0 and not complete_lines)
 
     def _was_rotated(self) -> bool:
         """The file was rotated away."""
         if self._file is None:
             return True
         try:
-            there, ours = os.stat(self.path), os.fstat(self._file)
+            at_path, opened = os.stat(self.path), os.fstat(self._file)
         except FileNotFoundError:
             return True
-        return (there.st_dev, there.st_ino) != (ours.st_dev, ours.st_ino)
+        return (at_path.st_dev, at_path.st_ino) != (opened.st_dev, opened.st_ino)
 
     def _open(self) -> None:
         self._file = open_for_append(self.path)

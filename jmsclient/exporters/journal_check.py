@@ -60,7 +60,7 @@ class Report:
 
     @property
     def clean(self) -> bool:
-        return not any(one.certain for one in self.findings)
+        return not any(finding.certain for finding in self.findings)
 
 
 class JournalCheck:
@@ -76,7 +76,7 @@ class JournalCheck:
 
     def read(self, lines: Iterable[str]) -> int:
         """Take in the lines of one file. Returns how many of them are a journal's."""
-        here: dict[str, list[Line]] = {}
+        lines_by_run: dict[str, list[Line]] = {}
         for text in lines:
             if not text.strip():
                 continue
@@ -90,10 +90,10 @@ class JournalCheck:
                 continue
             if line.get("event") == CLOSED:
                 self._closed.add(run)
-            here.setdefault(run, []).append(line)
-        for run, part in here.items():
+            lines_by_run.setdefault(run, []).append(line)
+        for run, part in lines_by_run.items():
             self._parts.setdefault(run, []).append(part)
-        return sum(map(len, here.values()))
+        return sum(map(len, lines_by_run.values()))
 
     def _ordered_lines(self) -> list[tuple[float, int, Line]]:
         """A process's own lines as they were written, whatever its clock did meanwhile; its files by their beginnings, for a shell
@@ -101,79 +101,79 @@ class JournalCheck:
         ordered: list[tuple[float, int, Line]] = []
         for run, parts in self._parts.items():
             latest = -math.inf
-            for part in sorted(parts, key=lambda one: one[0]["time"]):
+            for part in sorted(parts, key=lambda lines: lines[0]["time"]):
                 for line in part:
                     latest = max(latest, line["time"])
                     ordered.append((latest, len(ordered), line))
             self._last_times[run] = latest
-        return sorted(ordered, key=lambda one: one[:2])
+        return sorted(ordered, key=lambda entry: entry[:2])
 
     def report(self) -> Report:
         report = self._report
         ids: dict[tuple[str, str], _IdState] = {}
-        for when, _, line in self._ordered_lines():
-            self._apply_line(ids, when, line)
+        for timestamp, _, line in self._ordered_lines():
+            self._apply_line(ids, timestamp, line)
         report.ids = len(ids)
         report.runs = len(self._last_times)
         report.cut = len(self._last_times.keys() - self._closed)
-        for (trigger, id_), seen in ids.items():
-            report.unfinished += seen.running is not None
-            if seen.unacknowledged is not None:
-                line = seen.unacknowledged
+        for (trigger, id_), state in ids.items():
+            report.unfinished += state.running is not None
+            if state.unacknowledged is not None:
+                line = state.unacknowledged
                 certain = line["run"] in self._closed or self._last_times[line["run"]] - line["time"] > KILL_LOSS_WINDOW
                 self._add_finding(UNACKNOWLEDGED, trigger, id_, f"completed {_describe_origin(line)}", certain=certain)
         return report
 
-    def _apply_line(self, ids: dict[tuple[str, str], _IdState], when: float, line: Line) -> None:
+    def _apply_line(self, ids: dict[tuple[str, str], _IdState], timestamp: float, line: Line) -> None:
         name, trigger, id_ = line.get("event"), line.get("trigger"), line.get("id")
         if name == DROPPED:
             self._add_finding(INCOMPLETE, None, None, f"{line.get('count')} {_describe_origin(line)}: what follows may be missing")
         if trigger is None or id_ is None or name in (OPENED, CLOSED):
             return
-        seen = ids.setdefault((str(trigger), str(id_)), _IdState())
+        state = ids.setdefault((str(trigger), str(id_)), _IdState())
         match name:
             case "claimed":
-                seen.claimed = line
+                state.claimed = line
             case "new" if line.get("claimed"):
-                self._on_new(seen, when, line)
+                self._on_new(state, timestamp, line)
             case "completed" if line.get("recorded"):
-                seen.running, seen.completed, seen.recorded, seen.unacknowledged = None, line, True, line
+                state.running, state.completed, state.recorded, state.unacknowledged = None, line, True, line
             case "completed" | "parked":
-                seen.running, seen.recorded = None, True
-            case "released" | "given_back" if seen.running is not None and seen.running["run"] == line["run"]:
-                seen.running = None
+                state.running, state.recorded = None, True
+            case "released" | "given_back" if state.running is not None and state.running["run"] == line["run"]:
+                state.running = None
             case "duplicate" | "in_doubt" | "history_unavailable":
-                seen.recorded = True
+                state.recorded = True
             case "acknowledged":
-                self._on_acknowledged(seen, line)
+                self._on_acknowledged(state, line)
 
-    def _on_new(self, seen: _IdState, when: float, line: Line) -> None:
+    def _on_new(self, state: _IdState, timestamp: float, line: Line) -> None:
         """A run begins. Over an entry that says so (`retrying`, abandoned `processing`, decided `in_doubt`) it may begin again;
         over one that is `forgotten` or `dead_lettered` also after it was completed."""
-        claim, seen.claimed = seen.claimed, None
-        again = claim is not None and claim.get("over") is not None
-        meant = claim is not None and claim.get("over") in ("forgotten", "dead_lettered")
-        before = (None if meant else seen.completed) or (None if again else seen.running)
-        if before is not None and when - before["time"] < self._history_ttl:
-            how = "after it was completed" if seen.completed is not None else "although a first run has no known end"
+        claim, state.claimed = state.claimed, None
+        took_over = claim is not None and claim.get("over") is not None
+        rerun_intended = claim is not None and claim.get("over") in ("forgotten", "dead_lettered")
+        earlier = (None if rerun_intended else state.completed) or (None if took_over else state.running)
+        if earlier is not None and timestamp - earlier["time"] < self._history_ttl:
+            circumstance = "after it was completed" if state.completed is not None else "although a first run has no known end"
             lost = ", the history had lost it" if line.get("history_lost") else ""
             self._add_finding(
                 RUN_TWICE,
                 line["trigger"],
                 line["id"],
-                f"{how}{lost}: first {_describe_origin(before)}, again {_describe_origin(line)}",
+                f"{circumstance}{lost}: first {_describe_origin(earlier)}, again {_describe_origin(line)}",
             )
-        seen.running, seen.completed, seen.recorded = line, None, False
+        state.running, state.completed, state.recorded = line, None, False
 
-    def _on_acknowledged(self, seen: _IdState, line: Line) -> None:
-        if not seen.recorded:
+    def _on_acknowledged(self, state: _IdState, line: Line) -> None:
+        if not state.recorded:
             self._add_finding(UNRECORDED, line["trigger"], line["id"], _describe_origin(line))
-        seen.unacknowledged = None
+        state.unacknowledged = None
 
     def _add_finding(self, kind: str, trigger: str | None, id_: str | None, text: str, *, certain: bool = True) -> None:
         self._report.findings.append(JournalFinding(kind=kind, trigger=trigger, id=id_, text=text, certain=certain))
 
 
 def _describe_origin(line: Line) -> str:
-    when = datetime.fromtimestamp(line["time"], UTC).isoformat(timespec="milliseconds")
-    return f"at {when} in {line['run']}"
+    timestamp = datetime.fromtimestamp(line["time"], UTC).isoformat(timespec="milliseconds")
+    return f"at {timestamp} in {line['run']}"

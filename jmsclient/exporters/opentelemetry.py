@@ -101,12 +101,12 @@ class OpenTelemetryExporter:
         trigger = event.fields.get("trigger")
         if event.area != "trigger" or trigger is None:
             return
-        known = self._attributes(event)
+        attributes = self._attributes(event)
         if event.name in STATUSES:
             self._consumed.add(
                 1,
                 {
-                    **known,
+                    **attributes,
                     "messaging.operation.name": "process",
                     "messaging.operation.type": "process",
                     "jmsclient.status": event.name,
@@ -114,7 +114,7 @@ class OpenTelemetryExporter:
             )
         elif event.name in SETTLED:
             operation = SETTLED[event.name]
-            self._settled.add(1, {**known, "messaging.operation.name": operation, "messaging.operation.type": "settle"})
+            self._settled.add(1, {**attributes, "messaging.operation.name": operation, "messaging.operation.type": "settle"})
         key = trigger, event.fields.get("message_id"), event.fields.get("id")
         if event.name == "handler_failed":
             self._failures[key] = event
@@ -168,15 +168,15 @@ class OpenTelemetryExporter:
                 unit="s" if name.endswith("_time") else "1",
                 description=DESCRIPTIONS[name],
             )
-        for name, (unit, what) in GAUGES.items():
-            meter.create_observable_gauge(f"jmsclient.{name}", [partial(observed, gauges, name)], unit, what)
-        for name, what in OUTBOX_GAUGES.items():
+        for name, (unit, description) in GAUGES.items():
+            meter.create_observable_gauge(f"jmsclient.{name}", [partial(observed, gauges, name)], unit, description)
+        for name, description in OUTBOX_GAUGES.items():
             unit = "s" if name == "age" else "{message}"
-            meter.create_observable_gauge(f"jmsclient.outbox.{name}", [partial(observed, outboxes, name)], unit, what)
+            meter.create_observable_gauge(f"jmsclient.outbox.{name}", [partial(observed, outboxes, name)], unit, description)
         for name in BUFFER_COUNTERS:
             metric, callbacks = f"jmsclient.buffer.{name}", [partial(observed, buffers, name)]
-            unit, what = "By" if name.endswith("_bytes") else "1", BUFFER_DESCRIPTIONS[name]
+            unit, description = "By" if name.endswith("_bytes") else "1", BUFFER_DESCRIPTIONS[name]
             if name in GAUGE_NAMES:
-                meter.create_observable_gauge(metric, callbacks=callbacks, unit=unit, description=what)
+                meter.create_observable_gauge(metric, callbacks=callbacks, unit=unit, description=description)
             else:
-                meter.create_observable_counter(metric, callbacks=callbacks, unit=unit, description=what)
+                meter.create_observable_counter(metric, callbacks=callbacks, unit=unit, description=description)

@@ -113,16 +113,16 @@ class TriggerCounters(Collector):
         ]
 
     def collect(self) -> Iterable[Metric]:
-        found = totals(self._worker)
+        counters = totals(self._worker)
         for name in COUNTERS:
             family = _family(name)
-            for trigger, values in found.items():
+            for trigger, values in counters.items():
                 family.add_metric([trigger], values[name])
             yield family
-        waiting = buffers(self._worker)
+        buffer_counters = buffers(self._worker)
         for name in BUFFER_COUNTERS:
             buffer_family = _buffer_family(name)
-            for trigger, numbers in waiting.items():
+            for trigger, numbers in buffer_counters.items():
                 buffer_family.add_metric([trigger], numbers[name])
             yield buffer_family
         current = gauges(self._worker)

@@ -53,9 +53,9 @@ class _ScrapeCollector(Collector):
         for name, trigger in list(self._worker.triggers.items()):
             running.add_metric([name], trigger.running)
         yield running
-        for state, what in (("current", "that are available for delivery"), ("pending", "that are in flight")):
+        for state, description in (("current", "that are available for delivery"), ("pending", "that are in flight")):
             name = f"jmsclient_destination_messages_{state}"
-            family = GaugeMetricFamily(name, f"Messages of a destination {what}", labels=["destination"])
+            family = GaugeMetricFamily(name, f"Messages of a destination {description}", labels=["destination"])
             for destination, statistics in self._depths.items():
                 number = getattr(statistics, f"messages_{state}")
                 if number is not None:

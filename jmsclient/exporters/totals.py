@@ -18,7 +18,7 @@ COUNTERS = (*NAMES, "sweeper_removed")
 """The names of the counters; those that end in `_time` are seconds, the others count."""
 
 
-BUFFER_COUNTERS = tuple(one.name for one in fields(BufferCounters))
+BUFFER_COUNTERS = tuple(counter.name for counter in fields(BufferCounters))
 """The names of the counters of a trigger's buffer; those in `jmsclient.prefetch.buffer.GAUGE_NAMES` also fall."""
 
 
@@ -93,21 +93,27 @@ def outboxes(worker: HasTriggers) -> dict[str, dict[str, float]]:
 
     A relay that cannot count its messages is left out, because an old number or a zero would resolve an alert.
     """
-    found = {}
+    gauges = {}
     for trigger, relay in list(getattr(worker, "relays", {}).items()):
         if not relay.counted:
             continue
-        found[trigger] = {name: sum(getattr(one, name) for one in relay.backlog) for name in ("waiting", "refused", "held")}
-        found[trigger]["age"] = max((one.age for one in relay.backlog), default=0.0)
-    return found
+        gauges[trigger] = {
+            name: sum(getattr(backlog, name) for backlog in relay.backlog) for name in ("waiting", "refused", "held")
+        }
+        gauges[trigger]["age"] = max((backlog.age for backlog in relay.backlog), default=0.0)
+    return gauges
 
 
 def standstills(worker: HasTriggers) -> dict[tuple[str, str], Standstill | None]:
     """Return the longest current wait by trigger and by what it waits for. From any thread, and without blocking."""
-    found = {(name, kind): one for name, trigger in list(worker.triggers.items()) for kind, one in trigger.standstills.items()}
+    waits = {
+        (name, kind): standstill
+        for name, trigger in list(worker.triggers.items())
+        for kind, standstill in trigger.standstills.items()
+    }
     for name, relay in list(getattr(worker, "relays", {}).items()):
-        found[name, "outbox"], found[name, "relay"] = relay.store_standstill, relay.send_standstill
-    return found
+        waits[name, "outbox"], waits[name, "relay"] = relay.store_standstill, relay.send_standstill
+    return waits
 
 
 def buffers(worker: HasTriggers) -> dict[str, dict[str, int]]:

@@ -92,7 +92,7 @@ class OpenTelemetryTracing:
 
     def settling(self, peer: Peer, destination: Destination | None, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
         """See `MessageTracer` (not for applications)."""
-        if unsettled := [one for one in arrivals if not one.settled]:
+        if unsettled := [arrival for arrival in arrivals if not arrival.settled]:
             self._record_instant_span(SETTLEMENTS[outcome.verb], peer, destination, unsettled)
 
     def _record_instant_span(
@@ -108,7 +108,7 @@ class OpenTelemetryTracing:
     def _operation(self, operation: str, peer: Peer, destination: Destination | None) -> tuple[str, Attributes]:
         """The name of a span and its first attributes. Names are few, so none is that of a temporary destination."""
         attributes: Attributes = {
-            "messaging.system": self._system or next((one for one in SYSTEMS if one in peer.product.lower()), "jms"),
+            "messaging.system": self._system or next((system for system in SYSTEMS if system in peer.product.lower()), "jms"),
             "messaging.operation.name": operation,
             "messaging.operation.type": "settle" if operation in SETTLEMENTS.values() else operation,
         }
@@ -141,9 +141,9 @@ class _ErrorGuard:
 
 
 class _ProducerSpan(SendSpan):
-    def __init__(self, span: Span, faults: _ErrorGuard) -> None:
+    def __init__(self, span: Span, guard: _ErrorGuard) -> None:
         self._span = span
-        self._guard = faults
+        self._guard = guard
         self._count = 0
         self._last: Attributes = {}
 
@@ -168,9 +168,9 @@ class _ProducerSpan(SendSpan):
 
 
 class _ConsumerSpan(OpenSpan):
-    def __init__(self, span: Span, parent: context.Context, faults: _ErrorGuard) -> None:
+    def __init__(self, span: Span, parent: context.Context, guard: _ErrorGuard) -> None:
         self._span = span
-        self._guard = faults
+        self._guard = guard
         self._token = context.attach(trace.set_span_in_context(span, parent))
 
     def end(self, error: BaseException | None) -> None:
@@ -190,8 +190,8 @@ def _end(span: Span, error: BaseException | None) -> None:
 
 def _sender_contexts(arrivals: Sequence[Arrival]) -> tuple[context.Context, list[Link]]:
     """The sender's context, which is empty for several messages, and a link to each sender."""
-    senders = [_extract(one.content) for one in arrivals]
-    links = [link for sender, one in zip(senders, arrivals, strict=True) if (link := _link(sender, one.content))]
+    senders = [_extract(arrival.content) for arrival in arrivals]
+    links = [link for sender, arrival in zip(senders, arrivals, strict=True) if (link := _link(sender, arrival.content))]
     return senders[0] if len(senders) == 1 else context.Context(), links
 
 
@@ -216,7 +216,7 @@ def _link(sender: context.Context, content: Content) -> Link | None:
 
 def _id_attributes(content: Content) -> Attributes:
     try:
-        found = {"messaging.message.id": content.message_id, "messaging.message.conversation_id": content.header("correlation_id")}
+        ids = {"messaging.message.id": content.message_id, "messaging.message.conversation_id": content.header("correlation_id")}
     except MessageFormatError:
         return {}
-    return {name: printable(str(value), MAX_ID_LENGTH) for name, value in found.items() if value is not None}
+    return {name: printable(str(value), MAX_ID_LENGTH) for name, value in ids.items() if value is not None}

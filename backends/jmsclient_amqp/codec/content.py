@@ -69,29 +69,34 @@ _MAX_MILLISECONDS = 1 << 62
 _ID, _USER, _TO, _SUBJECT, _REPLY_TO, _CORRELATION, _CONTENT_TYPE, _ENCODING, _EXPIRY, _CREATED, _GROUP, _GROUP_SEQUENCE = range(12)
 
 
-def _read_short_string_map(raw: bytes, at: int) -> dict[str, PropertyValue] | None:
+def _read_short_string_map(raw: bytes, offset: int) -> dict[str, PropertyValue] | None:
     """Decode a small map of strings, or return None for any other. A trigger reads the properties of every message."""
-    if not at or raw[at] != 0xC1:
+    if not offset or raw[offset] != 0xC1:
         return None
-    found: dict[str, PropertyValue] = {}
+    properties: dict[str, PropertyValue] = {}
     try:
-        end, count = at + 2 + raw[at + 1], raw[at + 2]
-        at += 3
-        while at < end:
-            value = at + 2 + raw[at + 1]
-            if raw[at] != 0xA1 or raw[value] != 0xA1:
+        end, count = offset + 2 + raw[offset + 1], raw[offset + 2]
+        offset += 3
+        while offset < end:
+            value_offset = offset + 2 + raw[offset + 1]
+            if raw[offset] != 0xA1 or raw[value_offset] != 0xA1:
                 return None
-            name, at = raw[at + 2 : value].decode(), value + 2 + raw[value + 1]
-            found[name] = raw[value + 2 : at].decode()
+            name, offset = raw[offset + 2 : value_offset].decode(), value_offset + 2 + raw[value_offset + 1]
+            properties[name] = raw[value_offset + 2 : offset].decode()
     except (IndexError, UnicodeDecodeError):
         return None
-    return found if at == end <= len(raw) and count == 2 * len(found) else None
+    return properties if offset == end <= len(raw) and count == 2 * len(properties) else None
 
 
-def _lacks_user_and_group(raw: bytes, at: int) -> bool:
+def _lacks_user_and_group(raw: bytes, offset: int) -> bool:
     """Recognize, without decoding it, a properties section that has a string id and a null user, and ends before the group."""
     try:
-        return not at or (raw[at] == 0xC0 and raw[at + 2] <= _GROUP and raw[at + 3] == 0xA1 and raw[at + 5 + raw[at + 4]] == 0x40)
+        return not offset or (
+            raw[offset] == 0xC0
+            and raw[offset + 2] <= _GROUP
+            and raw[offset + 3] == 0xA1
+            and raw[offset + 5 + raw[offset + 4]] == 0x40
+        )
     except IndexError:
         return False
 
@@ -131,12 +136,12 @@ class AmqpContent(Content):
 
     @property
     def message_id(self) -> str | None:  # type: ignore[override]  # the contract has an attribute; here it is read when asked for
-        at = self.sections.properties
+        offset = self.sections.properties
         raw = self._raw
-        if at and raw[at] == 0xC0 and raw[at + 3 : at + 4] == b"\xa1":
-            start = at + 5
-            value = raw[start : start + raw[at + 4]]
-            if value.startswith(b"ID:") and not value.startswith(b"ID:AMQP_") and len(value) == raw[at + 4]:
+        if offset and raw[offset] == 0xC0 and raw[offset + 3 : offset + 4] == b"\xa1":
+            start = offset + 5
+            value = raw[start : start + raw[offset + 4]]
+            if value.startswith(b"ID:") and not value.startswith(b"ID:AMQP_") and len(value) == raw[offset + 4]:
                 return str(value, "utf-8", "replace")
         try:
             return as_message_id(self._field(_ID))
@@ -203,11 +208,11 @@ class AmqpContent(Content):
         latest, time_to_live = self._expires_at, self._header.ttl
         if latest is None or not time_to_live:
             return latest
-        said = _seconds(self._field(_EXPIRY))
-        if not said and not self._product.counts_down:
+        declared_expiry = _seconds(self._field(_EXPIRY))
+        if not declared_expiry and not self._product.counts_down:
             created = _seconds(self._field(_CREATED))
-            said = None if created is None else created + time_to_live / 1000
-        return said if said and latest - time_to_live / 1000 < said < latest else latest
+            declared_expiry = None if created is None else created + time_to_live / 1000
+        return declared_expiry if declared_expiry and latest - time_to_live / 1000 < declared_expiry < latest else latest
 
     def _delivery_time(self) -> float | None:
         """The absolute time, or the sender's delay after it made the message."""
@@ -230,11 +235,11 @@ class AmqpContent(Content):
         """A field of the properties section, None where it has none."""
         fields = self._fields
         if fields is None:
-            at = self.sections.properties
+            offset = self.sections.properties
             try:
-                value = read(self._raw, at)[0] if at else []
+                value = read(self._raw, offset)[0] if offset else []
             except MessageFormatError:
-                value = read_each(split_list(self._raw, at))
+                value = read_each(split_list(self._raw, offset))
             if not isinstance(value, list):
                 raise MessageFormatError("the properties of the message are not a list")
             fields = self._fields = value
@@ -246,11 +251,11 @@ class AmqpContent(Content):
             self._annotations = self._read_map(self.sections.annotations)
         return self._annotations
 
-    def _read_map(self, at: int) -> dict[Any, Any]:
+    def _read_map(self, offset: int) -> dict[Any, Any]:
         try:
-            value = read(self._raw, at)[0] if at else {}
+            value = read(self._raw, offset)[0] if offset else {}
         except MessageFormatError:  # one invalid entry must not hide the others
-            entries = split_map(self._raw, at)
+            entries = split_map(self._raw, offset)
             return dict(zip(entries, read_each([encoded for _, encoded in entries.values()]), strict=True))
         if value is None:
             return {}
@@ -260,9 +265,9 @@ class AmqpContent(Content):
 
     def properties(self) -> Mapping[str, PropertyValue]:
         if self._properties is None:
-            raw, at = self._raw, self.sections.application
-            properties = _read_short_string_map(raw, at) or {
-                str(name): as_property(value) for name, value in self._read_map(at).items()
+            raw, offset = self._raw, self.sections.application
+            properties = _read_short_string_map(raw, offset) or {
+                str(name): as_property(value) for name, value in self._read_map(offset).items()
             }
             if _lacks_user_and_group(raw, self.sections.properties):
                 self._properties = properties
@@ -282,13 +287,15 @@ class AmqpContent(Content):
     @property
     def kind(self) -> MessageKind:  # type: ignore[override]  # as above
         if self._kind is None:
-            at, raw = self.sections.annotations, self._raw
-            said = None
-            if at:
-                said = (
-                    _annotated_kind(raw[at : at + 2 + raw[at + 1]]) if raw[at] == 0xC1 else _annotated_kind(raw[at : skip(raw, at)])
+            offset, raw = self.sections.annotations, self._raw
+            annotated = None
+            if offset:
+                annotated = (
+                    _annotated_kind(raw[offset : offset + 2 + raw[offset + 1]])
+                    if raw[offset] == 0xC1
+                    else _annotated_kind(raw[offset : skip(raw, offset)])
                 )
-            self._kind = said or self._kind_by_section()
+            self._kind = annotated or self._kind_by_section()
         return self._kind
 
     def _kind_by_section(self) -> MessageKind:
@@ -299,49 +306,49 @@ class AmqpContent(Content):
             return MessageKind.STREAM
         if section != VALUE:
             return MessageKind.MESSAGE
-        first = self._raw[self.sections.body]
-        if first in (0x40, 0xA1, 0xB1):
+        constructor = self._raw[self.sections.body]
+        if constructor in (0x40, 0xA1, 0xB1):
             return MessageKind.TEXT
-        if first in (0xA0, 0xB0):
+        if constructor in (0xA0, 0xB0):
             return MessageKind.BYTES
-        if first in (0xC1, 0xD1):
+        if constructor in (0xC1, 0xD1):
             return MessageKind.MAP
-        if first in (0x45, 0xC0, 0xD0):
+        if constructor in (0x45, 0xC0, 0xD0):
             return MessageKind.STREAM
         return MessageKind.OBJECT
 
     def body(self) -> Body:
         """The body, by the message's kind; see the table in the documentation of this backend. A value that JMS has no kind for (a
         number, say) is an OBJECT whose bytes are its AMQP encoding."""
-        _, _, fields, application, at, section, size = self.sections
+        _, _, fields, application, offset, section, size = self.sections
         raw = self._raw
         kind = self.kind
-        if not at:
+        if not offset:
             return b"" if kind is MessageKind.BYTES else None
         if section == DATA:
-            stop = at + size
-            is_one_short_section = raw[at] == 0xA0 and raw[at + 1] == size - 2
-            data = raw[at + 2 : stop] if is_one_short_section else self._read_data(at, stop)
-            if kind is _TEXT and fields and _find_utf8_headers(raw, fields, application or at):  # the hot path on RabbitMQ
+            stop = offset + size
+            is_one_short_section = raw[offset] == 0xA0 and raw[offset + 1] == size - 2
+            data = raw[offset + 2 : stop] if is_one_short_section else self._read_data(offset, stop)
+            if kind is _TEXT and fields and _find_utf8_headers(raw, fields, application or offset):  # the hot path on RabbitMQ
                 try:
                     text = data.decode()
                 except UnicodeDecodeError:
                     return self._decode_text(data)  # UTF-16 with a byte order mark, or an error
                 if text[:1] not in _ENCODING_MARKERS or KIND in self.annotations():  # from a JMS client, the mark is text
                     return text
-            elif application and kind is _BYTES and raw.find(_SIZE_PROPERTY_SUFFIX, application, at) > 0:
+            elif application and kind is _BYTES and raw.find(_SIZE_PROPERTY_SUFFIX, application, offset) > 0:
                 return self._verify_size(data)
             return self._from_data(kind, data)
         if section == SEQUENCE:
-            return self._convert_body(kind, self._read_sequence(at))
-        if kind is _TEXT and raw[at] in _STRING_OFFSETS:
+            return self._convert_body(kind, self._read_sequence(offset))
+        if kind is _TEXT and raw[offset] in _STRING_OFFSETS:
             try:
-                return str(raw[at + _STRING_OFFSETS[raw[at]] : at + size], "utf-8")
+                return str(raw[offset + _STRING_OFFSETS[raw[offset]] : offset + size], "utf-8")
             except UnicodeDecodeError:
                 pass  # said below, as for any string
-        value = read(raw, at)[0]
+        value = read(raw, offset)[0]
         if kind is MessageKind.OBJECT and not isinstance(value, bytes):
-            return raw[at : at + size]
+            return raw[offset : offset + size]
         if kind is MessageKind.TEXT and isinstance(value, bytes):
             return self._decode_text(value)
         return self._convert_body(kind, value)
@@ -359,32 +366,32 @@ class AmqpContent(Content):
             )
         return data[:size] if properties.get(LARGE_COMPRESSED) and size > 0 else data
 
-    def _read_data(self, at: int, stop: int) -> bytes:
+    def _read_data(self, offset: int, stop: int) -> bytes:
         """The bytes of all data sections, in order."""
         raw = self._raw
-        if raw[at] == 0xB0 and at + 5 + int.from_bytes(raw[at + 1 : at + 5], "big") == stop:
-            return raw[at + 5 : stop]  # one section, as nearly always
+        if raw[offset] == 0xB0 and offset + 5 + int.from_bytes(raw[offset + 1 : offset + 5], "big") == stop:
+            return raw[offset + 5 : stop]  # one section, as nearly always
         parts = []
-        while at < stop:
-            value, at = read(raw, at)
+        while offset < stop:
+            value, offset = read(raw, offset)
             if not isinstance(value, bytes):
                 raise MessageFormatError(f"a data section contains a {type(value).__name__}")
             parts.append(value)
-            if at < stop:
-                _, at = read(raw, at + 1)  # the descriptor of the next one
+            if offset < stop:
+                _, offset = read(raw, offset + 1)  # the descriptor of the next one
         return b"".join(parts)
 
-    def _read_sequence(self, at: int) -> list[Any]:
+    def _read_sequence(self, offset: int) -> list[Any]:
         elements: list[Any] = []
         budget = ElementBudget()
-        stop = at + self.sections.size
-        while at < stop:
-            value, at = read(self._raw, at, budget)
+        stop = offset + self.sections.size
+        while offset < stop:
+            value, offset = read(self._raw, offset, budget)
             if not isinstance(value, list):
                 raise MessageFormatError(f"a sequence section contains a {type(value).__name__}")
             elements += value
-            if at < stop:
-                _, at = read(self._raw, at + 1)
+            if offset < stop:
+                _, offset = read(self._raw, offset + 1)
         return elements
 
     def _from_data(self, kind: MessageKind, data: bytes) -> Body:
@@ -421,8 +428,8 @@ def _annotated_kind(annotations: bytes) -> MessageKind | None:
     entries = split_map(b"\0" + annotations, 1)  # offset 0 would mean that the section is absent
     if ENCODED_TEXT in entries:
         return MessageKind.TEXT
-    said = read_each([entries[KIND][1]])[0] if KIND in entries else None
-    return _KINDS.get(said) if isinstance(said, int) and not isinstance(said, bool) else None
+    code = read_each([entries[KIND][1]])[0] if KIND in entries else None
+    return _KINDS.get(code) if isinstance(code, int) and not isinstance(code, bool) else None
 
 
 def _kind_by_content_type(content_type: str) -> MessageKind:

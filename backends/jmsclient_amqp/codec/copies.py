@@ -46,7 +46,7 @@ class MessageCopy:
 
     def content_headers(self) -> list[str | None]:
         """Return the content type and the content encoding."""
-        return [one if isinstance(one, str) else None for one in read_each(self._fields[_CONTENT_TYPE:_EXPIRY])]
+        return [value if isinstance(value, str) else None for value in read_each(self._fields[_CONTENT_TYPE:_EXPIRY])]
 
     def readdress(self, address: str, fallback_id: bytes) -> None:
         """Set the destination and remove the expiry. The encoded `fallback_id` is used if the message has no id."""

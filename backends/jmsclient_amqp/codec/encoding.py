@@ -79,16 +79,16 @@ _GROUP, _GROUP_SEQUENCE = "JMSXGroupID", "JMSXGroupSeq"
 
 
 def encode_all(
-    contents: Iterable[PlainContent], address: str, naming: AddressFormat, *, rabbitmq: bool = False
+    contents: Iterable[PlainContent], address: str, address_format: AddressFormat, *, rabbitmq: bool = False
 ) -> list[EncodedMessage]:
     """The whole messages, for a sender to `address`; long ones in two pieces, of which the second is the body itself. What is
     around the id of one is that of the next, as long as all is alike that decides it; so it is made once for most batches."""
-    made: list[EncodedMessage] = []
+    messages: list[EncodedMessage] = []
     kind: MessageKind | None = None
     content_type: str | None = None
     persistent = priority = destination = timestamp = expiration = None
-    start, end, fields = b"", b"", 0
-    openings: dict[int, bytes] = {}  # by the length of an id
+    leading_sections, fields_after_id, field_count = b"", b"", 0
+    prefixes: dict[int, bytes] = {}  # by the length of an id
     application = _ApplicationPropertiesCache()
     for content in contents:
         properties, body = content.properties(), content.body()
@@ -101,7 +101,7 @@ def encode_all(
             or (properties and _GROUP in properties)
             or (rabbitmq and body.__class__ is str and body[:1] in _XML_STARTS)
         ):
-            made.append(encode(content, address, naming, rabbitmq=rabbitmq))
+            messages.append(encode(content, address, address_format, rabbitmq=rabbitmq))
             continue
         if (
             content.kind is not kind
@@ -115,43 +115,45 @@ def encode_all(
             kind, timestamp, expiration = content.kind, content.timestamp, content.expiration
             content_type = content.content_type
             persistent, priority, destination = content.persistent, content.priority, content.destination
-            _, *following = _fields(content, None, address, naming, properties, rabbitmq)
-            start, end, fields = (
+            _, *following = _fields(content, None, address, address_format, properties, rabbitmq)
+            leading_sections, fields_after_id, field_count = (
                 _header(content) + _annotations(content, kind) + _PROPERTIES,
                 b"".join(following),
                 len(following) + 1,
             )
-            openings.clear()
-        identity = message_id(content.message_id)
-        opening = openings.get(len(identity))
-        if opening is None:
-            size = len(identity) + len(end) + 1
+            prefixes.clear()
+        encoded_id = message_id(content.message_id)
+        prefix = prefixes.get(len(encoded_id))
+        if prefix is None:
+            size = len(encoded_id) + len(fields_after_id) + 1
             if size > 255:
-                made.append(encode(content, address, naming, rabbitmq=rabbitmq))
+                messages.append(encode(content, address, address_format, rabbitmq=rabbitmq))
                 continue
-            opening = openings[len(identity)] = start + bytes((0xC0, size, fields))
-        between = end + application.encode(properties) if properties else end
+            prefix = prefixes[len(encoded_id)] = leading_sections + bytes((0xC0, size, field_count))
+        suffix = fields_after_id + application.encode(properties) if properties else fields_after_id
         if body.__class__ is bytes and len(body) >= _LARGE_BODY_SIZE:
-            head = b"".join((opening, identity, between, _LONG_DATA, len(body).to_bytes(4, "big")))
-            made.append((head, body) if len(body) >= _SPLIT_BODY_SIZE else head + body)
+            head = b"".join((prefix, encoded_id, suffix, _LONG_DATA, len(body).to_bytes(4, "big")))
+            messages.append((head, body) if len(body) >= _SPLIT_BODY_SIZE else head + body)
         else:
-            made.append(b"".join((opening, identity, between, _body(kind, body, rabbitmq))))
-    return made
+            messages.append(b"".join((prefix, encoded_id, suffix, _body(kind, body, rabbitmq))))
+    return messages
 
 
-def encode(content: PlainContent, address: str, naming: AddressFormat, *, rabbitmq: bool = False) -> bytes:
+def encode(content: PlainContent, address: str, address_format: AddressFormat, *, rabbitmq: bool = False) -> bytes:
     """One whole message, for a sender to `address`."""
     wire = content.wire
     if wire is None or (copy := _editable_copy(wire)) is None:
-        return _encode_new(content, address, naming, rabbitmq)
+        return _encode_new(content, address, address_format, rabbitmq)
     if wire.forwarded:
-        return _encode_forward(copy, wire, content, _encode_new(content, address, naming, rabbitmq), naming, rabbitmq)
+        return _encode_forward(
+            copy, wire, content, _encode_new(content, address, address_format, rabbitmq), address_format, rabbitmq
+        )
     if wire.body_replaced:
         copy.body = _edited_body(copy, content, rabbitmq)
     return _encode_copy(copy, content, address, rabbitmq)
 
 
-def _encode_new(content: PlainContent, address: str, naming: AddressFormat, rabbitmq: bool) -> bytes:
+def _encode_new(content: PlainContent, address: str, address_format: AddressFormat, rabbitmq: bool) -> bytes:
     wire, body, kind = content.wire, content.body(), content.kind
     extra: tuple[bytes, ...] = (symbol(BASIC_TYPE), text(content.type)) if rabbitmq and _fits_short_string(content.type) else ()
     if isinstance(body, str) and body[:1] in _XML_STARTS and (rabbitmq or (wire and wire.content_encoding)):  # sent as bytes
@@ -160,7 +162,7 @@ def _encode_new(content: PlainContent, address: str, naming: AddressFormat, rabb
         kind, body = MessageKind.BYTES, encode_text(body, wire.content_type, wire.content_encoding)
         extra += (symbol(ENCODED_TEXT), encode_simple(True))
     properties = content.properties()
-    fields = _fields(content, wire, address, naming, properties, rabbitmq)
+    fields = _fields(content, wire, address, address_format, properties, rabbitmq)
     sections = [_header(content), _annotations(content, kind, extra), _PROPERTIES, encode_list(fields)]
     if properties:
         sections.append(_application_properties(properties))
@@ -204,7 +206,7 @@ def _edited_body(copy: MessageCopy, content: PlainContent, rabbitmq: bool) -> by
 
 
 def _encode_forward(
-    copy: MessageCopy, wire: WireDetails, content: PlainContent, new: bytes, naming: AddressFormat, rabbitmq: bool
+    copy: MessageCopy, wire: WireDetails, content: PlainContent, new: bytes, address_format: AddressFormat, rabbitmq: bool
 ) -> bytes:
     """Return the message `new` with the annotations, types and body bytes that its producer chose."""
     body, same_body, same_reply_to = content.body(), False, False
@@ -217,7 +219,7 @@ def _encode_forward(
             same_body = source.kind is content.kind and source.body() == body
     if rabbitmq and (reply_to := copy.rabbitmq_reply_to()):
         with suppress(InvalidDestinationError):
-            same_reply_to = naming.uri(reply_to, QUEUE) == content.reply_to
+            same_reply_to = address_format.uri(reply_to, QUEUE) == content.reply_to
     copy.merge_forward(new, wire.annotations, same_body=same_body, same_reply_to=same_reply_to)
     return copy.encode()
 
@@ -255,7 +257,7 @@ class _ApplicationPropertiesCache:
             return self._section
         section = _application_properties(properties)
         types = [*map(type, properties.values())]
-        if not any(issubclass(one, float) for one in types):
+        if not any(issubclass(value_type, float) for value_type in types):
             self._properties, self._types, self._section = properties, types, section
         return section
 
@@ -288,8 +290,8 @@ def _annotations(content: PlainContent, kind: MessageKind, extra: tuple[bytes, .
     fixed = _fixed_annotations(kind, destination_kind(content.destination or ""), -1 if reply is None else destination_kind(reply))
     if content.delivery_time is None:
         return _annotation_map(fixed + extra)
-    name, when = _delay_annotation(content.delivery_time, content.timestamp)
-    return b"\x00\x53\x72" + encode_map([*fixed, *extra, symbol(name), when])
+    name, value = _delay_annotation(content.delivery_time, content.timestamp)
+    return b"\x00\x53\x72" + encode_map([*fixed, *extra, symbol(name), value])
 
 
 def _delay_annotation(due: float, sent_at: float | None) -> tuple[str, bytes]:
@@ -316,7 +318,7 @@ def _fields(
     content: PlainContent,
     wire: WireDetails | None,
     address: str,
-    naming: AddressFormat,
+    address_format: AddressFormat,
     properties: Mapping[str, Any],
     rabbitmq: bool,
 ) -> list[bytes]:
@@ -334,7 +336,7 @@ def _fields(
         NULL,
         _address(address),
         NULL if content.type is None else text(content.type),
-        NULL if reply is None else text(naming.address(parse_destination(reply))),
+        NULL if reply is None else text(address_format.address(parse_destination(reply))),
         correlation_id(content.correlation_id),
         defaults.get(content.kind, NULL) if content_type is None else symbol(content_type),
         NULL if encoding is None else symbol(encoding),
@@ -417,5 +419,5 @@ def _body(kind: MessageKind, body: Body, rabbitmq: bool) -> bytes:
 
 def _element(value: Any) -> bytes:
     if isinstance(value, dict):
-        return encode_map([part for key, one in value.items() for part in (text(key), _element(one))])
-    return encode_list([_element(one) for one in value]) if isinstance(value, list) else encode_simple(value)
+        return encode_map([part for key, item in value.items() for part in (text(key), _element(item))])
+    return encode_list([_element(item) for item in value]) if isinstance(value, list) else encode_simple(value)

@@ -44,8 +44,8 @@ class HeaderCache:
 
         Of one sender's messages, header and annotations mostly are the same bytes; these are walked and looked up once.
         """
-        begin = self._last_prefix
-        if begin and raw.startswith(begin):
+        prefix = self._last_prefix
+        if prefix and raw.startswith(prefix):
             return scan_common(raw, self._last_scan_state) or scan(raw, self._last_scan_state), self._last_header
         sections = scan(raw)
         header = self.header_at(raw, sections.header)
@@ -56,14 +56,20 @@ class HeaderCache:
             self._last_header = header
         return sections, header
 
-    def header_at(self, raw: bytes, at: int) -> Header:
-        """The header whose value begins at `at` (0: there is none). Raises MessageFormatError."""
-        if not at:
+    def header_at(self, raw: bytes, offset: int) -> Header:
+        """The header whose value begins at `offset` (0: there is none). Raises MessageFormatError."""
+        if not offset:
             return DEFAULT_HEADER
-        key = raw[at : at + 2 + raw[at + 1]] if raw[at] == 0xC0 else raw[at : at + 1] if raw[at] == 0x45 else None
+        key = (
+            raw[offset : offset + 2 + raw[offset + 1]]
+            if raw[offset] == 0xC0
+            else raw[offset : offset + 1]
+            if raw[offset] == 0x45
+            else None
+        )
         header = None if key is None else self._headers.get(key)
         if header is None:
-            header = read_header(raw, at)
+            header = read_header(raw, offset)
             if key is not None:
                 if len(self._headers) >= _MAX_CACHED_HEADERS:  # ttl of a broker that counts it down: each is another
                     self._headers.clear()
@@ -71,38 +77,38 @@ class HeaderCache:
         return header
 
 
-def read_header(raw: bytes, at: int) -> Header:
+def read_header(raw: bytes, offset: int) -> Header:
     """Decode it. Raises MessageFormatError where a field has another type than it must have."""
-    fields, _ = read(raw, at)
+    fields, _ = read(raw, offset)
     if not isinstance(fields, list):
         raise MessageFormatError("the header of the message is not a list")
     values: list[Any] = [*fields[:5], *[None] * (5 - len(fields[:5]))]
-    durable, priority, ttl, first, count = values
-    for value, kind in ((durable, bool), (priority, int), (ttl, int), (first, bool), (count, int)):
+    durable, priority, ttl, first_acquirer, count = values
+    for value, kind in ((durable, bool), (priority, int), (ttl, int), (first_acquirer, bool), (count, int)):
         if value is not None and (not isinstance(value, kind) or (kind is int and isinstance(value, bool))):
             raise MessageFormatError(f"the header of the message contains {value!r} instead of a {kind.__name__}")
     return Header(
         bool(durable),
         DEFAULT_PRIORITY if priority is None else max(0, min(int(priority), 9)),
         None if ttl is None else int(ttl),
-        first,
+        first_acquirer,
         None if count is None else max(0, min(int(count), _MAX_DELIVERY_COUNT)),
     )
 
 
-def absolute_expiry(raw: bytes, at: Sections) -> float | None:
+def absolute_expiry(raw: bytes, sections: Sections) -> float | None:
     """The time that the message itself names, in seconds since 1970.
 
     Only a message whose properties can hold one is looked into: if the first byte that could begin a time stamp is where the
     creation time of a list of ten is, then there is none before it."""
-    properties = at.properties
+    properties = sections.properties
     if not properties or raw[properties] == 0x45:
         return None
     if raw[properties] == 0xC0 and raw[properties + 1]:
         end = properties + 2 + raw[properties + 1]
         count = raw[properties + 2]
-        first = raw.find(b"\x83", properties + 3, end) if count >= 9 else -1
-        if first < 0 or (count == 10 and first == end - 9):
+        first_timestamp = raw.find(b"\x83", properties + 3, end) if count >= 9 else -1
+        if first_timestamp < 0 or (count == 10 and first_timestamp == end - 9):
             return None
     fields, _ = read(raw, properties)
     if isinstance(fields, list) and len(fields) > 8 and isinstance(fields[8], int) and fields[8] > 0:

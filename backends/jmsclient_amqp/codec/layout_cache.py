@@ -45,45 +45,45 @@ class LayoutCache:
 
     def find(self, raw: bytes) -> MessageLayout:
         """Raises MessageFormatError where the bytes are no message."""
-        known = self._layouts.get(len(raw))
-        if known is not None:
-            shape, same, found = known
-            if shape.unpack_from(raw) == same:
-                return found
+        cached = self._layouts.get(len(raw))
+        if cached is not None:
+            unpacker, expected, layout = cached
+            if unpacker.unpack_from(raw) == expected:
+                return layout
         sections, header = self._headers.find(raw)
-        found = MessageLayout(sections, header, None if header.ttl else absolute_expiry(raw, sections))
+        layout = MessageLayout(sections, header, None if header.ttl else absolute_expiry(raw, sections))
         if self._misses_to_skip:
             self._misses_to_skip -= 1
         else:
             self._misses_to_skip = _LEARN_INTERVAL
-            self._cache_layout(raw, found)
-        return found
+            self._cache_layout(raw, layout)
+        return layout
 
-    def _cache_layout(self, raw: bytes, found: MessageLayout) -> None:
+    def _cache_layout(self, raw: bytes, layout: MessageLayout) -> None:
         """Keep what decided, where the message has the usual form: an id that is text, sizes of one byte up to the body, and one
         section of a body at the end."""
-        _, _, properties, application, body, _, _ = found.sections
-        if found.absolute_expiry is not None:
+        _, _, properties, application, body, _, _ = layout.sections
+        if layout.absolute_expiry is not None:
             return  # each has another
         if not properties or not body or raw[properties] != 0xC0 or raw[properties + 3] != 0xA1 or skip(raw, body) != len(raw):
             return
-        id_begins = properties + 5
-        id_ends = id_begins + raw[properties + 4]
+        id_start = properties + 5
+        id_end = id_start + raw[properties + 4]
         end = properties + 2 + raw[properties + 1]
-        created = 8 if raw[properties + 2] == _FIELDS_THROUGH_CREATION_TIME and raw[end - 9] == 0x83 else 0
-        if id_ends > end - created:
+        timestamp_size = 8 if raw[properties + 2] == _FIELDS_THROUGH_CREATION_TIME and raw[end - 9] == 0x83 else 0
+        if id_end > end - timestamp_size:
             return  # whoever reads it will be told
-        form = f"{id_begins}s{id_ends - id_begins}x{end - created - id_ends}s{created}x"
+        struct_format = f"{id_start}s{id_end - id_start}x{end - timestamp_size - id_end}s{timestamp_size}x"
         if application:
             if raw[application] != 0xC1:
                 return
             size = raw[application + 1]
-            form += f"{application + 2 - end}s{size}x"
+            struct_format += f"{application + 2 - end}s{size}x"
             end = application + 2 + size
         if end != body - 3:
             return
-        shape = Struct(f"{form}{8 if raw[body] >= 0xB0 and raw[body] & 0x10 else 5}s")
-        if shape.size <= len(raw):
+        unpacker = Struct(f"{struct_format}{8 if raw[body] >= 0xB0 and raw[body] & 0x10 else 5}s")
+        if unpacker.size <= len(raw):
             if len(self._layouts) >= _MAX_LAYOUTS:
                 self._layouts.clear()
-            self._layouts[len(raw)] = shape, shape.unpack_from(raw), found
+            self._layouts[len(raw)] = unpacker, unpacker.unpack_from(raw), layout

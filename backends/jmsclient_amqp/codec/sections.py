@@ -71,76 +71,76 @@ _new_tuple = tuple.__new__  # a third of the time of the class's own
 def scan_common(raw: bytes, start: ScanState) -> Sections | None:
     """As `scan`, where after `start`, which must end with the annotations, only properties, application properties and one
     section of data or a string follow, each in its usual form. None: it may be anything else."""
-    header, annotations, _, at = start
+    header, annotations, _, offset = start
     properties = application = 0
     try:
-        begins, size = _unpack_section_start(raw, at)
-        if begins == _PROPERTIES_LIST:
-            properties = at + 3
-            at += 5 + size
-            begins, size = _unpack_section_start(raw, at)
-        if begins == _APPLICATION_MAP:
-            application = at + 3
-            at += 5 + size
-            begins, size = _unpack_section_start(raw, at)
-        if begins in _SHORT_BODIES:
-            end = at + 5 + size
-        elif begins in _LONG_BODIES:
-            end = at + 8 + _unpack_u32(raw, at + 4)[0]
+        marker, size = _unpack_section_start(raw, offset)
+        if marker == _PROPERTIES_LIST:
+            properties = offset + 3
+            offset += 5 + size
+            marker, size = _unpack_section_start(raw, offset)
+        if marker == _APPLICATION_MAP:
+            application = offset + 3
+            offset += 5 + size
+            marker, size = _unpack_section_start(raw, offset)
+        if marker in _SHORT_BODIES:
+            end = offset + 5 + size
+        elif marker in _LONG_BODIES:
+            end = offset + 8 + _unpack_u32(raw, offset + 4)[0]
         else:
             return None
     except StructError:
         return None
     if end != len(raw):
         return None
-    return _new_tuple(Sections, (header, annotations, properties, application, at + 3, begins >> 8 & 0xFF, end - at - 3))
+    return _new_tuple(Sections, (header, annotations, properties, application, offset + 3, marker >> 8 & 0xFF, end - offset - 3))
 
 
 def scan(raw: bytes, start: ScanState = INITIAL_SCAN_STATE) -> Sections:
     """Raises MessageFormatError where the bytes are no message. `start`: of another message that begins with the same bytes."""
-    header, annotations, last, at = start
+    header, annotations, last_code, offset = start
     properties = application = body = kind = 0
     size = len(raw)
     end_of_body = 0
     try:
-        while at < size:
-            if raw[at] == 0 and raw[at + 1] == 0x53:
-                code = raw[at + 2]
-                at += 3
+        while offset < size:
+            if raw[offset] == 0 and raw[offset + 1] == 0x53:
+                code = raw[offset + 2]
+                offset += 3
             else:
-                code, at = _read_descriptor(raw, at)
-            form = raw[at] >> 4
-            if form in (0xA, 0xC):
-                end = at + 2 + raw[at + 1]
-            elif form in (0xB, 0xD):
-                end = at + 5 + int.from_bytes(raw[at + 1 : at + 5], "big")
+                code, offset = _read_descriptor(raw, offset)
+            subcategory = raw[offset] >> 4
+            if subcategory in (0xA, 0xC):
+                end = offset + 2 + raw[offset + 1]
+            elif subcategory in (0xB, 0xD):
+                end = offset + 5 + int.from_bytes(raw[offset + 1 : offset + 5], "big")
             else:
-                end = skip(raw, at)
+                end = skip(raw, offset)
             if end > size:
-                raise truncation_error(at)
+                raise truncation_error(offset)
             if not HEADER <= code <= FOOTER:
-                raise MessageFormatError(f"byte {at}: 0x{code:02x} is not a message section")
-            if code <= last and not (code == last and code in (DATA, SEQUENCE)):
-                raise MessageFormatError(f"byte {at}: section 0x{code:02x} after section 0x{last:02x}")
-            last = code
+                raise MessageFormatError(f"byte {offset}: 0x{code:02x} is not a message section")
+            if code <= last_code and not (code == last_code and code in (DATA, SEQUENCE)):
+                raise MessageFormatError(f"byte {offset}: section 0x{code:02x} after section 0x{last_code:02x}")
+            last_code = code
             if code >= DATA:
                 if code == FOOTER:
                     pass
                 elif kind == 0:
-                    body, kind, end_of_body = at, code, end
+                    body, kind, end_of_body = offset, code, end
                 elif kind == code:
                     end_of_body = end
                 else:
-                    raise MessageFormatError(f"byte {at}: body sections of two kinds")
+                    raise MessageFormatError(f"byte {offset}: body sections of two kinds")
             elif code == PROPERTIES:
-                properties = at
+                properties = offset
             elif code == HEADER:
-                header = at
+                header = offset
             elif code == APPLICATION:
-                application = at
+                application = offset
             elif code == ANNOTATIONS:
-                annotations = at
-            at = end
+                annotations = offset
+            offset = end
     except IndexError as error:
         raise truncation_error(size) from error
     return _new_tuple(Sections, (header, annotations, properties, application, body, kind, end_of_body - body))
@@ -148,21 +148,21 @@ def scan(raw: bytes, start: ScanState = INITIAL_SCAN_STATE) -> Sections:
 
 def body_start(raw: bytes) -> int:
     """Return where the body and footer sections begin in a message that `scan` accepts."""
-    at = 0
-    while at < len(raw):
-        code, value = _read_descriptor(raw, at)
+    offset = 0
+    while offset < len(raw):
+        code, value = _read_descriptor(raw, offset)
         if code >= DATA:
             break
-        at = skip(raw, value)
-    return at
+        offset = skip(raw, value)
+    return offset
 
 
-def _read_descriptor(raw: bytes, at: int) -> tuple[int, int]:
+def _read_descriptor(raw: bytes, offset: int) -> tuple[int, int]:
     """A section's descriptor in one of its rarer forms."""
-    if raw[at] != 0:
-        raise MessageFormatError(f"byte {at}: expected the start of a section, found 0x{raw[at]:02x}")
-    descriptor, end = read(raw, at + 1)
+    if raw[offset] != 0:
+        raise MessageFormatError(f"byte {offset}: expected the start of a section, found 0x{raw[offset]:02x}")
+    descriptor, end = read(raw, offset + 1)
     code = _CODES_BY_NAME.get(descriptor) if isinstance(descriptor, Symbol) else descriptor
     if isinstance(code, bool) or not isinstance(code, int) or not HEADER <= code <= FOOTER:
-        raise MessageFormatError(f"byte {at}: {descriptor!r} is not a message section")
+        raise MessageFormatError(f"byte {offset}: {descriptor!r} is not a message section")
     return int(code), end

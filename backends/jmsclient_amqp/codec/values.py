@@ -43,9 +43,9 @@ def as_element(value: Any) -> Any:
     if kind is str or kind is int or kind is bytes:
         return value
     if kind is list:
-        return [as_element(one) for one in value]
+        return [as_element(item) for item in value]
     if kind is dict:
-        converted = {key if type(key) is str else str(as_property(key)): as_element(one) for key, one in value.items()}
+        converted = {key if type(key) is str else str(as_property(key)): as_element(item) for key, item in value.items()}
         if len(converted) < len(value):
             raise MessageFormatError('a map has keys that differ only in type, such as 1 and "1"; send text keys')
         return converted
@@ -60,16 +60,16 @@ def as_annotation(value: Any) -> Any:
         return None
 
 
-def split_list(raw: bytes, at: int) -> list[bytes]:
-    """Return the encoded elements of the list at `at` (0: absent). Raises MessageFormatError."""
-    return _split(raw, at, _LISTS) if at and raw[at] != 0x45 else []
+def split_list(raw: bytes, offset: int) -> list[bytes]:
+    """Return the encoded elements of the list at `offset` (0: absent). Raises MessageFormatError."""
+    return _split(raw, offset, _LISTS) if offset and raw[offset] != 0x45 else []
 
 
-def split_map(raw: bytes, at: int) -> dict[str, tuple[bytes, bytes]]:
-    """Return the encoded keys and values of the map at `at` (0: absent), by name. Raises MessageFormatError."""
-    parts = _split(raw, at, _MAPS) if at and raw[at] != 0x40 else []
+def split_map(raw: bytes, offset: int) -> dict[str, tuple[bytes, bytes]]:
+    """Return the encoded keys and values of the map at `offset` (0: absent), by name. Raises MessageFormatError."""
+    parts = _split(raw, offset, _MAPS) if offset and raw[offset] != 0x40 else []
     if len(parts) % 2:
-        raise MessageFormatError(f"byte {at}: a map with a key that has no value")
+        raise MessageFormatError(f"byte {offset}: a map with a key that has no value")
     keys = parts[::2]
     return dict(zip(map(str, read_each(keys)), zip(keys, parts[1::2], strict=True), strict=True))
 
@@ -86,20 +86,20 @@ def read_each(parts: list[bytes]) -> list[Any]:
     return values
 
 
-def _split(raw: bytes, at: int, codes: tuple[int, int]) -> list[bytes]:
-    if raw[at] not in codes:
-        raise MessageFormatError(f"byte {at}: a section of the message has the wrong type")
-    width = 1 if raw[at] == codes[0] else 4
-    start, parts = at + 1 + 2 * width, []
+def _split(raw: bytes, offset: int, codes: tuple[int, int]) -> list[bytes]:
+    if raw[offset] not in codes:
+        raise MessageFormatError(f"byte {offset}: a section of the message has the wrong type")
+    width = 1 if raw[offset] == codes[0] else 4
+    start, parts = offset + 1 + 2 * width, []
     count = int.from_bytes(raw[start - width : start])
     try:
-        end = skip(raw, at)
+        end = skip(raw, offset)
         while start < end:
-            following = skip(raw, start)
-            parts.append(raw[start:following])
-            start = following
+            next_start = skip(raw, start)
+            parts.append(raw[start:next_start])
+            start = next_start
     except IndexError as error:
-        raise truncation_error(at) from error
+        raise truncation_error(offset) from error
     if start != end or len(parts) != count:
-        raise MessageFormatError(f"byte {at}: the elements of a section do not match its size")
+        raise MessageFormatError(f"byte {offset}: the elements of a section do not match its size")
     return parts

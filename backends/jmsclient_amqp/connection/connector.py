@@ -38,11 +38,11 @@ def open_socket(settings: Settings, clock: Clock, deadline: float | None) -> tup
     ConfigurationError, each naming the cause and the fix; nothing is left open then."""
     connection = _connect_tcp(settings, clock, deadline)
     try:
-        with TlsMismatchDetector(connection, settings) as look:
+        with TlsMismatchDetector(connection, settings) as detector:
             if settings.tls:
                 connection = start_tls(connection, settings, clock, deadline)
-                look.mark_responsive()
-            return connection, _SaslHandshake(connection, settings, clock, deadline, look.mark_responsive).run()
+                detector.mark_responsive()
+            return connection, _SaslHandshake(connection, settings, clock, deadline, detector.mark_responsive).run()
     except BaseException:
         connection.close()
         raise
@@ -50,14 +50,14 @@ def open_socket(settings: Settings, clock: Clock, deadline: float | None) -> tup
 
 def _connect_tcp(settings: Settings, clock: Clock, deadline: float | None) -> socket.socket:
     """At one of its addresses: each has its share of the time, so that one that never answers leaves some for the others."""
-    places = _resolve_with_deadline(settings, clock, deadline)
+    addresses = _resolve_with_deadline(settings, clock, deadline)
     failure: OSError = TimeoutError()
-    for rest in range(len(places), 0, -1):
-        left = clock.remaining(deadline)
-        if left is not None and left <= 0:
+    for untried in range(len(addresses), 0, -1):
+        remaining = clock.remaining(deadline)
+        if remaining is not None and remaining <= 0:
             break
         try:
-            return _connect_address(places[-rest], None if left is None else left / rest)
+            return _connect_address(addresses[-untried], None if remaining is None else remaining / untried)
         except OSError as error:
             failure = error
     if isinstance(failure, TimeoutError):
@@ -65,9 +65,9 @@ def _connect_tcp(settings: Settings, clock: Clock, deadline: float | None) -> so
     raise ConnectionLostError(f"{settings.peer}: {_explain_connect_error(failure, settings)}") from failure
 
 
-def _connect_address(place: Any, timeout: float | None) -> socket.socket:
+def _connect_address(address_info: Any, timeout: float | None) -> socket.socket:
     """One address as `getaddrinfo` gives it. Raises OSError."""
-    family, kind, protocol, _, address = place
+    family, kind, protocol, _, address = address_info
     connection = socket.socket(family, kind, protocol)
     try:
         connection.settimeout(timeout)
@@ -81,14 +81,14 @@ def _connect_address(place: Any, timeout: float | None) -> socket.socket:
 
 def _resolve_with_deadline(settings: Settings, clock: Clock, deadline: float | None) -> list[Any]:
     """The system's resolver takes no time-out, and may take minutes: whoever asks it is left to it when the time is over."""
-    found: SignalSafeFuture[list[Any]] = SignalSafeFuture(clock)
-    call_on_daemon(f"jmsclient-amqp-resolve-{settings.host}", lambda: _resolve(settings), found.set_result, found.fail)
-    if not found.wait_until(deadline):
+    lookup: SignalSafeFuture[list[Any]] = SignalSafeFuture(clock)
+    call_on_daemon(f"jmsclient-amqp-resolve-{settings.host}", lambda: _resolve(settings), lookup.set_result, lookup.fail)
+    if not lookup.wait_until(deadline):
         raise RequestTimeoutError(
             f"{settings.peer}: the DNS lookup of host {settings.host!r} timed out; "
             "check the host name and this machine's DNS service"
         )
-    return found.wait(None)
+    return lookup.wait(None)
 
 
 def _resolve(settings: Settings) -> list[Any]:
@@ -111,10 +111,10 @@ def _explain_connect_error(error: OSError, settings: Settings) -> str:
             "nothing listens on that port; check the host and port, and that the broker is running. "
             f"AMQP {with_tls}is usually on port {PORTS['amqps' if settings.tls else 'amqp']}"
         )
-    why = error.strerror or str(error)
+    reason = error.strerror or str(error)
     if error.errno in (errno.ENETUNREACH, errno.EHOSTUNREACH):
-        return f"{why}; check the host and the network route to it"
-    return why
+        return f"{reason}; check the host and the network route to it"
+    return reason
 
 
 # -- SASL ---------------------------------------------------------------------------------------------------------------
@@ -124,11 +124,11 @@ class _SaslHandshake:
     """The SASL layer of one connection."""
 
     def __init__(
-        self, connection: socket.socket, settings: Settings, clock: Clock, deadline: float | None, heard: Callable[[], None]
+        self, connection: socket.socket, settings: Settings, clock: Clock, deadline: float | None, on_header: Callable[[], None]
     ) -> None:
         self._connection = connection
         self._settings = settings
-        self._on_header = heard
+        self._on_header = on_header
         self._apply_deadline: Callable[[], None] = lambda: apply_deadline(connection, settings, clock, deadline)
         self._buffer = bytearray()
 
@@ -139,16 +139,16 @@ class _SaslHandshake:
         self._on_header()
         mechanism: Mechanism | None = None
         while True:
-            said = self._read_frame()
-            if isinstance(said, SaslMechanisms) and mechanism is None:
-                mechanism = choose_mechanism(self._settings, tuple(str(one) for one in said.mechanisms))
+            performative = self._read_frame()
+            if isinstance(performative, SaslMechanisms) and mechanism is None:
+                mechanism = choose_mechanism(self._settings, tuple(str(offered) for offered in performative.mechanisms))
                 host = self._settings.vhost or self._settings.host
                 name = host if host.isascii() else host.encode("idna").decode()
                 self._send_frame(SaslInit(mechanism.name, mechanism.initial_response(), name[:255]))
-            elif isinstance(said, SaslChallenge) and mechanism is not None:
-                self._send_frame(SaslResponse(mechanism.respond(said.challenge)))
-            elif isinstance(said, SaslOutcome) and mechanism is not None:
-                self._check_outcome(mechanism, said.code, said.additional_data or b"")
+            elif isinstance(performative, SaslChallenge) and mechanism is not None:
+                self._send_frame(SaslResponse(mechanism.respond(performative.challenge)))
+            elif isinstance(performative, SaslOutcome) and mechanism is not None:
+                self._check_outcome(mechanism, performative.code, performative.additional_data or b"")
                 return bytes(self._buffer)
             else:
                 raise self._wrong_protocol_error()
@@ -156,18 +156,18 @@ class _SaslHandshake:
     def _send_frame(self, performative: Performative) -> None:
         self._send(frame(0, encode_composite(performative), SASL))
 
-    def _check_outcome(self, mechanism: Mechanism, code: int, more: bytes) -> None:
+    def _check_outcome(self, mechanism: Mechanism, code: int, additional_data: bytes) -> None:
         settings = self._settings
         if code == 0:
             if isinstance(mechanism, Scram):
-                mechanism.verify_outcome(more)
+                mechanism.verify_outcome(additional_data)
             mechanism.check_server_verified()
         elif code == 1:
-            who = f"user {settings.username!r}" if mechanism.name not in ("ANONYMOUS", "EXTERNAL") else "this client"
+            client = f"user {settings.username!r}" if mechanism.name not in ("ANONYMOUS", "EXTERNAL") else "this client"
             raise ConfigurationError(
-                f"{settings.peer} refused to authenticate {who} (SASL {mechanism.name}): check user name and password"
+                f"{settings.peer} refused to authenticate {client} (SASL {mechanism.name}): check user name and password"
                 if mechanism.name not in ("ANONYMOUS", "EXTERNAL")
-                else f"{settings.peer} refused to authenticate {who} with SASL {mechanism.name}: give a user name and a password"
+                else f"{settings.peer} refused to authenticate {client} with SASL {mechanism.name}: give a user name and a password"
             )
         else:
             raise ConnectionLostError(
@@ -209,11 +209,11 @@ class _SaslHandshake:
         if kind != SASL or offset < 2 or not offset * 4 <= size <= _MAX_SASL_FRAME_SIZE:
             raise self._wrong_protocol_error()
         try:
-            said, _ = decode_performative(memoryview(self._peek(size))[offset * 4 :])
+            performative, _ = decode_performative(memoryview(self._peek(size))[offset * 4 :])
         except MessageFormatError:
             raise self._wrong_protocol_error() from None
         del self._buffer[:size]
-        return said
+        return performative
 
     def _peek(self, count: int) -> bytes:
         """The next `count` bytes, left where they are."""
@@ -244,20 +244,20 @@ class _SaslHandshake:
             self._raise_closed(error)
 
     def _raise_timeout(self) -> NoReturn:
-        other = "amqp" if self._settings.tls else "amqps"
+        other_scheme = "amqp" if self._settings.tls else "amqps"
         raise RequestTimeoutError(
             f"{self._settings.peer} accepted the connection but is not responding; "
-            f"check that this is an AMQP 1.0 port, and whether it needs {other}://"
+            f"check that this is an AMQP 1.0 port, and whether it needs {other_scheme}://"
         )
 
     def _raise_closed(self, error: OSError | None) -> NoReturn:
-        wanted = client_certificate_error(self._settings, error)
-        if wanted is not None:
-            raise wanted from error
-        why = f" ({error.strerror or type(error).__name__})" if error is not None else ""
-        other = "amqp" if self._settings.tls else "amqps"
+        certificate_error = client_certificate_error(self._settings, error)
+        if certificate_error is not None:
+            raise certificate_error from error
+        reason = f" ({error.strerror or type(error).__name__})" if error is not None else ""
+        other_scheme = "amqp" if self._settings.tls else "amqps"
         certificate = "; the broker may also require a client certificate (cert_file)" if self._settings.lacks_certificate else ""
         raise ConnectionLostError(
-            f"{self._settings.peer} closed the connection during authentication{why}; "
-            f"check that this is an AMQP 1.0 port, and whether it needs {other}://{certificate}"
+            f"{self._settings.peer} closed the connection during authentication{reason}; "
+            f"check that this is an AMQP 1.0 port, and whether it needs {other_scheme}://{certificate}"
         )

@@ -18,5 +18,5 @@ def container_id(host: str, process: int, token: str) -> str:
 def parse_host_and_pid(name: str | None) -> tuple[str | None, int | None]:
     """Host and process of a connection of this library, from its own name or that of one of its links; None and None of any
     other."""
-    found = _CONTAINER_ID.match(name or "")
-    return (found[1], int(found[2])) if found else (None, None)
+    match = _CONTAINER_ID.match(name or "")
+    return (match[1], int(match[2])) if match else (None, None)

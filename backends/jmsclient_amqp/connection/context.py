@@ -93,49 +93,53 @@ class AmqpContext:
 
     # -- on the I/O thread ------------------------------------------------------------------------------------------
 
-    def track(self, answer: SignalSafeFuture[Any]) -> SignalSafeFuture[Any]:
+    def track(self, future: SignalSafeFuture[Any]) -> SignalSafeFuture[Any]:
         """Remember an answer that somebody waits for: it fails when the connection ends, unless it was given before."""
-        self._pending.add(answer)
-        return answer
+        self._pending.add(future)
+        return future
 
-    def track_attach(self, answer: SignalSafeFuture[Any], home: LinkSession, what: str) -> SignalSafeFuture[Any]:
+    def track_attach(self, future: SignalSafeFuture[Any], session: LinkSession, description: str) -> SignalSafeFuture[Any]:
         """Remember an answer, as `awaited` does, where the peer is to attach something."""
-        self._pending_attaches[answer] = home, what
-        return self.track(answer)
+        self._pending_attaches[future] = session, description
+        return self.track(future)
 
-    def untrack(self, answer: SignalSafeFuture[Any]) -> None:
+    def untrack(self, future: SignalSafeFuture[Any]) -> None:
         """Forget an answer that was given, or that nobody waits for any more."""
-        self._pending.discard(answer)
-        self._pending_attaches.pop(answer, None)
+        self._pending.discard(future)
+        self._pending_attaches.pop(future, None)
 
-    def fail_attaches(self, condition: Condition | None, end: JmsClientError, home: LinkSession | None = None) -> None:
-        """The peer has ended the connection, or that session, with `end`: whoever waits for an attach there hears whether that may
+    def fail_attaches(self, condition: Condition | None, error: JmsClientError, session: LinkSession | None = None) -> None:
+        """The peer has ended the connection, or that session, with `error`: whoever waits for an attach there hears whether that may
         be why."""
         if condition is None or is_unrelated_to_attach(condition):
             return
-        attaches = {answer: what for answer, (where, what) in self._pending_attaches.items() if home in (None, where)}
-        for answer, what in attaches.items():
-            self.untrack(answer)
-            answer.fail(attach_interrupted(what, condition, end, alone=len(attaches) == 1))
+        attaches = {
+            future: description
+            for future, (attach_session, description) in self._pending_attaches.items()
+            if session in (None, attach_session)
+        }
+        for future, description in attaches.items():
+            self.untrack(future)
+            future.fail(attach_interrupted(description, condition, error, only_attach=len(attaches) == 1))
 
     def fail_pending(self, error: Exception) -> None:
         """The connection has ended: whoever waits for an answer hears so."""
-        awaited, self._pending = self._pending, set()
-        for answer in awaited:
-            answer.fail(error)
+        pending, self._pending = self._pending, set()
+        for future in pending:
+            future.fail(error)
 
-    def barrier(self, answer: SignalSafeFuture[None], _: Any = None) -> None:
+    def barrier(self, future: SignalSafeFuture[None], _: Any = None) -> None:
         """Give the answer when the peer has processed all that was sent before."""
-        self.track(answer)
-        self.sessions.after_round_trip(lambda: self._complete_barrier(answer))
+        self.track(future)
+        self.sessions.after_round_trip(lambda: self._complete_barrier(future))
 
-    def _complete_barrier(self, answer: SignalSafeFuture[None]) -> None:
-        self.untrack(answer)
-        answer.set_result(None)
+    def _complete_barrier(self, future: SignalSafeFuture[None]) -> None:
+        self.untrack(future)
+        future.set_result(None)
 
-    def link_name(self, what: str) -> str:
+    def link_name(self, purpose: str) -> str:
         """A name that no other link of this container has."""
-        return f"{self.container}-{what}-{next(self._link_numbers)}"
+        return f"{self.container}-{purpose}-{next(self._link_numbers)}"
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -185,11 +189,11 @@ class LinkTransaction(Protocol):
     def transfer_state(self) -> DeliveryState | None:
         """The state that a message carries which is sent within the transaction."""
 
-    def when_declared(self, run: Callable[[], None]) -> None:
-        """Call `run` now, or as soon as the transaction has its id."""
+    def when_declared(self, callback: Callable[[], None]) -> None:
+        """Call `callback` now, or as soon as the transaction has its id."""
 
-    def before_discharge(self, tell: Callable[[DeliveryState | None], None]) -> None:
-        """Call `tell` right before the transaction is committed, with the state that accepts within it, or undone, with None."""
+    def before_discharge(self, callback: Callable[[DeliveryState | None], None]) -> None:
+        """Call `callback` right before the transaction is committed, with the state that accepts within it, or undone, with None."""
 
 
 class SessionMember(Protocol):

@@ -44,9 +44,9 @@ class EngineSessions:
         if self.shared:
             self._users[owner] = None
             return self._ensure_shared_session()
-        most = self._engine.max_sessions - 1  # one is for questions
-        if self._engine.session_count >= most:
-            raise EngineError(Condition(RESOURCE_LIMIT_EXCEEDED, f"the broker allows {most} sessions per connection"))
+        limit = self._engine.max_sessions - 1  # one is for questions
+        if self._engine.session_count >= limit:
+            raise EngineError(Condition(RESOURCE_LIMIT_EXCEEDED, f"the broker allows {limit} sessions per connection"))
         session = self._engine.session()
         session.owner = owner
         return session
@@ -68,27 +68,27 @@ class EngineSessions:
         for user in tuple(self._users):
             user.on_event()
 
-    def after_round_trip(self, run: Callback) -> None:
-        """Call `run` when the broker has processed all that was sent before; never, where the connection ends first."""
+    def after_round_trip(self, callback: Callback) -> None:
+        """Call `callback` when the broker has processed all that was sent before; never, where the connection ends first."""
         if self.shared:
-            self._request_echo(run)
+            self._request_echo(callback)
         elif self._engine.session_count < self._engine.max_sessions:
-            BarrierSession(self, self._engine.session(), [run])
+            BarrierSession(self, self._engine.session(), [callback])
         else:
-            self._awaiting_channel.append(run)
+            self._awaiting_channel.append(callback)
 
-    def _request_echo(self, run: Callback) -> None:
+    def _request_echo(self, callback: Callback) -> None:
         """Ask for the state of the shared session; where that has not begun, the peer's begin is the answer."""
-        one = self._ensure_shared_session()
-        self._awaiting_echo.append(run)
-        if one.remote_open:
-            one.flow(echo=True)
-            self._loop.call_later(ECHO_TIMEOUT, lambda: self._on_echo_timeout(run))
+        session = self._ensure_shared_session()
+        self._awaiting_echo.append(callback)
+        if session.remote_open:
+            session.flow(echo=True)
+            self._loop.call_later(ECHO_TIMEOUT, lambda: self._on_echo_timeout(callback))
 
-    def _on_echo_timeout(self, run: Callback) -> None:
-        if run in self._awaiting_echo:
-            self._awaiting_echo.remove(run)
-            run()
+    def _on_echo_timeout(self, callback: Callback) -> None:
+        if callback in self._awaiting_echo:
+            self._awaiting_echo.remove(callback)
+            callback()
 
     def on_channel_free(self) -> None:
         """A channel is free: ask for all that wait."""
@@ -100,18 +100,18 @@ class EngineSessions:
 class BarrierSession:
     """The owner of a session that is begun for the sake of the answer."""
 
-    def __init__(self, sessions: EngineSessions, session: Session, runs: list[Callback]) -> None:
+    def __init__(self, sessions: EngineSessions, session: Session, callbacks: list[Callback]) -> None:
         self._sessions = sessions
         self._session = session
-        self._callbacks = runs
+        self._callbacks = callbacks
         session.owner = self
 
     def on_event(self) -> None:
         """The broker has answered, or ended it after us."""
-        runs, self._callbacks = self._callbacks, []
+        callbacks, self._callbacks = self._callbacks, []
         if not self._session.remote_closed:
             self._session.end()
-        for run in runs:
-            run()
+        for callback in callbacks:
+            callback()
         if self._session.fully_closed:
             self._sessions.on_channel_free()

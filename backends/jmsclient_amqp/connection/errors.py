@@ -37,11 +37,11 @@ _NODE_DOWN = re.compile(
 """RabbitMQ has no condition of its own for a queue whose node is down; only the description distinguishes it."""
 
 
-def queue_unavailable(what: str, reason: object) -> QueueUnavailableError | None:
+def queue_unavailable(subject: str, reason: object) -> QueueUnavailableError | None:
     """Return the error for a refusal whose `reason` is that the queue's node is down, or None for any other reason."""
     if not _NODE_DOWN.search(str(reason)):
         return None
-    return QueueUnavailableError(f"the broker refused {what}: {reason}; try again when the queue's node is running")
+    return QueueUnavailableError(f"the broker refused {subject}: {reason}; try again when the queue's node is running")
 
 
 def is_type_mismatch(condition: Condition | None) -> bool:
@@ -49,13 +49,13 @@ def is_type_mismatch(condition: Condition | None) -> bool:
     return condition is not None and condition.name == "amqp:precondition-failed"
 
 
-def link_refused(what: str, condition: Condition | None, *, selector: bool = False) -> JmsClientError:
-    """A link was not attached, or was taken away: `what` names it, such as "a consumer of queue:///orders"."""
+def link_refused(subject: str, condition: Condition | None, *, selector: bool = False) -> JmsClientError:
+    """A link was not attached, or was taken away: `subject` names it, such as "a consumer of queue:///orders"."""
     if condition is None:
-        return InvalidDestinationError(f"the broker refused {what} and gave no reason")
-    if unavailable := queue_unavailable(what, condition):
+        return InvalidDestinationError(f"the broker refused {subject} and gave no reason")
+    if unavailable := queue_unavailable(subject, condition):
         return unavailable
-    text = f"the broker refused {what}: {condition}"
+    text = f"the broker refused {subject}: {condition}"
     name = condition.name
     if name == "amqp:not-found":
         return InvalidDestinationError(f"{text}; create the destination on the broker, or enable automatic creation")
@@ -81,38 +81,38 @@ def is_unrelated_to_attach(condition: Condition | None) -> bool:
     return condition.name == "amqp:resource-limit-exceeded" and "idle" in condition.description
 
 
-def attach_interrupted(what: str, condition: Condition, end: JmsClientError, *, alone: bool) -> JmsClientError:
-    """The peer did not answer the attach of `what` and ended the connection or session, with `end`. `alone`: it had no other to
+def attach_interrupted(subject: str, condition: Condition, cause: JmsClientError, *, only_attach: bool) -> JmsClientError:
+    """The peer did not answer the attach of `subject` and ended the connection or session, with `cause`. `only_attach`: it had no other to
     answer (see `openings.py`)."""
-    if not alone:
-        return OpeningLostError(f"{end}; the broker refused one of several links that were being opened, possibly {what}")
-    error = link_refused(what, condition)
-    error.__cause__ = ConnectionLostError(str(end))
+    if not only_attach:
+        return OpeningLostError(f"{cause}; the broker refused one of several links that were being opened, possibly {subject}")
+    error = link_refused(subject, condition)
+    error.__cause__ = ConnectionLostError(str(cause))
     return error
 
 
-def limit_reached(what: str, error: EngineError) -> ResourceAllocationError:
+def limit_reached(subject: str, error: EngineError) -> ResourceAllocationError:
     """The broker allows no more links or sessions."""
     return ResourceAllocationError(
-        f"{what} cannot be opened: {error.condition.description}; "
+        f"{subject} cannot be opened: {error.condition.description}; "
         "close unused sessions, consumers or producers, or open another connection"
     )
 
 
-def link_lost(what: str, condition: Condition | None, *, ours: bool = False) -> JmsClientError:
-    """A link that worked was closed by the peer; or by us, because of what the peer did (`ours`)."""
-    if ours and condition is not None and condition.name == MESSAGE_SIZE_EXCEEDED:
+def link_lost(subject: str, condition: Condition | None, *, protocol_violation: bool = False) -> JmsClientError:
+    """A link that worked was closed by the peer; or by us, because of what the peer did (`protocol_violation`)."""
+    if protocol_violation and condition is not None and condition.name == MESSAGE_SIZE_EXCEEDED:
         return ConnectionLostError(
-            f"{what} was closed: the broker sent {condition.description}; raise the limit with ?max_message_bytes=…"
+            f"{subject} was closed: the broker sent {condition.description}; raise the limit with ?max_message_bytes=…"
         )
-    if ours:
-        return ConnectionLostError(f"{what} was closed because the broker violated the AMQP protocol ({condition})")
-    return ConnectionLostError(f"the broker closed {what} {_reason(condition)}")
+    if protocol_violation:
+        return ConnectionLostError(f"{subject} was closed because the broker violated the AMQP protocol ({condition})")
+    return ConnectionLostError(f"the broker closed {subject} {_reason(condition)}")
 
 
-def session_ended(condition: Condition | None, *, ours: bool = False) -> JmsClientError:
-    """A session was ended by the peer; or by us, because of what the peer did (`ours`)."""
-    if ours:
+def session_ended(condition: Condition | None, *, protocol_violation: bool = False) -> JmsClientError:
+    """A session was ended by the peer; or by us, because of what the peer did (`protocol_violation`)."""
+    if protocol_violation:
         return ConnectionLostError(f"the session was ended because the broker violated the AMQP protocol ({condition})")
     error = ConnectionLostError(f"the broker ended the session {_reason(condition)}")
     if condition is not None and condition.name in _FORBIDDEN:  # RabbitMQ 3 checks the right to send only when a message arrives
@@ -151,15 +151,17 @@ def connection_ended(peer: str, condition: Condition | None) -> JmsClientError:
     return ConnectionLostError(f"the connection to {peer} ended: {condition}")
 
 
-def permanent_rejection(what: str, condition: Condition | None) -> JmsClientError | None:
+def permanent_rejection(subject: str, condition: Condition | None) -> JmsClientError | None:
     """Return why another attempt would be rejected too: because of the destination, the user's rights or the message itself."""
     if condition is None:
         return None
     if condition.name == MESSAGE_SIZE_EXCEEDED or _TOO_LARGE.search(condition.description):
-        return MessageTooLargeError(f"{what}: the broker {describe_rejection(condition)}; send less, or raise the broker's limit")
+        return MessageTooLargeError(
+            f"{subject}: the broker {describe_rejection(condition)}; send less, or raise the broker's limit"
+        )
     if condition.name in ("amqp:decode-error", "amqp:invalid-field"):
-        return MessageFormatError(f"{what}: the broker {describe_rejection(condition)}")
-    return link_refused(what, condition) if condition.name in (*_FORBIDDEN, "amqp:not-found") else None
+        return MessageFormatError(f"{subject}: the broker {describe_rejection(condition)}")
+    return link_refused(subject, condition) if condition.name in (*_FORBIDDEN, "amqp:not-found") else None
 
 
 def describe_rejection(condition: Condition | None) -> str:

@@ -84,13 +84,13 @@ class IoLoop:
 
     def disown(self) -> None:
         """In the child of a fork: close its copy of the socket, which would keep the link when the parent is gone (IF-10)."""
-        for one in (self._connection, self._wakeup_reader, self._wakeup_writer):
-            one.close()
+        for sock in (self._connection, self._wakeup_reader, self._wakeup_writer):
+            sock.close()
 
-    def start(self, already: bytes = b"") -> None:
-        """`already`: bytes that the handshake read too much."""
-        if already:
-            self.post(self._feed_initial_data, already)
+    def start(self, initial_data: bytes = b"") -> None:
+        """`initial_data`: bytes that the handshake read too much."""
+        if initial_data:
+            self.post(self._feed_initial_data, initial_data)
         self._thread.start()
 
     def _feed_initial_data(self, data: bytes, _: Any) -> None:
@@ -104,51 +104,51 @@ class IoLoop:
 
     # -- told by others ---------------------------------------------------------------------------------------------
 
-    def post(self, run: Callable[[Any, Any], None], first: Any = None, second: Any = None) -> None:
-        """Have the thread call `run(first, second)`, in the order told. Any thread; returns at once."""
-        self._commands.append((run, first, second))
-        sleep = self._sleep_number
-        if self._asleep and self._woken_sleep_number != sleep:
+    def post(self, command: Callable[[Any, Any], None], first: Any = None, second: Any = None) -> None:
+        """Have the thread call `command(first, second)`, in the order told. Any thread; returns at once."""
+        self._commands.append((command, first, second))
+        sleep_number = self._sleep_number
+        if self._asleep and self._woken_sleep_number != sleep_number:
             try:
                 self._wakeup_writer.send(b"w")
             except OSError:  # it is full, so the thread will wake; or closed, so there is none
                 pass
             self._woken_sleep_number = (
-                sleep  # after the byte, and of that sleep only: struck or late, it keeps nobody from waking the next
+                sleep_number  # after the byte, and of that sleep only: struck or late, it keeps nobody from waking the next
             )
 
     @waits
     def call(
-        self, start: Callable[[SignalSafeFuture[T], Any], None], deadline: float | None, what: str, argument: Any = None
+        self, start: Callable[[SignalSafeFuture[T], Any], None], deadline: float | None, description: str, argument: Any = None
     ) -> WaitSteps[T]:
         """Have the thread call `start(answer, argument)` and wait until the answer is given. Raises what it fails with, and
         RequestTimeoutError."""
-        return (yield from as_steps(self.call_with, SignalSafeFuture(self.clock), start, deadline, what, argument))
+        return (yield from as_steps(self.call_with, SignalSafeFuture(self.clock), start, deadline, description, argument))
 
     @waits
     def call_with(
         self,
-        answer: SignalSafeFuture[T],
+        future: SignalSafeFuture[T],
         start: Callable[[SignalSafeFuture[T], Any], None],
         deadline: float | None,
-        what: str,
+        description: str,
         argument: Any = None,
     ) -> WaitSteps[T]:
         """Ask, as `ask` does, with an answer of the caller's, who may have to name it later."""
-        assert not self.in_io_thread, f"a blocking call on the I/O thread would deadlock: {what}"
-        self.post(start, answer, argument)
+        assert not self.in_io_thread, f"a blocking call on the I/O thread would deadlock: {description}"
+        self.post(start, future, argument)
         if self.error is not None:
-            answer.fail(self.error)
-        return (yield from answer.wait_in_steps(deadline, what))
+            future.fail(self.error)
+        return (yield from future.wait_in_steps(deadline, description))
 
-    def call_later(self, seconds: float, run: Callable[[], None]) -> None:
-        """Call `run` so many seconds from now; on the thread itself."""
+    def call_later(self, seconds: float, callback: Callable[[], None]) -> None:
+        """Call `callback` so many seconds from now; on the thread itself."""
         self._timer_number += 1
-        heappush(self._timers, (self.clock.monotonic() + seconds, self._timer_number, run))
+        heappush(self._timers, (self.clock.monotonic() + seconds, self._timer_number, callback))
 
-    def after_writing(self, run: Callable[[], None]) -> None:
-        """Call `run` when all that the engine has to say so far is on its way; on the thread itself."""
-        self._after_writing.append(run)
+    def after_writing(self, callback: Callable[[], None]) -> None:
+        """Call `callback` when all that the engine has to say so far is on its way; on the thread itself."""
+        self._after_writing.append(callback)
 
     def stop(self, error: Exception) -> None:
         """End the thread, in order; on the thread itself."""
@@ -181,8 +181,8 @@ class IoLoop:
     def _run_once(self) -> None:
         commands = self._commands
         for _ in range(len(commands)):
-            run, first, second = commands.popleft()
-            run(first, second)
+            command, first, second = commands.popleft()
+            command(first, second)
         now = self.clock.monotonic()
         timers = self._timers
         while timers and timers[0][0] <= now:
@@ -197,14 +197,14 @@ class IoLoop:
             self._write()
         if self._stop_reason is not None:
             return
-        patience = MAX_POLL_TIMEOUT if due is None else min(max(due - now, 0.0), MAX_POLL_TIMEOUT)
+        timeout = MAX_POLL_TIMEOUT if due is None else min(max(due - now, 0.0), MAX_POLL_TIMEOUT)
         if self._encrypted and self._connection.pending():  # type: ignore[attr-defined]
-            patience = 0.0
+            timeout = 0.0
         self._sleep_number += 1
         self._asleep = True
         if commands:
-            patience = 0.0
-        ready = self._poll.poll(patience * 1000)
+            timeout = 0.0
+        ready = self._poll.poll(timeout * 1000)
         self._asleep = False
         for descriptor, events in ready:
             if descriptor == self._wakeup_reader.fileno():
@@ -218,28 +218,28 @@ class IoLoop:
     def _read(self) -> None:
         """What the socket has, up to a bound: the states are looked at once for all of it, and whoever waits is woken once."""
         engine, encrypted = self.engine, self._encrypted
-        read = 0
+        bytes_read = 0
         failure: Exception | None = None
         try:
-            while read < MAX_READ_BYTES:
-                room = engine.incoming
-                count = self._connection.recv_into(room)
+            while bytes_read < MAX_READ_BYTES:
+                buffer = engine.incoming
+                count = self._connection.recv_into(buffer)
                 if not count:
                     break
                 engine.feed(count)
-                read += count
-                if count < len(room) and not encrypted:  # encrypted, one record comes at a time, however many there are
+                bytes_read += count
+                if count < len(buffer) and not encrypted:  # encrypted, one record comes at a time, however many there are
                     break
         except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
-            if not read:
+            if not bytes_read:
                 return
         except (OSError, EngineError) as error:
             failure = error
-        if read:
+        if bytes_read:
             self._owner.on_event()  # a peer that cuts the connection may have said why before
         if failure is not None:
             raise failure
-        if read:
+        if bytes_read:
             return
         raise EngineError(Condition("amqp:connection:forced", "the socket closed without an AMQP close frame"))
 

@@ -93,9 +93,9 @@ class Scram(Mechanism):
         if self._server_signature is not None:
             self._verify(challenge)
             return b""
-        said = _attributes(challenge)
+        attributes = _attributes(challenge)
         try:
-            nonce, salt, rounds = said["r"], base64.b64decode(said["s"], validate=True), int(said["i"])
+            nonce, salt, rounds = attributes["r"], base64.b64decode(attributes["s"], validate=True), int(attributes["i"])
         except (KeyError, ValueError):
             raise ConfigurationError(f"the broker's first SASL {self.name} challenge cannot be read") from None
         if not nonce.startswith(self._nonce) or len(nonce) == len(self._nonce):
@@ -109,8 +109,10 @@ class Scram(Mechanism):
         final = f"c=biws,r={nonce}"
         signed = f"{self._client_first_bare},{challenge.decode()},{final}".encode()
         proof = bytes(
-            one ^ other
-            for one, other in zip(client_key, self._mac(hashlib.new(self._hash, client_key).digest(), signed), strict=True)
+            key_byte ^ signature_byte
+            for key_byte, signature_byte in zip(
+                client_key, self._mac(hashlib.new(self._hash, client_key).digest(), signed), strict=True
+            )
         )
         self._server_signature = self._mac(self._mac(salted, b"Server Key"), signed)
         return f"{final},p={base64.b64encode(proof).decode()}".encode()
@@ -126,10 +128,10 @@ class Scram(Mechanism):
 
     def _verify(self, data: bytes) -> None:
         try:
-            given = base64.b64decode(_attributes(data).get("v", ""), validate=True)
+            signature = base64.b64decode(_attributes(data).get("v", ""), validate=True)
         except ValueError:
-            given = b""
-        if self._server_signature is None or not hmac.compare_digest(given, self._server_signature):
+            signature = b""
+        if self._server_signature is None or not hmac.compare_digest(signature, self._server_signature):
             raise ConfigurationError("the broker does not know this user's password: check that this is the intended broker")
         self._server_verified = True
 
@@ -159,8 +161,8 @@ def choose_mechanism(settings: Settings, offered: tuple[str, ...]) -> Mechanism:
     """The best that both sides speak and that this endpoint has the means for. Raises ConfigurationError saying why there is
     none."""
     has_password = settings.username is not None and settings.password is not None
-    clear = not (settings.tls or settings.loopback or settings.insecure_plain)
-    withheld = False
+    plain_is_unsafe = not (settings.tls or settings.loopback or settings.insecure_plain)
+    plain_refused = False
     for name in settings.mechanisms:
         if name not in offered:
             continue
@@ -169,20 +171,20 @@ def choose_mechanism(settings: Settings, offered: tuple[str, ...]) -> Mechanism:
         if name.startswith("SCRAM-") and has_password:
             return Scram(settings, name)
         if name == "PLAIN" and has_password:
-            if not clear:
+            if not plain_is_unsafe:
                 return Plain(settings)
-            withheld = True
+            plain_refused = True
         if name == "ANONYMOUS" and (not has_password or settings.mechanisms == (name,)):
             return Anonymous(settings)
-    if withheld:
+    if plain_refused:
         raise ConfigurationError(
             f"{settings.peer} only accepts the password in clear text (SASL PLAIN) over a connection without TLS; "
             "use amqps://, or add ?insecure_plain=yes"
         )
-    said = ", ".join(offered) or "nothing"
+    offered_names = ", ".join(offered) or "nothing"
     if not has_password and any(name == "PLAIN" or name.startswith("SCRAM-") for name in offered):
-        raise ConfigurationError(f"{settings.peer} requires a user name and a password (it offers {said})")
+        raise ConfigurationError(f"{settings.peer} requires a user name and a password (it offers {offered_names})")
     if "EXTERNAL" in offered and settings.mechanisms == ("EXTERNAL",):
         raise ConfigurationError("SASL EXTERNAL requires a client certificate: add ?cert_file=FILE&key_file=FILE")
     allowed = ", ".join(settings.mechanisms)
-    raise ConfigurationError(f"{settings.peer} offers {said} for authentication; this endpoint can use {allowed}")
+    raise ConfigurationError(f"{settings.peer} offers {offered_names} for authentication; this endpoint can use {allowed}")

@@ -101,9 +101,9 @@ def parse_endpoint(endpoint: Endpoint) -> Settings:
     """Raises ConfigurationError naming the parameter and what it may be."""
     scheme = endpoint.scheme
     host, port = _authority(endpoint)
-    given = endpoint.parameters
-    unknown = [name for name in given if name not in _PARAMETERS]
-    if unknown and "key_password" in given:  # the name may be the end of that password
+    query = endpoint.parameters
+    unknown = [name for name in query if name not in _PARAMETERS]
+    if unknown and "key_password" in query:  # the name may be the end of that password
         raise ConfigurationError(
             f"the {scheme}: URL has an unknown parameter; write & in a password as %26, and use {', '.join(_PARAMETERS)}"
         )
@@ -115,32 +115,32 @@ def parse_endpoint(endpoint: Endpoint) -> Settings:
     tls = scheme == "amqps"
     if not tls:
         for name in ("ca_file", "cert_file", "key_file", "key_password", "verify"):
-            if name in given:
+            if name in query:
                 raise ConfigurationError(f"{name} is for TLS; write the URL as amqps://…, or leave it out")
-    if ("cert_file" in given) != ("key_file" in given) and "key_file" in given:
+    if ("cert_file" in query) != ("key_file" in query) and "key_file" in query:
         raise ConfigurationError("key_file needs cert_file, the matching certificate")
-    parameters = UrlParameters(given)
+    parameters = UrlParameters(query)
     return Settings(
         host=host,
         port=port,
         tls=tls,
         username=endpoint.username,
         password=endpoint.password,
-        mechanisms=_mechanisms(given.get("sasl")),
+        mechanisms=_mechanisms(query.get("sasl")),
         insecure_plain=parameters.boolean("insecure_plain", default=False),
         vhost=_vhost(endpoint),
         idle_timeout=_number_at_least(parameters, "idle_timeout", 30.0, _MIN_IDLE_TIMEOUT, or_zero=True),
         drain_timeout=_number_at_least(parameters, "drain_timeout", 60.0, _MIN_DRAIN_TIMEOUT, or_zero=True),
         max_frame=int(_number_at_least(parameters, "max_frame_bytes", 16384, _MIN_FRAME_SIZE)),
         max_message=int(_number_at_least(parameters, "max_message_bytes", 1 << 27, _MIN_MESSAGE_SIZE)),
-        provider=given.get("provider", "service-bus" if host.lower().endswith(_SERVICE_BUS_SUFFIX) else None),
-        capabilities=given.get("capabilities"),
+        provider=query.get("provider", "service-bus" if host.lower().endswith(_SERVICE_BUS_SUFFIX) else None),
+        capabilities=query.get("capabilities"),
         declare=parameters.choice("declare", _DECLARE_CHOICES["quorum"], _DECLARE_CHOICES),
         announced_backups=parameters.boolean("announced_backups", default=True),
-        ca_file=given.get("ca_file"),
-        cert_file=given.get("cert_file"),
-        key_file=given.get("key_file"),
-        key_password=given.get("key_password"),
+        ca_file=query.get("ca_file"),
+        cert_file=query.get("cert_file"),
+        key_file=query.get("key_file"),
+        key_password=query.get("key_password"),
         verify=parameters.boolean("verify", default=True),
     )
 
@@ -175,16 +175,16 @@ def _authority(endpoint: Endpoint) -> tuple[str, int]:
     return host, int(port) if port else PORTS[scheme]
 
 
-def _mechanisms(given: str | None) -> tuple[str, ...]:
-    if given is None:
+def _mechanisms(value: str | None) -> tuple[str, ...]:
+    if value is None:
         return MECHANISMS
-    wanted = tuple(one.strip().upper() for one in given.split(",") if one.strip())
-    unknown = [one for one in wanted if one not in MECHANISMS]
-    if unknown or not wanted:
-        raise ConfigurationError(f"sasl={given!r}: expected one or more of {', '.join(MECHANISMS)}, separated by commas")
-    return wanted
+    names = tuple(name.strip().upper() for name in value.split(",") if name.strip())
+    unknown = [name for name in names if name not in MECHANISMS]
+    if unknown or not names:
+        raise ConfigurationError(f"sasl={value!r}: expected one or more of {', '.join(MECHANISMS)}, separated by commas")
+    return names
 
 
-def _number_at_least(parameters: UrlParameters, name: str, default: float, least: float, *, or_zero: bool = False) -> float:
-    expected = f"a number >= {least:g}{', or 0 for none' if or_zero else ''}"
-    return parameters.number(name, default, expected, lambda value: least <= value < 1e9 or (or_zero and value == 0))
+def _number_at_least(parameters: UrlParameters, name: str, default: float, minimum: float, *, or_zero: bool = False) -> float:
+    expected = f"a number >= {minimum:g}{', or 0 for none' if or_zero else ''}"
+    return parameters.number(name, default, expected, lambda value: minimum <= value < 1e9 or (or_zero and value == 0))

@@ -38,9 +38,9 @@ def tls_context(settings: Settings) -> ssl.SSLContext:
         if settings.cert_file is not None:
             context.load_cert_chain(settings.cert_file, settings.key_file, lambda: settings.key_password or "")
     except (OSError, ValueError) as error:  # ssl.SSLError is an OSError
-        what = getattr(error, "reason", None) or getattr(error, "strerror", None) or type(error).__name__
-        files = ", ".join(one for one in (settings.ca_file, settings.cert_file, settings.key_file) if one)
-        raise ConfigurationError(f"the TLS files ({files}) cannot be used: {what}") from None
+        reason = getattr(error, "reason", None) or getattr(error, "strerror", None) or type(error).__name__
+        files = ", ".join(path for path in (settings.ca_file, settings.cert_file, settings.key_file) if path)
+        raise ConfigurationError(f"the TLS files ({files}) cannot be used: {reason}") from None
     if not settings.verify:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
@@ -66,17 +66,17 @@ def start_tls(plain: socket.socket, settings: Settings, clock: Clock, deadline: 
     try:
         return context.wrap_socket(plain, server_hostname=settings.host)
     except ssl.SSLCertVerificationError as error:
-        otherwise = _STRICT_FIX if error.verify_code in _STRICT_CHECK_CODES else _UNKNOWN_AUTHORITY
-        fix = _CERTIFICATE_FIXES.get(error.verify_code, otherwise)
+        default_fix = _STRICT_FIX if error.verify_code in _STRICT_CHECK_CODES else _UNKNOWN_AUTHORITY
+        fix = _CERTIFICATE_FIXES.get(error.verify_code, default_fix)
         raise ConfigurationError(f"{settings.peer}: its certificate is not accepted ({error.verify_message}); {fix}") from error
     except TimeoutError:
         raise RequestTimeoutError(
             f"{settings.peer} did not answer the TLS handshake; if that port does not use TLS, write the URL as amqp://…"
         ) from None
     except ssl.SSLError as error:
-        wanted = client_certificate_error(settings, error)
-        if wanted is not None:
-            raise wanted from error
+        certificate_error = client_certificate_error(settings, error)
+        if certificate_error is not None:
+            raise certificate_error from error
         if error.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "HTTP_REQUEST", "UNEXPECTED_MESSAGE"):
             raise ConfigurationError(
                 f"{settings.peer} does not speak TLS on that port; to connect without TLS, write amqp://…"
@@ -95,17 +95,17 @@ def client_certificate_error(settings: Settings, error: OSError | None) -> Confi
     """What the broker says against our side of TLS, where it is that: before TLS is through, or right after."""
     if not isinstance(error, ssl.SSLError) or error.reason not in _CLIENT_CERTIFICATE_ALERTS:
         return None
-    why = error.reason.partition("ALERT_")[2].lower().replace("_", " ")
+    reason = error.reason.partition("ALERT_")[2].lower().replace("_", " ")
     if settings.lacks_certificate:
-        return ConfigurationError(f"{settings.peer} requires a client certificate ({why}): add ?cert_file=FILE&key_file=FILE")
+        return ConfigurationError(f"{settings.peer} requires a client certificate ({reason}): add ?cert_file=FILE&key_file=FILE")
     return ConfigurationError(
-        f"{settings.peer} does not accept the client certificate {settings.cert_file} ({why}); check the broker's trust store"
+        f"{settings.peer} does not accept the client certificate {settings.cert_file} ({reason}); check the broker's trust store"
     )
 
 
 def apply_deadline(connection: socket.socket, settings: Settings, clock: Clock, deadline: float | None) -> None:
     """What is done with it next takes no longer than is left. Raises RequestTimeoutError where nothing is."""
-    left = clock.remaining(deadline)
-    if left is not None and left <= 0:
+    remaining = clock.remaining(deadline)
+    if remaining is not None and remaining <= 0:
         raise RequestTimeoutError(f"{settings.peer} did not finish the handshake in time")
-    connection.settimeout(left)
+    connection.settimeout(remaining)

@@ -63,20 +63,20 @@ class TlsMismatchDetector:
             self._connection.close()
 
 
-def _speaks_amqp(place: Any) -> bool:
-    with socket.create_connection(place[:2], timeout=_DETECTION_TIMEOUT) as one:
-        one.sendall(SASL_HEADER)
-        return one.recv(8).startswith(b"AMQP")
+def _speaks_amqp(address: Any) -> bool:
+    with socket.create_connection(address[:2], timeout=_DETECTION_TIMEOUT) as connection:
+        connection.sendall(SASL_HEADER)
+        return connection.recv(8).startswith(b"AMQP")
 
 
-def _speaks_tls(place: Any) -> bool:
+def _speaks_tls(address: Any) -> bool:
     """Whatever it thinks of us."""
     context = ssl.create_default_context()
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
-    with socket.create_connection(place[:2], timeout=_DETECTION_TIMEOUT) as one:
+    with socket.create_connection(address[:2], timeout=_DETECTION_TIMEOUT) as connection:
         try:
-            context.wrap_socket(one).close()
+            context.wrap_socket(connection).close()
         except ssl.SSLError as error:
             return "ALERT" in (error.reason or "")
     return True

@@ -113,23 +113,23 @@ class Engine(AmqpEndpoint):
         """Say hello, or answer the peer's."""
         if self.advance_local(FrameRole.OPENS):
             self._send_header()
-            hello = encode_composite(self.local_open)
-            if len(hello) + 8 > MIN_MAX_FRAME_SIZE:  # a peer need not take more yet, and nobody needs these
-                hello = encode_composite(self.local_open._replace(properties=None))
-            self._connection_frames.append(frame(0, hello))
+            body = encode_composite(self.local_open)
+            if len(body) + 8 > MIN_MAX_FRAME_SIZE:  # a peer need not take more yet, and nobody needs these
+                body = encode_composite(self.local_open._replace(properties=None))
+            self._connection_frames.append(frame(0, body))
 
     def _send_header(self) -> None:
         if not self._header_sent:
             self._header_sent = True
             self._connection_frames.append(HEADER)
 
-    def close(self, why: Condition | None = None) -> None:
+    def close(self, condition: Condition | None = None) -> None:
         """Say goodbye; what was to be sent before goes out before, and nothing after."""
         if self.advance_local(FrameRole.CLOSES):
             self._flush_flows()
             if self.remote_state is not FRESH:
                 self._connection_frames += self.output
-            self._connection_frames.append(frame(0, encode_composite(Close(why))))
+            self._connection_frames.append(frame(0, encode_composite(Close(condition))))
         self.output.clear()
 
     def session(self, *, window: int = INCOMING_WINDOW) -> Session:
@@ -144,7 +144,7 @@ class Engine(AmqpEndpoint):
     def offered(self) -> frozenset[str]:
         """The capabilities that the peer offers."""
         offered = () if self.remote is None else self.remote.offered_capabilities
-        return frozenset(one for one in offered if isinstance(one, str))
+        return frozenset(capability for capability in offered if isinstance(capability, str))
 
     @property
     def max_sessions(self) -> int:
@@ -165,10 +165,10 @@ class Engine(AmqpEndpoint):
 
     def allocate_channel(self, session: Session) -> int:
         """A free channel, not the one that was freed last: some peers still think of that one's session."""
-        most = self.max_sessions
-        if len(self._sessions) >= most:
-            raise EngineError(Condition(RESOURCE_LIMIT_EXCEEDED, f"the peer allows {most} sessions per connection"))
-        channel = self._last_channel = next_free_number(self._last_channel, self._sessions, most)
+        limit = self.max_sessions
+        if len(self._sessions) >= limit:
+            raise EngineError(Condition(RESOURCE_LIMIT_EXCEEDED, f"the peer allows {limit} sessions per connection"))
+        channel = self._last_channel = next_free_number(self._last_channel, self._sessions, limit)
         self._sessions[channel] = session
         return channel
 
@@ -182,9 +182,9 @@ class Engine(AmqpEndpoint):
         self._epoch += 1
         return self._epoch << 40
 
-    def add_event(self, what: EventType, about: AmqpEndpoint) -> None:
+    def add_event(self, event_type: EventType, endpoint: AmqpEndpoint) -> None:
         """Have `events` say so."""
-        self._events[EngineEvent(what, about)] = None
+        self._events[EngineEvent(event_type, endpoint)] = None
 
     # -- what comes -------------------------------------------------------------------------------------------------
 
@@ -192,8 +192,8 @@ class Engine(AmqpEndpoint):
         """What has happened since the last call, in order."""
         if not self._events:
             return []
-        news, self._events = self._events, {}
-        return list(news)
+        events, self._events = self._events, {}
+        return list(events)
 
     @property
     def incoming(self) -> memoryview:
@@ -202,42 +202,46 @@ class Engine(AmqpEndpoint):
 
     def receive(self, data: bytes) -> None:
         """Process these bytes, however many. As `feed`, for whoever has them already."""
-        at = 0
-        while at < len(data):
-            room = self.incoming
-            count = min(len(room), len(data) - at)
-            room[:count] = data[at : at + count]
+        offset = 0
+        while offset < len(data):
+            buffer = self.incoming
+            count = min(len(buffer), len(data) - offset)
+            buffer[:count] = data[offset : offset + count]
             self.feed(count)
-            at += count
+            offset += count
 
     def feed(self, count: int) -> None:
         """Process the first `count` bytes of `incoming`. Raises EngineError where the connection is over; the peer is told why by
         what `pending` has then."""
         self._heartbeats.data_received = True
-        at, end, view, known = 0, self._buffered + count, self._buffer, self.fast_paths
+        offset, end, view, fast_paths = 0, self._buffered + count, self._buffer, self.fast_paths
         self._buffered = 0
         try:
             if not self._header_received:
-                at = self._read_header(end)
-            while end - at >= 8:
-                stream = known.get(bytes(view[at + 4 : at + 16]))
-                after = at if stream is None else stream(view, at, end)
-                if after == at:
-                    after = self._read_frame(view, at, end)
-                    if after == at:
+                offset = self._read_header(end)
+            while end - offset >= 8:
+                fast_path = fast_paths.get(bytes(view[offset + 4 : offset + 16]))
+                next_offset = offset if fast_path is None else fast_path(view, offset, end)
+                if next_offset == offset:
+                    next_offset = self._read_frame(view, offset, end)
+                    if next_offset == offset:
                         break
-                at = after
+                offset = next_offset
         except MessageFormatError as error:
             raise self.fail(DECODE_ERROR, str(error)) from error
-        self._keep_partial_frame(at, end)
+        self._keep_partial_frame(offset, end)
 
-    def _keep_partial_frame(self, at: int, end: int) -> None:
+    def _keep_partial_frame(self, offset: int, end: int) -> None:
         """The beginning of a frame goes to the front, and has room for the rest of it."""
-        rest, old = end - at, self._buffer
-        if rest >= 4 and self._header_received and len(old) < (size := int.from_bytes(old[at : at + 4], "big")) <= self.max_frame:
+        rest, old = end - offset, self._buffer
+        if (
+            rest >= 4
+            and self._header_received
+            and len(old) < (size := int.from_bytes(old[offset : offset + 4], "big")) <= self.max_frame
+        ):
             self._buffer = memoryview(bytearray(size + READ_BUFFER_SIZE))
-        if rest and (at or self._buffer is not old):
-            self._buffer[:rest] = old[at:end].tobytes()
+        if rest and (offset or self._buffer is not old):
+            self._buffer[:rest] = old[offset:end].tobytes()
         self._buffered = rest
 
     def _read_header(self, end: int) -> int:
@@ -245,30 +249,30 @@ class Engine(AmqpEndpoint):
         header = bytes(self._buffer[: min(end, 8)])
         if not HEADER.startswith(header):
             layer = _LAYERS.get(header[4]) if len(header) > 4 and header.startswith(b"AMQP") else None
-            said = f"asks for {layer}" if layer else f"begins with {header!r}"
-            raise self.fail(FRAMING_ERROR, f"the peer {said} instead of sending the AMQP 1.0 header")
+            problem = f"asks for {layer}" if layer else f"begins with {header!r}"
+            raise self.fail(FRAMING_ERROR, f"the peer {problem} instead of sending the AMQP 1.0 header")
         if end < 8:
             return 0
         self._header_received = True
         self._send_header()
         return 8
 
-    def _read_frame(self, view: memoryview, at: int, end: int) -> int:
+    def _read_frame(self, view: memoryview, offset: int, end: int) -> int:
         """Process one frame of any kind; where it ends, or where it begins if it is not all there."""
         size: int
-        size, offset, kind, channel = FRAME_HEADER.unpack_from(view, at)
-        begins = offset * 4
-        if not 8 <= begins <= size <= self.max_frame or kind:
-            raise self.fail(FRAMING_ERROR, f"a frame of {size} bytes and type {kind} whose body begins at {begins}")
-        if at + size > end:
-            return at
-        if begins < size:  # else it is a heartbeat
-            body = view[at + begins : at + size]
-            performative, payload = decode_performative(body)
-            self._dispatch(channel, performative, body, payload)
-        return int(at + size)
+        size, data_offset, kind, channel = FRAME_HEADER.unpack_from(view, offset)
+        body_start = data_offset * 4
+        if not 8 <= body_start <= size <= self.max_frame or kind:
+            raise self.fail(FRAMING_ERROR, f"a frame of {size} bytes and type {kind} whose body begins at {body_start}")
+        if offset + size > end:
+            return offset
+        if body_start < size:  # else it is a heartbeat
+            body = view[offset + body_start : offset + size]
+            performative, payload_offset = decode_performative(body)
+            self._dispatch(channel, performative, body, payload_offset)
+        return int(offset + size)
 
-    def _dispatch(self, channel: int, performative: Performative, body: memoryview, payload: int) -> None:
+    def _dispatch(self, channel: int, performative: Performative, body: memoryview, payload_offset: int) -> None:
         kind = performative.__class__
         verdict = self.advance_remote(FrameRole.OPENS if kind is Open else FrameRole.CLOSES if kind is Close else FrameRole.WITHIN)
         if verdict is Verdict.DISCARD:
@@ -294,7 +298,7 @@ class Engine(AmqpEndpoint):
                 if channel in self._ended_channels:
                     return  # some peers have more to say of a session that they have ended
                 raise self.fail(FRAMING_ERROR, f"{kind.__name__.lower()} on channel {channel}, which has no session")
-            session.on_frame(performative, body, payload)
+            session.on_frame(performative, body, payload_offset)
             if isinstance(performative, End):
                 del self._remote_sessions[channel]
                 self._ended_channels.add(channel)
@@ -316,16 +320,16 @@ class Engine(AmqpEndpoint):
 
     def fail(self, name: str, description: str) -> EngineError:
         """Tell the peer what it did wrong; the error for whoever drives the engine."""
-        why = Condition(name, description)
+        condition = Condition(name, description)
         if self.local_state is OPEN:
-            self.close(why)
-        return EngineError(why)
+            self.close(condition)
+        return EngineError(condition)
 
     # -- what goes --------------------------------------------------------------------------------------------------
 
     def _flush_flows(self) -> None:
-        asking, self.pending_flows = self.pending_flows, {}
-        for link in asking:
+        links, self.pending_flows = self.pending_flows, {}
+        for link in links:
             link.send_credit()
 
     def pending(self) -> memoryview | None:
@@ -352,10 +356,10 @@ class Engine(AmqpEndpoint):
     def tick(self, now: float) -> float | None:
         """Heartbeats: have one sent if it is due, and fail where the peer's is overdue. `now` is in seconds of any clock that only
         rises; when to call again. Raises EngineError."""
-        gone, beat, due = self._heartbeats.check(now)
-        if gone:
+        timed_out, heartbeat_due, due = self._heartbeats.check(now)
+        if timed_out:
             raise self.fail(RESOURCE_LIMIT_EXCEEDED, "local-idle-timeout expired")
-        if beat and not self.output:
+        if heartbeat_due and not self.output:
             self.send_heartbeat()
         return due
 

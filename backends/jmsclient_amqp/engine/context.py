@@ -28,7 +28,7 @@ class ConnectionContext(Protocol):
     def remote_max_frame(self) -> int:
         """Bytes of the largest frame that the peer takes."""
 
-    def add_event(self, what: EventType, about: AmqpEndpoint) -> None:
+    def add_event(self, event_type: EventType, endpoint: AmqpEndpoint) -> None:
         """Have the events say so."""
 
     def allocate_channel(self, session: Any) -> int:
@@ -73,5 +73,5 @@ class SessionContext(Protocol):
     def transfer(self, frames: Sequence[bytes], count: int) -> None:
         """Send `count` transfers, or have them wait for the peer's window."""
 
-    def delivery_number(self, identity: int) -> int:
+    def delivery_number(self, delivery_id: int) -> int:
         """The number of a delivery that begins."""

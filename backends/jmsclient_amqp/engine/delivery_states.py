@@ -45,9 +45,9 @@ ACCEPT: Final = _state(ACCEPTED)
 RELEASE: Final = _state(RELEASED)
 
 
-def rejected(why: Condition | None = None) -> DeliveryState:
+def rejected(condition: Condition | None = None) -> DeliveryState:
     """The delivery is not wanted."""
-    return _state(REJECTED) if why is None else _state(REJECTED, write_error(why))
+    return _state(REJECTED) if condition is None else _state(REJECTED, write_error(condition))
 
 
 def modified(*, failed: bool, undeliverable: bool) -> DeliveryState:
@@ -55,9 +55,9 @@ def modified(*, failed: bool, undeliverable: bool) -> DeliveryState:
     return _state(MODIFIED, b"\x41" if failed else b"\x42", b"\x41" if undeliverable else b"\x42")
 
 
-def transactional(identity: bytes, outcome: DeliveryState | None = None) -> DeliveryState:
+def transactional(transaction_id: bytes, outcome: DeliveryState | None = None) -> DeliveryState:
     """The delivery belongs to a transaction, which decides whether the outcome counts."""
-    return _state(TRANSACTIONAL, binary(identity), *([] if outcome is None else [outcome.encoded]))
+    return _state(TRANSACTIONAL, binary(transaction_id), *([] if outcome is None else [outcome.encoded]))
 
 
 class PeerOutcome(NamedTuple):

@@ -23,11 +23,11 @@ _pack_single = Struct(">BBBBBBBBIB").pack
 _pack_range = Struct(">BBBBBBBBIBIB").pack
 
 
-def disposition(receives: bool, first: int, last: int, state: bytes) -> bytes:
-    """Settle these with that state: the performative as bytes. `receives`: this side received them."""
+def disposition(is_receiver: bool, first: int, last: int, state: bytes) -> bytes:
+    """Settle these with that state: the performative as bytes. `is_receiver`: this side received them."""
     if len(state) > _MAX_INLINE_STATE_SIZE:
-        return encode_composite(Disposition(receives, first & MASK, last & MASK, settled=True, state=state))
-    role = 0x41 if receives else 0x42
+        return encode_composite(Disposition(is_receiver, first & MASK, last & MASK, settled=True, state=state))
+    role = 0x41 if is_receiver else 0x42
     if first == last:
         return _pack_single(0, 0x53, 0x15, 0xC0, len(state) + 9, 5, role, 0x70, first & MASK, 0x40) + b"\x41" + state
     return _pack_range(0, 0x53, 0x15, 0xC0, len(state) + 13, 5, role, 0x70, first & MASK, 0x70, last & MASK, 0x41) + state
@@ -45,9 +45,9 @@ class Dispositions:
     the connection's, which takes by it what looks like a frame that came before; deliveries that are sent are counted from
     `first_id`."""
 
-    def __init__(self, write: Callable[[bytes], None], known: dict[bytes, FastPath], first_id: int) -> None:
+    def __init__(self, write: Callable[[bytes], None], fast_paths: dict[bytes, FastPath], first_id: int) -> None:
         self._write_bytes = write
-        self._fast_paths = known
+        self._fast_paths = fast_paths
         self._key = b""  # how the frame begins that `_stream` takes, without its size
         self._prefix = b""
         self._suffix = b""
@@ -65,34 +65,34 @@ class Dispositions:
             self.unsettled.add(first, count, link)
         return first
 
-    def settle(self, receives: bool, numbers: list[int], state: bytes) -> None:
+    def settle(self, is_receiver: bool, numbers: list[int], state: bytes) -> None:
         """Settle these, each run of neighbours by one frame."""
         first, last, count = numbers[0], numbers[-1], len(numbers)
         if last - first == count - 1 and (count < 3 or numbers == list(range(first, last + 1))):
-            self._write(receives, first, last, state)
+            self._write(is_receiver, first, last, state)
             return
         numbers = sorted(numbers)
         start = 0
-        for place in range(1, count + 1):
-            if place == count or numbers[place] != numbers[place - 1] + 1:
-                self._write(receives, numbers[start], numbers[place - 1], state)
-                start = place
+        for index in range(1, count + 1):
+            if index == count or numbers[index] != numbers[index - 1] + 1:
+                self._write(is_receiver, numbers[start], numbers[index - 1], state)
+                start = index
 
-    def _write(self, receives: bool, first: int, last: int, state: bytes) -> None:
-        self._write_bytes(disposition(receives, first, last, state))
+    def _write(self, is_receiver: bool, first: int, last: int, state: bytes) -> None:
+        self._write_bytes(disposition(is_receiver, first, last, state))
 
-    def on_disposition(self, said: Disposition, body: memoryview, channel: int) -> None:
+    def on_disposition(self, performative: Disposition, body: memoryview, channel: int) -> None:
         """The peer's word, on that channel of its own. What it says as a sender, of deliveries that came, changes nothing: whoever
         holds one settles it."""
-        if not said.role:
+        if not performative.role:
             return
-        outcome = parse_outcome(said.state)
-        if outcome is None and not said.settled:
+        outcome = parse_outcome(performative.state)
+        if outcome is None and not performative.settled:
             return
-        first = unwrap_serial(said.first, self.next_number)
-        last = first if said.last is None else unwrap_serial(said.last, self.next_number)
-        self._report_outcome(first, last + 1, outcome or UNKNOWN_OUTCOME, settled=said.settled)
-        if outcome is ACCEPTED_OUTCOME and said.settled and first == last:
+        first = unwrap_serial(performative.first, self.next_number)
+        last = first if performative.last is None else unwrap_serial(performative.last, self.next_number)
+        self._report_outcome(first, last + 1, outcome or UNKNOWN_OUTCOME, settled=performative.settled)
+        if outcome is ACCEPTED_OUTCOME and performative.settled and first == last:
             self._install_fast_path(body, channel)
 
     def _report_outcome(self, first: int, stop: int, outcome: PeerOutcome, *, settled: bool) -> None:
@@ -111,24 +111,31 @@ class Dispositions:
         self.remove_fast_path()
         size = len(data) + 8
         self._prefix = FRAME_HEADER.pack(size, 2, 0, channel) + data[:_FIRST_ID_OFFSET]
-        twice = data[_FIRST_ID_OFFSET + 4] == 0x70
-        self._suffix = data[_FIRST_ID_OFFSET + (9 if twice else 4) :]
-        self._layout = Struct(f">{len(self._prefix)}sI{'BI' if twice else '0s0s'}{len(self._suffix)}s")
+        has_last = data[_FIRST_ID_OFFSET + 4] == 0x70
+        self._suffix = data[_FIRST_ID_OFFSET + (9 if has_last else 4) :]
+        self._layout = Struct(f">{len(self._prefix)}sI{'BI' if has_last else '0s0s'}{len(self._suffix)}s")
         self._key = self._prefix[4:]
         self._fast_paths[self._key] = self._read_run
 
-    def _read_run(self, view: memoryview, at: int, end: int) -> int:
-        """Take frames from `at` on that accept the deliveries after one another; where they end."""
+    def _read_run(self, view: memoryview, offset: int, end: int) -> int:
+        """Take frames from `offset` on that accept the deliveries after one another; where they end."""
         size = self._layout.size
-        first = identity = unwrap_serial(int.from_bytes(view[at + 16 : at + 20], "big"), self.next_number)
-        begin, rest = self._prefix, self._suffix
-        for before, one, between, other, after in self._layout.iter_unpack(view[at : end - (end - at) % size]):
-            if one != identity & MASK or before != begin or after != rest or (between == 0x70 and other != one):
+        first = expected = unwrap_serial(int.from_bytes(view[offset + 16 : offset + 20], "big"), self.next_number)
+        prefix, suffix = self._prefix, self._suffix
+        for frame_prefix, first_id, last_type, last_id, frame_suffix in self._layout.iter_unpack(
+            view[offset : end - (end - offset) % size]
+        ):
+            if (
+                first_id != expected & MASK
+                or frame_prefix != prefix
+                or frame_suffix != suffix
+                or (last_type == 0x70 and last_id != first_id)
+            ):
                 break
-            identity += 1
-        if identity != first:
-            self._report_outcome(first, identity, ACCEPTED_OUTCOME, settled=True)
-        return at + (identity - first) * size
+            expected += 1
+        if expected != first:
+            self._report_outcome(first, expected, ACCEPTED_OUTCOME, settled=True)
+        return offset + (expected - first) * size
 
     def remove_fast_path(self) -> None:
         """The session's channel may soon be another's."""

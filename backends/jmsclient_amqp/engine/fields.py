@@ -51,9 +51,9 @@ def encode(value: Any) -> bytes:
     if isinstance(value, Unsigned):
         return ulong(value)
     if isinstance(value, list | tuple):
-        if value and all(isinstance(one, Symbol) for one in value):
+        if value and all(isinstance(item, Symbol) for item in value):
             return symbols(value)
-        return encode_list([encode(one) for one in value])
+        return encode_list([encode(item) for item in value])
     if isinstance(value, dict):
         return encode_map([encode(part) for pair in value.items() for part in pair])
     return encode_simple(value)
@@ -79,17 +79,17 @@ def _type_checker(kind: type) -> Callable[[Any], Any]:
 
 def _read_symbols(value: Any) -> tuple[str, ...]:
     """One symbol or an array of them."""
-    found = value if isinstance(value, list) else [value]
-    if not all(isinstance(one, str) for one in found):
+    items = value if isinstance(value, list) else [value]
+    if not all(isinstance(item, str) for item in items):
         raise TypeError(f"{value!r} is not a list of symbols")
-    return tuple(str(one) for one in found)
+    return tuple(str(item) for item in items)
 
 
 def _read_error(value: Any) -> Condition:
     fields = value.value if isinstance(value, Described) else None
     if not isinstance(fields, list) or not fields or not isinstance(fields[0], str):
         raise TypeError(f"{value!r} is not an AMQP error")
-    info = {str(key): one for key, one in fields[2].items()} if len(fields) > 2 and isinstance(fields[2], dict) else None
+    info = {str(key): item for key, item in fields[2].items()} if len(fields) > 2 and isinstance(fields[2], dict) else None
     return Condition(str(fields[0]), str(fields[1]) if len(fields) > 1 and fields[1] is not None else "", info or None)
 
 

@@ -72,35 +72,35 @@ class Link(AmqpEndpoint):
             )
             self._on_either_attach()
 
-    def refuse(self, why: Condition) -> None:
+    def refuse(self, condition: Condition) -> None:
         """Answer the peer's attach with a no: attached to nothing, and detached for good (2.6.3)."""
         self.attach(None, None)
-        self.close(why)
+        self.close(condition)
 
-    def close(self, why: Condition | None = None) -> None:
+    def close(self, condition: Condition | None = None) -> None:
         """Detach it for good: the peer forgets what it stood for."""
-        self._detach(closed=True, why=why)
+        self._detach(closed=True, condition=condition)
 
-    def detach(self, why: Condition | None = None) -> None:
+    def detach(self, condition: Condition | None = None) -> None:
         """Detach it so that the peer keeps what it stands for (a durable subscription)."""
-        self._detach(closed=False, why=why)
+        self._detach(closed=False, condition=condition)
 
-    def close_or_detach(self, why: Condition | None = None) -> None:
+    def close_or_detach(self, condition: Condition | None = None) -> None:
         """Close the link, or only detach it if closing would delete a durable subscription."""
-        self._detach(closed=not self.durable, why=why)
+        self._detach(closed=not self.durable, condition=condition)
 
-    def _detach(self, *, closed: bool, why: Condition | None) -> None:
+    def _detach(self, *, closed: bool, condition: Condition | None) -> None:
         if self.advance_local(FrameRole.CLOSES):
             self.discard_in_flight()
             if self.session.local_state is OPEN:
-                self.session.write_after_transfers(Detach(self.handle, closed, why))
+                self.session.write_after_transfers(Detach(self.handle, closed, condition))
             self._free_if_closed()
 
-    def fail(self, why: Condition) -> None:
+    def fail(self, condition: Condition) -> None:
         """The peer broke the rules: the link is detached, without waiting for the peer to agree."""
         if not self.failed:
-            self.failed, self.condition = True, why
-            self.close_or_detach(why)
+            self.failed, self.condition = True, condition
+            self.close_or_detach(condition)
             self.session.engine.add_event(EventType.CLOSED, self)
 
     def flow(self, **state: Any) -> None:
@@ -131,7 +131,7 @@ class Link(AmqpEndpoint):
             self.condition = detach.error
             self.session.engine.add_event(EventType.CLOSED, self)
         self.attach(None, None)  # where the peer gave it up before we answered, it still waits for both answers
-        self._detach(closed=detach.closed, why=None)
+        self._detach(closed=detach.closed, condition=None)
         self._free_if_closed()
 
     def on_session_end(self) -> None:

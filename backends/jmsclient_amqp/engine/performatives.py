@@ -77,10 +77,10 @@ DURABLE_UNSETTLED_STATE: Final = 2
 
 
 def _read_terminus(value: Any) -> Terminus:
-    found = _build_composite(value)
-    if not isinstance(found, Source | Target | Coordinator):
+    terminus = _build_composite(value)
+    if not isinstance(terminus, Source | Target | Coordinator):
         raise TypeError(f"{value!r} is not a terminus")
-    return found
+    return terminus
 
 
 TERMINUS: Final = FieldType("terminus", _read_terminus, lambda value: encode_composite(value))  # noqa: PLW0108  it is defined below
@@ -289,12 +289,12 @@ def decode_performative(body: memoryview) -> tuple[Performative, int]:
         raise truncation_error(0)
     value, _ = read(bytes(body[:end]))
     try:
-        found = _build_composite(value)
+        performative = _build_composite(value)
     except TypeError as error:
         raise MessageFormatError(str(error)) from None
-    if isinstance(found, Source | Target | Coordinator):
+    if isinstance(performative, Source | Target | Coordinator):
         raise MessageFormatError("expected a performative, found a terminus")
-    return found, end
+    return performative, end
 
 
 def _build_composite(value: Any) -> Any:
@@ -305,12 +305,12 @@ def _build_composite(value: Any) -> Any:
     _, name, types = COMPOSITE_TYPES[kind]
     defaults = kind._field_defaults
     fields: list[Any] = []
-    given = value.value
-    for place, (label, expected) in enumerate(zip(kind._fields, types, strict=True)):
-        one = given[place] if place < len(given) else None
-        if one is not None:
+    values = value.value
+    for index, (label, expected) in enumerate(zip(kind._fields, types, strict=True)):
+        field = values[index] if index < len(values) else None
+        if field is not None:
             try:
-                fields.append(expected.read(one))
+                fields.append(expected.read(field))
             except TypeError as error:
                 raise TypeError(f"{label} of {name}: {error}") from None
         elif label in defaults:

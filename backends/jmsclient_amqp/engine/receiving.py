@@ -100,10 +100,10 @@ class ReceivingLink(Link):
 
     def withdraw(self) -> int:
         """Take back the credit that is out; how much. What the peer has sent before it hears of that comes all the same."""
-        begun = 1 if self._parts else 0  # a message that has begun to arrive has its own
-        credit = max(0, self.credit - begun)
+        reserved = 1 if self._parts else 0  # a message that has begun to arrive has its own
+        credit = max(0, self.credit - reserved)
         if credit:
-            self._set_credit(begun)
+            self._set_credit(reserved)
         return credit
 
     def drain(self) -> None:
@@ -168,7 +168,7 @@ class ReceivingLink(Link):
         """Changes whenever something comes: how many messages there were, and how many bytes of the next."""
         return self.count, self._size
 
-    def on_transfer(self, transfer: Transfer, body: memoryview, payload: int) -> None:
+    def on_transfer(self, transfer: Transfer, body: memoryview, payload_offset: int) -> None:
         """One frame of any form."""
         if self.local_state is CLOSED:
             return None  # it was on its way when the link was detached
@@ -178,19 +178,19 @@ class ReceivingLink(Link):
             self._number = self.session.delivery_number(transfer.delivery_id)
             self._settled, self._size = False, 0
         elif transfer.delivery_id is not None and transfer.delivery_id != self._number & MASK:
-            what = f"delivery {transfer.delivery_id} begins before {self._number & MASK} has ended"
-            return self.fail(Condition(INVALID_FIELD, what))
+            description = f"delivery {transfer.delivery_id} begins before {self._number & MASK} has ended"
+            return self.fail(Condition(INVALID_FIELD, description))
         self._settled = self._settled or bool(transfer.settled)
-        part = bytes(body[payload:])
+        part = bytes(body[payload_offset:])
         self._parts.append(part)
         self._size += len(part)
         if self._size > self.session.engine.max_message:
             if not self.skips_oversized:
-                what = f"a message of more than {self.session.engine.max_message} bytes"
-                return self.fail(Condition(MESSAGE_SIZE_EXCEEDED, what))
+                description = f"a message of more than {self.session.engine.max_message} bytes"
+                return self.fail(Condition(MESSAGE_SIZE_EXCEEDED, description))
             self._truncate_to_prefix()
         if transfer.aborted or not transfer.more:
-            self._complete(transfer, body, payload)
+            self._complete(transfer, body, payload_offset)
         self.session.engine.add_event(EventType.DELIVERED, self)
         return self._count_excess_frames(1)
 
@@ -200,7 +200,7 @@ class ReceivingLink(Link):
             start += part[: _OVERSIZED_PREFIX_SIZE - len(start)]
         self._parts = [start]
 
-    def _complete(self, transfer: Transfer, body: memoryview, payload: int) -> None:
+    def _complete(self, transfer: Transfer, body: memoryview, payload_offset: int) -> None:
         size = self._size
         parts, self._parts, self._size = self._parts, [], 0
         self.count += 1
@@ -212,7 +212,7 @@ class ReceivingLink(Link):
             return
         self._add(self._number, parts if len(parts) == 1 else [b"".join(parts)], self._settled)
         if len(parts) == 1 and transfer.state is None and transfer.delivery_tag is not None:
-            self._install_fast_path(bytes(body[:payload]), len(transfer.delivery_tag))
+            self._install_fast_path(bytes(body[:payload_offset]), len(transfer.delivery_tag))
 
     def _add(self, first: int, messages: list[bytes], settled: bool) -> None:
         runs = self._runs
@@ -235,53 +235,70 @@ class ReceivingLink(Link):
 
     # -- runs of frames alike ---------------------------------------------------------------------------------------
 
-    def _install_fast_path(self, opening: bytes, tag: int) -> None:
+    def _install_fast_path(self, performative: bytes, tag_size: int) -> None:
         """How the usual frame of this link looks before its payload."""
         if self.session.engine.max_frame > self.session.engine.max_message:
             return  # a single frame may be oversized, and `_stream` does not check sizes
-        place = 7 + {0x43: 0, 0x52: 1, 0x70: 4}.get(opening[6], 99)  # after the handle
-        if opening[:4] != b"\x00\x53\x14\xc0" or place > 11 or opening[place] != 0x70 or opening[place + 5] != 0xA0:
+        id_offset = 7 + {0x43: 0, 0x52: 1, 0x70: 4}.get(performative[6], 99)  # after the handle
+        if (
+            performative[:4] != b"\x00\x53\x14\xc0"
+            or id_offset > 11
+            or performative[id_offset] != 0x70
+            or performative[id_offset + 5] != 0xA0
+        ):
             return
-        after = place + 7 + tag
-        begin = FRAME_HEADER.pack(0, 2, 0, self.session.remote_channel)[4:] + opening[: place + 1]
-        usual = (begin, opening[place + 5 : place + 7], opening[after:])
-        if usual != self._template:
+        tag_end = id_offset + 7 + tag_size
+        prefix = FRAME_HEADER.pack(0, 2, 0, self.session.remote_channel)[4:] + performative[: id_offset + 1]
+        template = (prefix, performative[id_offset + 5 : id_offset + 7], performative[tag_end:])
+        if template != self._template:
             self.discard_in_flight()
-            self._template, self._template_settled = usual, self._settled
-            self._payload_offset = len(opening) + 8
-            self._format = f">I{len(begin)}sI2s{tag}x{len(opening) - after}s"
+            self._template, self._template_settled = template, self._settled
+            self._payload_offset = len(performative) + 8
+            self._format = f">I{len(prefix)}sI2s{tag_size}x{len(performative) - tag_end}s"
             self._unpack_prefix = Struct(self._format).unpack_from
             self._unpackers.clear()
-        self.session.engine.fast_paths[begin[:12]] = self._read_run
+        self.session.engine.fast_paths[prefix[:12]] = self._read_run
 
-    def _read_run(self, view: memoryview, at: int, end: int) -> int:
-        """Take whole messages of the usual form from `at` on; where they end. The hot path, once a message: plain, and measured."""
+    def _read_run(self, view: memoryview, offset: int, end: int) -> int:
+        """Take whole messages of the usual form from `offset` on; where they end. The hot path, once a message: plain, and measured."""
         if self._parts or self.local_state is CLOSED:
-            return at
-        session, unpack, payload, shapes = self.session, self._unpack_prefix, self._payload_offset, self._unpackers
-        usual, tag, rest = self._template
+            return offset
+        session, unpack, payload_offset, unpackers = self.session, self._unpack_prefix, self._payload_offset, self._unpackers
+        expected_prefix, expected_tag, expected_suffix = self._template
         messages: list[bytes] = []
         add = messages.append
         first = number = session.next_number
-        before = 0  # the size of the last frame
-        while end - at >= payload:
-            size, begin, found, tagged, after = unpack(view, at)
-            if found != number & MASK or begin != usual or tagged != tag or after != rest or not payload <= size <= end - at:
+        previous_size = 0  # the size of the last frame
+        while end - offset >= payload_offset:
+            size, prefix, delivery_id, tag, suffix = unpack(view, offset)
+            if (
+                delivery_id != number & MASK
+                or prefix != expected_prefix
+                or tag != expected_tag
+                or suffix != expected_suffix
+                or not payload_offset <= size <= end - offset
+            ):
                 break
-            if size != before:
-                add(bytes(view[at + payload : at + size]))
+            if size != previous_size:
+                add(bytes(view[offset + payload_offset : offset + size]))
                 number += 1
-                at += size
-                before = size
+                offset += size
+                previous_size = size
                 continue
-            begins = number  # probably there are more of that size: they are unpacked by one call
-            shape = shapes.get(size) or self._create_unpacker(size)
-            for length, begin, found, tagged, after, message in shape(view[at : end - (end - at) % size]):
-                if found != number & MASK or length != size or begin != usual or tagged != tag or after != rest:
+            run_start = number  # probably there are more of that size: they are unpacked by one call
+            unpacker = unpackers.get(size) or self._create_unpacker(size)
+            for length, prefix, delivery_id, tag, suffix, message in unpacker(view[offset : end - (end - offset) % size]):
+                if (
+                    delivery_id != number & MASK
+                    or length != size
+                    or prefix != expected_prefix
+                    or tag != expected_tag
+                    or suffix != expected_suffix
+                ):
                     break
                 add(message)
                 number += 1
-            at += (number - begins) * size
+            offset += (number - run_start) * size
         count = number - first
         if count:
             self._add(first, messages, self._template_settled)
@@ -290,14 +307,14 @@ class ReceivingLink(Link):
             session.count_transfers(count)
             session.engine.add_event(EventType.DELIVERED, self)
             self._count_excess_frames(count)
-        return at
+        return offset
 
     def _create_unpacker(self, size: int) -> RunUnpacker:
         """What unpacks a run of frames of that size, payload and all."""
         if len(self._unpackers) >= _MAX_UNPACKERS:
             self._unpackers.clear()
-        shape = self._unpackers[size] = Struct(f"{self._format}{size - self._payload_offset}s").iter_unpack
-        return shape
+        unpacker = self._unpackers[size] = Struct(f"{self._format}{size - self._payload_offset}s").iter_unpack
+        return unpacker
 
     def discard_in_flight(self) -> None:
         self._parts, self._size = [], 0

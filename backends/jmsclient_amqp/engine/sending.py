@@ -54,8 +54,8 @@ class SendingLink(Link):
 
     def on_flow(self, flow: Flow) -> None:
         if flow.link_credit is not None:
-            begun = self.session.engine.first_id if flow.delivery_count is None else flow.delivery_count
-            self._limit = unwrap_serial(begun, self.count) + flow.link_credit
+            peer_count = self.session.engine.first_id if flow.delivery_count is None else flow.delivery_count
+            self._limit = unwrap_serial(peer_count, self.count) + flow.link_credit
             self.drain_requested = flow.drain
         if flow.echo and self.local_state is OPEN:
             self.flow(link_credit=self.credit, available=0, drain=self.drain_requested)
@@ -77,31 +77,31 @@ class SendingLink(Link):
         session, count = self.session, len(messages)
         first = session.dispositions.allocate_numbers(count, None if settled else self)
         start, end = self._transfer_template(state, settled)
-        most = session.engine.remote_max_frame
-        around = 4 + len(start) + 10 + len(end)
+        max_frame = session.engine.remote_max_frame
+        overhead = 4 + len(start) + 10 + len(end)
         pack = Struct(f">I{len(start)}sI2sI{len(end)}s").pack
-        made: list[bytes] = []
-        add = made.append
+        pieces: list[bytes] = []
+        add = pieces.append
         for number, message in enumerate(messages, first):
             if message.__class__ is tuple:
-                opening, body = message
-                size = around + len(opening) + len(body)
+                head, body = message
+                size = overhead + len(head) + len(body)
             else:
-                opening, body = b"", message  # type: ignore[assignment]  # it is bytes
-                size = around + len(body)
-            if size > most:
-                if made:
-                    session.transfer(made, len(made) >> 1)
-                    made = []
-                    add = made.append
-                self._send_fragmented(number, opening + body, state, settled, most)
+                head, body = b"", message  # type: ignore[assignment]  # it is bytes
+                size = overhead + len(body)
+            if size > max_frame:
+                if pieces:
+                    session.transfer(pieces, len(pieces) >> 1)
+                    pieces = []
+                    add = pieces.append
+                self._send_fragmented(number, head + body, state, settled, max_frame)
                 continue
-            identity = number & MASK
-            before = pack(size, start, identity, _TAG, identity, end)
-            add(before + opening if opening else before)
+            delivery_id = number & MASK
+            frame_prefix = pack(size, start, delivery_id, _TAG, delivery_id, end)
+            add(frame_prefix + head if head else frame_prefix)
             add(body)
-        if made:
-            session.transfer(made, len(made) >> 1)
+        if pieces:
+            session.transfer(pieces, len(pieces) >> 1)
         self.count += count
         return first
 
@@ -117,44 +117,44 @@ class SendingLink(Link):
         start = FRAME_HEADER.pack(0, 2, 0, self.session.channel)[4:] + b"\x00\x53\x14\xc0" + bytes((fields + 1, count)) + handle
         return start, end
 
-    def _send_fragmented(self, number: int, message: bytes, state: DeliveryState | None, settled: bool, most: int) -> None:
+    def _send_fragmented(self, number: int, message: bytes, state: DeliveryState | None, settled: bool, max_frame: int) -> None:
         """One message in as many frames as it needs."""
-        identity = number & MASK
+        delivery_id = number & MASK
         transfer = Transfer(
             self.handle,
-            identity,
-            identity.to_bytes(4, "big"),
+            delivery_id,
+            delivery_id.to_bytes(4, "big"),
             0,
             settled,
             more=True,
             state=None if state is None else state.encoded,
         )
-        view, at, channel = memoryview(message), 0, self.session.channel
-        made: list[bytes] = []
+        view, offset, channel = memoryview(message), 0, self.session.channel
+        pieces: list[bytes] = []
         start = encode_composite(transfer)
-        while at < len(message):
-            size = min(len(message) - at, most - len(start) - 8)
-            if at + size == len(message):
+        while offset < len(message):
+            size = min(len(message) - offset, max_frame - len(start) - 8)
+            if offset + size == len(message):
                 start = encode_composite(transfer._replace(more=False))
-            made += (FRAME_HEADER.pack(len(start) + 8 + size, 2, 0, channel) + start, view[at : at + size])  # type: ignore[arg-type]
-            at += size
-        self.session.transfer(made, len(made) >> 1)
+            pieces += (FRAME_HEADER.pack(len(start) + 8 + size, 2, 0, channel) + start, view[offset : offset + size])  # type: ignore[arg-type]
+            offset += size
+        self.session.transfer(pieces, len(pieces) >> 1)
 
     # -- what became of them ----------------------------------------------------------------------------------------
 
     def on_outcome(self, first: int, stop: int, outcome: PeerOutcome) -> None:
         """The peer has told the outcome of the deliveries from `first` up to, and without, `stop`."""
-        decided = self._outcomes
-        if decided and decided[-1].outcome is outcome and decided[-1].first + decided[-1].deliveries == first:
-            decided[-1] = OutcomeRun(decided[-1].first, decided[-1].deliveries + stop - first, outcome)
+        outcomes = self._outcomes
+        if outcomes and outcomes[-1].outcome is outcome and outcomes[-1].first + outcomes[-1].deliveries == first:
+            outcomes[-1] = OutcomeRun(outcomes[-1].first, outcomes[-1].deliveries + stop - first, outcome)
         else:
-            decided.append(OutcomeRun(first, stop - first, outcome))
+            outcomes.append(OutcomeRun(first, stop - first, outcome))
         self.session.engine.add_event(EventType.OUTCOME, self)
 
     def take_outcomes(self) -> list[OutcomeRun]:
         """What the peer has decided since the last call, in the order in which it did."""
-        decided, self._outcomes = self._outcomes, []
-        return decided
+        outcomes, self._outcomes = self._outcomes, []
+        return outcomes
 
     def abandon(self, first: int, count: int, *, notify: bool = True) -> None:
         """Stop waiting for the outcomes of these deliveries. With `notify`, tell the peer that they are settled."""

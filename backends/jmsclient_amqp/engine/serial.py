@@ -13,9 +13,9 @@ MASK: Final = 0xFFFFFFFF
 HALF: Final = 1 << 31
 
 
-def unwrap_serial(serial: int, to: int) -> int:
-    """The number whose last 32 bits are `serial` and that is nearest to `to`."""
-    return to + ((serial - to + HALF) & MASK) - HALF
+def unwrap_serial(serial: int, reference: int) -> int:
+    """The number whose last 32 bits are `serial` and that is nearest to `reference`."""
+    return reference + ((serial - reference + HALF) & MASK) - HALF
 
 
 def remaining_credit(limit: int, count: int) -> int:
@@ -23,10 +23,10 @@ def remaining_credit(limit: int, count: int) -> int:
     return min(max(0, limit - count), MASK)
 
 
-def next_free_number(last: int, taken: Container[int], most: int) -> int:
-    """A channel or handle below `most` that is not taken, after the one that was given last: what was freed a moment ago, some
+def next_free_number(last: int, in_use: Container[int], limit: int) -> int:
+    """A channel or handle below `limit` that is not taken, after the one that was given last: what was freed a moment ago, some
     peers still think of as what it was."""
-    number = (last + 1) % most
-    while number in taken:
-        number = (number + 1) % most
+    number = (last + 1) % limit
+    while number in in_use:
+        number = (number + 1) % limit
     return number

@@ -81,26 +81,26 @@ class Session(AmqpEndpoint):
         """Begin it, or answer the peer's begin."""
         if self.advance_local(FrameRole.OPENS):
             self.channel = self.engine.allocate_channel(self)
-            answered = self.remote_channel if self.remote is not None else None
-            self.write(Begin(answered, self.next_outgoing & MASK, self._window, UNLIMITED_WINDOW, self.engine.handle_max))
+            remote_channel = self.remote_channel if self.remote is not None else None
+            self.write(Begin(remote_channel, self.next_outgoing & MASK, self._window, UNLIMITED_WINDOW, self.engine.handle_max))
 
-    def end(self, why: Condition | None = None) -> None:
+    def end(self, condition: Condition | None = None) -> None:
         """End it, and with it all its links. What waits for the peer's window is never sent."""
         if self.advance_local(FrameRole.CLOSES):
             self._blocked.clear()
-            self.write(End(why))
+            self.write(End(condition))
             self._free_if_closed()
 
-    def receiver(self, name: str, source: Terminus | None, target: Terminus | None, **wishes: Any) -> ReceivingLink:
+    def receiver(self, name: str, source: Terminus | None, target: Terminus | None, **options: Any) -> ReceivingLink:
         """Attach a link to receive on; as `Link.attach`."""
         link = ReceivingLink(self, name)
-        link.attach(source, target, **wishes)
+        link.attach(source, target, **options)
         return link
 
-    def sender(self, name: str, source: Terminus | None, target: Terminus | None, **wishes: Any) -> SendingLink:
+    def sender(self, name: str, source: Terminus | None, target: Terminus | None, **options: Any) -> SendingLink:
         """Attach a link to send on; as `Link.attach`."""
         link = SendingLink(self, name)
-        link.attach(source, target, **wishes)
+        link.attach(source, target, **options)
         return link
 
     def write(self, performative: Performative) -> None:
@@ -114,17 +114,17 @@ class Session(AmqpEndpoint):
     def flow(self, *, echo: bool = False, **link: Any) -> None:
         """Tell the peer our window, and the state of a link. `echo`: the peer is to tell its state, which makes an event."""
         self._window = self._max_window
-        came = self.next_incoming & MASK if self.remote_state is not FRESH else None
-        self.write(Flow(came, self._window, self.next_outgoing & MASK, UNLIMITED_WINDOW, echo=echo, **link))
+        next_incoming_id = self.next_incoming & MASK if self.remote_state is not FRESH else None
+        self.write(Flow(next_incoming_id, self._window, self.next_outgoing & MASK, UNLIMITED_WINDOW, echo=echo, **link))
 
     # -- for links --------------------------------------------------------------------------------------------------
 
     def allocate_handle(self, link: Link) -> int:
         """A free handle. Raises EngineError where the peer allows no more links."""
-        most = 1 + min(self.engine.handle_max, self.engine.handle_max if self.remote is None else self.remote.handle_max)
-        if len(self._links) >= most:
-            raise EngineError(Condition(HANDLE_IN_USE, f"the peer allows {most} links per session"))
-        handle = self._last_handle = next_free_number(self._last_handle, self._links, most)
+        limit = 1 + min(self.engine.handle_max, self.engine.handle_max if self.remote is None else self.remote.handle_max)
+        if len(self._links) >= limit:
+            raise EngineError(Condition(HANDLE_IN_USE, f"the peer allows {limit} links per session"))
+        handle = self._last_handle = next_free_number(self._last_handle, self._links, limit)
         self._links[handle] = link
         if link.remote_state is FRESH:
             self._pending_attaches.setdefault((link.name, link.is_receiver), []).append(link)
@@ -150,7 +150,7 @@ class Session(AmqpEndpoint):
             self.engine.output += frames
             return
         pieces = len(frames) // count
-        self._blocked += ((b"".join(frames[at : at + pieces]), 1) for at in range(0, len(frames), pieces))
+        self._blocked += ((b"".join(frames[index : index + pieces]), 1) for index in range(0, len(frames), pieces))
         self._unblock()
 
     def write_after_transfers(self, performative: Performative) -> None:
@@ -179,7 +179,7 @@ class Session(AmqpEndpoint):
         self.window_closed = not begin.incoming_window
         self.engine.add_event(EventType.OPENED, self)
 
-    def on_frame(self, performative: Performative, body: memoryview, payload: int) -> None:
+    def on_frame(self, performative: Performative, body: memoryview, payload_offset: int) -> None:
         """Any other frame on its channel. A peer that breaks the session's rules hears so by its end."""
         verdict = self.advance_remote(FrameRole.CLOSES if isinstance(performative, End) else FrameRole.WITHIN)
         if isinstance(performative, Transfer):
@@ -195,7 +195,7 @@ class Session(AmqpEndpoint):
                     raise SessionError(
                         Condition(NOT_ALLOWED, f"a transfer on handle {performative.handle}, which is a sending link")
                     )
-                link.on_transfer(performative, body, payload)
+                link.on_transfer(performative, body, payload_offset)
             elif isinstance(performative, Disposition):
                 self.dispositions.on_disposition(performative, body, self.remote_channel)
                 self._report_release(performative)
@@ -226,19 +226,21 @@ class Session(AmqpEndpoint):
             raise SessionError(Condition(UNATTACHED_HANDLE, f"handle {handle} is not attached"))
         return link
 
-    def delivery_number(self, identity: int) -> int:
+    def delivery_number(self, delivery_id: int) -> int:
         """The number of a delivery that begins: its id, and so much more that no two deliveries of a connection have one number."""
         if not self.next_number:
-            self.next_number = self.engine.next_epoch() + identity
-        number = unwrap_serial(identity, self.next_number)
+            self.next_number = self.engine.next_epoch() + delivery_id
+        number = unwrap_serial(delivery_id, self.next_number)
         if number < self.next_number:
-            raise SessionError(Condition(INVALID_FIELD, f"delivery {identity} after {self.next_number - 1 & MASK}"))
+            raise SessionError(Condition(INVALID_FIELD, f"delivery {delivery_id} after {self.next_number - 1 & MASK}"))
         self.next_number = number + 1
         return number
 
     def _on_flow(self, flow: Flow) -> None:
-        seen = self.engine.first_id if flow.next_incoming_id is None else unwrap_serial(flow.next_incoming_id, self.next_outgoing)
-        self._peer_window = max(0, seen + flow.incoming_window - self.next_outgoing)
+        peer_next_incoming = (
+            self.engine.first_id if flow.next_incoming_id is None else unwrap_serial(flow.next_incoming_id, self.next_outgoing)
+        )
+        self._peer_window = max(0, peer_next_incoming + flow.incoming_window - self.next_outgoing)
         self.window_closed = not flow.incoming_window
         self._unblock()
         if flow.handle is not None:
@@ -266,20 +268,20 @@ class Session(AmqpEndpoint):
         self._remote_links[attach.handle] = link
         link.on_attach(attach)
 
-    def _on_end(self, why: Condition | None) -> None:
+    def _on_end(self, condition: Condition | None) -> None:
         self.begin()
         self.end()
         self._free_if_closed()
         if not self.failed:
-            self.condition = why
+            self.condition = condition
             self._close_links()
             self.engine.add_event(EventType.CLOSED, self)
 
-    def fail(self, why: Condition) -> None:
+    def fail(self, condition: Condition) -> None:
         """The peer broke the rules: the session ends, without waiting for the peer to agree."""
         if not self.failed:
-            self.failed, self.condition = True, why
-            self.end(why)
+            self.failed, self.condition = True, condition
+            self.end(condition)
             self._close_links()
             self.engine.add_event(EventType.CLOSED, self)
 

@@ -66,19 +66,19 @@ class AmqpEndpoint:
     owner: Any = None
     """Whoever is to hear of its events; for the use of whoever drives the engine."""
 
-    def advance_remote(self, step: FrameRole) -> Verdict:
+    def advance_remote(self, role: FrameRole) -> Verdict:
         """The verdict on a frame of the peer's. One that is taken moves the peer's side."""
-        verdict = VERDICTS[self.local_state, self.remote_state][step]
-        if verdict is PROCESS and step is not FrameRole.WITHIN:
-            self.remote_state = NEXT_STATE[step]
+        verdict = VERDICTS[self.local_state, self.remote_state][role]
+        if verdict is PROCESS and role is not FrameRole.WITHIN:
+            self.remote_state = NEXT_STATE[role]
         return verdict
 
-    def advance_local(self, step: FrameRole) -> bool:
+    def advance_local(self, role: FrameRole) -> bool:
         """Move our side; False where it is there already, so that nothing is to be sent."""
-        after = NEXT_STATE[step]
-        if self.local_state >= after or (step is FrameRole.CLOSES and self.local_state is FRESH):
+        next_state = NEXT_STATE[role]
+        if self.local_state >= next_state or (role is FrameRole.CLOSES and self.local_state is FRESH):
             return False
-        self.local_state = after
+        self.local_state = next_state
         return True
 
     @property

@@ -41,19 +41,19 @@ class UnsettledDeliveries(Generic[L]):
         """The peer has decided about a range of numbers: take out, and return, what is undecided in it."""
         runs = self._runs
         begin = end = bisect_right(runs, first, key=_stop)
-        found: list[UnsettledRun[L]] = []
-        left: list[UnsettledRun[L]] = []
+        removed: list[UnsettledRun[L]] = []
+        remaining: list[UnsettledRun[L]] = []
         while end < len(runs) and runs[end].first < stop:
             run = runs[end]
             low, high = max(run.first, first), min(run.stop, stop)
-            found.append(UnsettledRun(low, high, run.link))
+            removed.append(UnsettledRun(low, high, run.link))
             if run.first < low:
-                left.append(UnsettledRun(run.first, low, run.link))
+                remaining.append(UnsettledRun(run.first, low, run.link))
             if high < run.stop:
-                left.append(UnsettledRun(high, run.stop, run.link))
+                remaining.append(UnsettledRun(high, run.stop, run.link))
             end += 1
-        runs[begin:end] = left
-        return found
+        runs[begin:end] = remaining
+        return removed
 
     def remove_link(self, link: L) -> None:
         """Nobody will hear what becomes of what was sent on this link."""

@@ -203,7 +203,7 @@ class ReceiverLink:
     def lost_error(self) -> JmsClientError:
         """Return the error that explains why the link or its own session was closed."""
         closed = self.endpoint if self.own_session is None or self.endpoint.condition is not None else self.own_session
-        return link_lost(self.description, closed.condition, ours=closed.failed)
+        return link_lost(self.description, closed.condition, protocol_violation=closed.failed)
 
     def end(self, error: JmsClientError) -> None:
         """Fail a pending attach with `error`, and free the link's name and session."""

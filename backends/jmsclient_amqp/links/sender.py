@@ -360,7 +360,7 @@ class AmqpSender(Sender):
         if not self._queued:
             link.drained()
         if link.remote_closed:
-            self._end(link_lost(self._description, link.condition, ours=link.failed))
+            self._end(link_lost(self._description, link.condition, protocol_violation=link.failed))
 
     def _on_disposition(self, outcome_run: OutcomeRun) -> None:
         """Record the broker's outcome for a range of deliveries, which are nearly always the oldest unsettled deliveries."""

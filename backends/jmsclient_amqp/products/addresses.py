@@ -50,7 +50,7 @@ class AddressFormat:
     def exchange_address(self, exchange: str, key: str | None) -> str:
         """Return the address that publishes to `exchange` with a routing key."""
         parts = [exchange] if key is None else [exchange, key]
-        return self.exchange_prefix + "/".join(quote(one, safe="") if self.percent_encoded else one for one in parts)
+        return self.exchange_prefix + "/".join(quote(part, safe="") if self.percent_encoded else part for part in parts)
 
     def address(self, destination: Destination) -> str:
         """What goes into source, target, `to` and `reply-to`."""
@@ -74,10 +74,10 @@ class AddressFormat:
 
     def uri(self, address: str, kind: int) -> str:
         """The destination of an address, as text. A prefix of the address says more than `kind`."""
-        for prefix, made in ((self.topic_prefix, Topic), (self.queue_prefix, Queue), (self.existing_prefix, Queue)):
+        for prefix, destination_type in ((self.topic_prefix, Topic), (self.queue_prefix, Queue), (self.existing_prefix, Queue)):
             if prefix and address.startswith(prefix):
                 name = address[len(prefix) :] or address
-                return made(unquote(name) if self.percent_encoded else name).address
+                return destination_type(unquote(name) if self.percent_encoded else name).address
         return (Topic if kind in (TOPIC, TEMPORARY_TOPIC) else Queue)(address).address
 
 

@@ -50,18 +50,18 @@ class Measurements:
         """Why what was measured may not hold for this broker."""
         if self.broker is None or self.broker == peer:
             return None
-        was, now = (f"{one.product} {one.version}".strip() for one in (self.broker, peer))
+        was, now = (f"{broker.product} {broker.version}".strip() for broker in (self.broker, peer))
         return f"{self.path} was measured on {was}, but the broker is {now}: run `jmsclient probe` again"
 
 
-def build_document(peer: Peer, found: Mapping[str, Any], relied_on: Mapping[str, Any]) -> dict[str, Any]:
-    """What the file says, for JSON: `relied_on` is the part of what was `found` that a connection is to go by."""
+def build_document(peer: Peer, findings: Mapping[str, Any], overrides: Mapping[str, Any]) -> dict[str, Any]:
+    """What the file says, for JSON: `overrides` is the part of what was `findings` that a connection is to go by."""
     return {
         "format": FORMAT,
         "broker": {"product": peer.product, "version": peer.version},
-        "capabilities": {name: value for name, value in relied_on.items() if name in _capability_types()},
-        "habits": {name: value for name, value in relied_on.items() if name in QUIRKS},
-        "found": dict(found),
+        "capabilities": {name: value for name, value in overrides.items() if name in _capability_types()},
+        "habits": {name: value for name, value in overrides.items() if name in QUIRKS},
+        "found": dict(findings),
     }
 
 
@@ -78,22 +78,22 @@ def read_measurements(path: str | None) -> Measurements:
         ) from error
     if not isinstance(document, dict) or document.get("format") != FORMAT:
         raise ConfigurationError(f"capabilities={path}: expected a file written by `jmsclient probe`, format {FORMAT}")
-    capabilities, habits = document.get("capabilities", {}), document.get("habits", {})
-    for part, known in ((capabilities, _capability_types()), (habits, dict.fromkeys(QUIRKS, bool))):
+    capabilities, quirks = document.get("capabilities", {}), document.get("habits", {})
+    for part, known in ((capabilities, _capability_types()), (quirks, dict.fromkeys(QUIRKS, bool))):
         _check(path, part, known)
     broker = document.get("broker")
     peer = Peer(product=str(broker.get("product")), version=str(broker.get("version"))) if isinstance(broker, dict) else None
-    return Measurements(path, peer, capabilities, habits)
+    return Measurements(path, peer, capabilities, quirks)
 
 
 def _capability_types() -> dict[str, Any]:
     return get_type_hints(Capabilities)
 
 
-def _check(path: str, given: Any, known: Mapping[str, Any]) -> None:
-    if not isinstance(given, dict):
-        raise ConfigurationError(f"capabilities={path}: expected an object, found {given!r}")
-    for name, value in given.items():
+def _check(path: str, section: Any, known: Mapping[str, Any]) -> None:
+    if not isinstance(section, dict):
+        raise ConfigurationError(f"capabilities={path}: expected an object, found {section!r}")
+    for name, value in section.items():
         if name not in known:
             raise ConfigurationError(f"capabilities={path}: {name!r} is unknown; valid names: {', '.join(sorted(known))}")
         if not _matches_type(value, known[name]):

@@ -251,10 +251,10 @@ def select_profile(peer: Peer, override: str | None, offered: frozenset[str] = f
         for product in PROFILES:
             if product.provider == override.lower():
                 return _for_version(product, peer.version)
-        raise ConfigurationError(f"provider={override!r}: expected one of {', '.join(one.provider for one in PROFILES)}")
+        raise ConfigurationError(f"provider={override!r}: expected one of {', '.join(profile.provider for profile in PROFILES)}")
     for product in PROFILES:
-        named = product.name_prefixes and peer.product.lower().startswith(product.name_prefixes)
-        if named and (product.required_capability is None or product.required_capability in offered):
+        name_matches = product.name_prefixes and peer.product.lower().startswith(product.name_prefixes)
+        if name_matches and (product.required_capability is None or product.required_capability in offered):
             return _for_version(product, peer.version)
     return GENERIC
 

@@ -115,13 +115,13 @@ def test_who_asks_as_the_thread_ends_is_told_and_not_left_to_wait(pair: tuple[so
     engine = Engine()
     owner = Owner(engine)
     loop = IoLoop(pair[0], engine, SYSTEM_CLOCK, owner, "test")  # type: ignore[arg-type]
-    ended = owner.ended
+    ended = owner.on_loop_ended
 
     def told_at_the_last_moment(error: Exception) -> None:
         loop.post(lambda *_: pytest.fail("the thread has ended"), waiting)
         ended(error)
 
-    owner.ended = told_at_the_last_moment  # type: ignore[method-assign]
+    owner.on_loop_ended = told_at_the_last_moment  # type: ignore[method-assign]
     loop.start()
     pair[1].close()
     assert owner.over.wait(TIMEOUT)

@@ -100,13 +100,13 @@ def spec(kind: str, name: str = "news") -> ReceiverSpec:
 
 def test_links_of_one_subscription_are_told_apart_as_other_clients_do() -> None:
     ours = LinkNames(has_client_id=True)
-    assert [ours.take(spec("shared_durable")) for _ in range(3)] == ["news", "news|2", "news|3"]
-    assert [ours.take(spec("shared", "live")) for _ in range(2)] == ["live|volatile1", "live|volatile2"]
+    assert [ours.acquire(spec("shared_durable")) for _ in range(3)] == ["news", "news|2", "news|3"]
+    assert [ours.acquire(spec("shared", "live")) for _ in range(2)] == ["live|volatile1", "live|volatile2"]
     nobodys = LinkNames(has_client_id=False)
-    assert [nobodys.take(spec("shared_durable")) for _ in range(2)] == ["news|global", "news|global2"]
-    assert nobodys.take(spec("shared")) == "news|global-volatile1"
-    ours.give("news|2")
-    assert ours.take(spec("shared_durable")) == "news|2"
+    assert [nobodys.acquire(spec("shared_durable")) for _ in range(2)] == ["news|global", "news|global2"]
+    assert nobodys.acquire(spec("shared")) == "news|global-volatile1"
+    ours.release("news|2")
+    assert ours.acquire(spec("shared_durable")) == "news|2"
 
 
 def test_a_queue_and_a_topic_of_one_name_have_two_addresses_where_the_broker_wants_it() -> None:
